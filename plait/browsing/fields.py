@@ -61,13 +61,14 @@ class Fields(Struct):
 
     @property
     def shown(self) -> Fields:
-        headers, properties = ([f for f in part if not f.is_redundant] for part in (self.headers, self.properties))
+        headers = [field for field in self.headers if not field.is_redundant]
+        properties = [field for field in self.properties if not field.is_redundant]
         return Fields(headers, properties, self.is_packed)
 
     @property
     def error(self) -> bytes | None:
         """A dead letter's error text or, if its consumer gave none, the reason."""
-        values = {each.name: each.value for each in self.properties}
+        values = {field.name: field.value for field in self.properties}
         return values.get(dead_letters.ERROR) or values.get(dead_letters.REASON)
 
 
@@ -78,22 +79,25 @@ def decode_fields(record: Record) -> Fields:
         return Fields([], [Field("plait.malformed-headers", record.packed_headers)])
     fields = Fields([], [])
     for name, value in stored:
-        escape = next(
-            (each for each in (protocols.REDIS_ESCAPED, protocols.SQS_ESCAPED) if name.startswith(each)), ""
-        )
-        if escape or not name.startswith(protocols.RESERVED_PREFIXES):
-            fields.headers.append(Field(name.removeprefix(escape), value))
-        else:
+        # The Redis and SQS gateways put a prefix before an application's field whose name is reserved.
+        if name.startswith(protocols.REDIS_ESCAPED):
+            fields.headers.append(Field(name.removeprefix(protocols.REDIS_ESCAPED), value))
+        elif name.startswith(protocols.SQS_ESCAPED):
+            fields.headers.append(Field(name.removeprefix(protocols.SQS_ESCAPED), value))
+        elif name.startswith(protocols.RESERVED_PREFIXES):
             fields.properties.append(_property(name, value))
-    for each in {each.name: each for each in fields.properties}.values():
-        if each.name == protocols.REDIS_PACKED:
-            _unpack_redis(fields, each, record.value)
-        elif len(each.value or b"") > DECODED_BYTES_MAX:
+        else:
+            fields.headers.append(Field(name, value))
+    last_by_name = {field.name: field for field in fields.properties}
+    for field in last_by_name.values():
+        if field.name == protocols.REDIS_PACKED:
+            _unpack_redis(fields, field, record.value)
+        elif len(field.value or b"") > DECODED_BYTES_MAX:
             continue
-        elif each.name == protocols.AMQP_PROPERTIES:
-            _decode_amqp(fields, each)
-        elif each.name == protocols.SQS_TYPES:
-            _add_sqs_types(fields, each)
+        elif field.name == protocols.AMQP_PROPERTIES:
+            _decode_amqp(fields, field)
+        elif field.name == protocols.SQS_TYPES:
+            _add_sqs_types(fields, field)
     return fields
 
 
@@ -116,51 +120,61 @@ def _property(name: str, value: bytes | None) -> Field:
 
 def _unpack_redis(fields: Fields, marker: Field, body: bytes | None) -> None:
     if packed := unpack_redis_fields(body):
-        names = (name.decode(errors="backslashreplace") for name in packed[::2])
-        fields.headers += map(Field, names, packed[1::2])
-        fields.is_packed = marker.is_redundant = True
+        for name, value in zip(packed[::2], packed[1::2], strict=True):
+            fields.headers.append(Field(name.decode(errors="backslashreplace"), value))
+        fields.is_packed = True
+        marker.is_redundant = True
 
 
 def _add_sqs_types(fields: Fields, encoded: Field) -> None:
     with suppress(msgspec.DecodeError, UnicodeDecodeError):
         types = msgspec.json.decode(encoded.value or b"", type=dict[str, str])
-        for each in fields.headers:
-            each.type = types.get(each.name, each.type)
+        for header in fields.headers:
+            header.type = types.get(header.name, header.type)
         encoded.is_redundant = True
 
 
 def _decode_amqp(fields: Fields, encoded: Field) -> None:
+    """Replace the header with the encoded AMQP properties by one field for each property."""
     try:
         properties = decode_properties(encoded.value or b"")
         table = decode_table(properties.pop("headers", b""))
     except MALFORMED:
         return
+    # The gateway also stores some properties as headers of their own. Those need not be shown twice.
     copies = {
         header: properties[name] for name, header in protocols.AMQP_TEXT_PROPERTIES.items() if name in properties
     }
     if "priority" in properties:
-        copies[AMQP_PRIORITY] = copies[delivery.PRIORITY] = b"%d" % properties["priority"][0]
-    for each in (*fields.headers, *fields.properties):
-        each.is_redundant |= each.name in copies and copies[each.name] == each.value
+        priority = b"%d" % properties["priority"][0]
+        copies[AMQP_PRIORITY] = priority
+        copies[delivery.PRIORITY] = priority
+    for field in (*fields.headers, *fields.properties):
+        if field.name in copies and copies[field.name] == field.value:
+            field.is_redundant = True
     _add_amqp_types(fields, table)
     decoded = []
     for name, value in properties.items():
-        number = int.from_bytes(value) if name in _AMQP_NUMBERS else None
-        time_ms = number * 1_000 if number is not None and name == "timestamp" else None
-        decoded.append(Field(f"amqp.{name}", value if number is None else b"%d" % number, time_ms=time_ms))
-    fields.properties = decoded + [each for each in fields.properties if each is not encoded]
+        if name in _AMQP_NUMBERS:
+            number = int.from_bytes(value)
+            time_ms = number * 1_000 if name == "timestamp" else None
+            decoded.append(Field(f"amqp.{name}", b"%d" % number, time_ms=time_ms))
+        else:
+            decoded.append(Field(f"amqp.{name}", value))
+    fields.properties = decoded + [field for field in fields.properties if field is not encoded]
 
 
 def _add_amqp_types(fields: Fields, table: Table) -> None:
     """Restore what the table's values lost as record headers: their types, and a decimal's digits."""
-    for each in fields.headers:
-        if (value := table.get(each.name)) is None:
+    for header in fields.headers:
+        value = table.get(header.name)
+        if value is None:
             continue
-        each.type = _AMQP_TYPES.get(type(value), "")
+        header.type = _AMQP_TYPES.get(type(value), "")
         if isinstance(value, Timestamp):
-            each.time_ms = value.seconds * 1_000
+            header.time_ms = value.seconds * 1_000
         elif isinstance(value, Decimal | list | dict):
-            each.value = msgspec.json.encode(_readable(value))
+            header.value = msgspec.json.encode(_readable(value))
 
 
 def _readable(value: Any) -> Any:

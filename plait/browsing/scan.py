@@ -1,4 +1,9 @@
-"""Reads a page of matching messages from all partitions, with a bounded amount of work."""
+"""Reads a page of matching messages from all partitions, with a bounded amount of work.
+
+Each partition has a `PartitionScan`, which reads one window of offsets at a time. Its position is the offset to
+continue at, and the timestamp reached there, which is UNREAD before its first record. A page's cursor holds those
+positions.
+"""
 
 from __future__ import annotations
 
@@ -31,6 +36,7 @@ SCAN_S = 3.0
 CONCURRENT_READS_MAX = 16
 SEARCH_WIDTH = 125
 """Offsets in the first window of a search."""
+_Rank = tuple[bool, int, int]
 _UNOPENED: Position = OFFSET_MAX, UNREAD
 """The position of a partition that was unavailable on every page so far."""
 
@@ -44,7 +50,7 @@ class Query(Struct, frozen=True):
     """The first offset to scan in each partition. A negative one counts back from the end."""
     after: str = ""
     scan_max: int = SCAN_RECORDS_MAX
-    """A lower bound than the usual one on the records that this page reads."""
+    """The most records that this page may read, if that is below SCAN_RECORDS_MAX."""
 
 
 class ScanPage(Struct, frozen=True):
@@ -63,46 +69,63 @@ class ScanPage(Struct, frozen=True):
 async def scan(
     source: Source, name: str, topic_id: int, partitions: int, query: Query, unavailable: Sequence[int] = ()
 ) -> ScanPage:
-    """Raises BadRequest for an invalid cursor, NotFound for a missing partition, and the source's errors."""
+    """Return one page.
+
+    Raises BadRequest for an invalid cursor, NotFound for a missing partition, and the source's errors.
+    """
     numbers, resumed = _resume(name, topic_id, partitions, query)
-    width = SEARCH_WIDTH if query.search.reads_content else query.limit
-    if query.order != "offset" and not query.search.reads_content:
-        width = min(width, 2 * width // len(numbers) + 1)
+    width = _first_width(query, len(numbers))
     scans: dict[int, PartitionScan] = {}
     ends: dict[int, int] = {}
 
     async def open_partition(number: int) -> None:
-        position = None if resumed.get(number) == _UNOPENED else resumed.get(number)
-        low, high, ends[number] = await _range(source, number, query, position)
-        time_ms = position[1] if position else UNREAD
+        position = resumed.get(number, _UNOPENED)
+        resume_at, time_ms = position
+        low, high, end = await _range(source, number, query, None if position == _UNOPENED else resume_at)
+        ends[number] = end
         scans[number] = PartitionScan(number, low, high, time_ms, query.order == "newest", width)
 
-    left_out = [number for number in unavailable if query.partition is None]
+    left_out = list(unavailable) if query.partition is None else []
     opened = [number for number in numbers if number not in left_out]
     await _for_each(opened, open_partition)
     ordered = [scans[number] for number in opened]
-    if opened and all(each.is_done for each in ordered):  # only a read checks the permission and the subscription
+    if opened and all(scanner.is_done for scanner in ordered):
+        # There is nothing to read, but only a read checks the permission and that the subscription exists.
         await source.read(opened[0], ends[opened[0]], 1, 0)
     messages = await _merge(source, ordered, query)
-    unfinished = next((each for each in ordered if not each.is_done), None)
-    if query.order == "offset":
-        after = f"{unfinished.partition}:{unfinished.position[0]}" if unfinished else None
-    elif unfinished or query.order == "tail":
-        positions = [scans[each].position if each in scans else resumed.get(each, _UNOPENED) for each in numbers]
-        after = format_positions(query.order, topic_id, positions)
-    else:
+    unfinished = next((scanner for scanner in ordered if not scanner.is_done), None)
+    if unfinished is None and query.order != "tail":
         after = None
-    scanned, remaining = sum(each.scanned for each in ordered), sum(each.remaining for each in ordered)
+    elif unfinished is not None and query.order == "offset":
+        next_offset, _ = unfinished.position
+        after = f"{unfinished.partition}:{next_offset}"
+    else:
+        reached = resumed | {number: scans[number].position for number in opened}
+        after = format_positions(query.order, topic_id, [reached.get(number, _UNOPENED) for number in numbers])
+    scanned = sum(scanner.scanned for scanner in ordered)
+    remaining = sum(scanner.remaining for scanner in ordered)
     tail = format_positions("tail", topic_id, [(ends.get(number, OFFSET_MAX), UNREAD) for number in numbers])
     return ScanPage(messages, after, scanned, remaining, tail, left_out)
 
 
 async def read_message(source: Source, partition: int, offset: int) -> Found | None:
     """Return the message at an offset, or None if there is none."""
-    one = PartitionScan(partition, offset, offset + 1, UNREAD, False, 1)
+    single = PartitionScan(partition, offset, offset + 1, UNREAD, is_backward=False, width=1)
     with suppress(OffsetOutOfRange):
-        await one.advance(source, Search(), 1, Cost())
-    return one.matches[0][0] if one.matches else None
+        await single.advance(source, Search(), 1, Cost())
+    if not single.matches:
+        return None
+    message, _ = single.matches[0]
+    return message
+
+
+def _first_width(query: Query, partitions: int) -> int:
+    """Return how many offsets the first read of each partition covers."""
+    if query.search.reads_content:
+        return SEARCH_WIDTH
+    if query.order == "offset":
+        return query.limit
+    return min(query.limit, 2 * query.limit // partitions + 1)  # twice a partition's share of the page
 
 
 def _resume(name: str, topic_id: int, partitions: int, query: Query) -> tuple[range, dict[int, Position]]:
@@ -114,31 +137,42 @@ def _resume(name: str, topic_id: int, partitions: int, query: Query) -> tuple[ra
         resumed = {} if offset is None else {first: (offset, UNREAD)}
     elif query.after:
         resumed = dict(enumerate(parse_positions(query.order, topic_id, query.after), first))
-        for added in range(first + len(resumed), last + 1):  # all its messages are newer than the first page
+        # A partition that was added after the first page has only newer messages.
+        for added in range(first + len(resumed), last + 1):
             resumed[added] = 0, UNREAD
     if first < 0 or max(first, last) >= partitions:
         raise NotFound(f"{name} has the partitions 0 to {partitions - 1}, not {max(first, last)}")
     return range(first, max(first, last) + 1), resumed
 
 
-async def _range(source: Source, partition: int, query: Query, resumed: Position | None) -> tuple[int, int, int]:
+async def _range(source: Source, partition: int, query: Query, resume_at: int | None) -> tuple[int, int, int]:
     """Return the first offset to scan, the one after the last, and the partition's end."""
-    since_ms, until_ms, is_backward = query.search.since_ms, query.search.until_ms, query.order == "newest"
-    seeks = since_ms is not None and (is_backward or resumed is None)
-    bounds = await source.locate(partition, max(0, since_ms or 0) if seeks else "start")
-    low, high = bounds.offset, bounds.end
-    offset = query.offset if query.offset is None or query.offset >= 0 else bounds.end + query.offset
+    since_ms = query.search.since_ms
+    until_ms = query.search.until_ms
+    is_backward = query.order == "newest"
+    if since_ms is not None and (is_backward or resume_at is None):
+        bounds = await source.locate(partition, max(0, since_ms))
+    else:
+        bounds = await source.locate(partition, "start")
+    low = bounds.offset
+    high = bounds.end
+    offset = query.offset
+    if offset is not None and offset < 0:
+        offset += bounds.end
     if is_backward:
-        if resumed is not None:
-            high = min(high, resumed[0])
+        if resume_at is not None:
+            high = min(high, resume_at)
         else:
             if until_ms is not None:
-                high = min(high, (await source.locate(partition, max(0, until_ms))).offset)
+                until = await source.locate(partition, max(0, until_ms))
+                high = min(high, until.offset)
             if offset is not None:
                 high = max(0, min(high, offset + 1))
-    elif resumed is not None or offset is not None:
-        low = max(low, resumed[0] if resumed else offset or 0)
-    elif query.order == "tail" and not seeks:
+    elif resume_at is not None:
+        low = max(low, resume_at)
+    elif offset is not None:
+        low = max(low, offset)
+    elif query.order == "tail" and since_ms is None:
         low = high
     return low, high, bounds.end
 
@@ -146,40 +180,59 @@ async def _range(source: Source, partition: int, query: Query, resumed: Position
 async def _merge(source: Source, scans: Sequence[PartitionScan], query: Query) -> list[Found]:
     """Always continue with the partition that is furthest behind: take its next match, or else scan more of it."""
 
-    def rank(each: PartitionScan) -> tuple[bool, int, int]:
-        time_ms = UNREAD if query.order == "offset" else each.position[1]
-        return time_ms != UNREAD, -time_ms if query.order == "newest" else time_ms, each.partition
+    def rank(scanner: PartitionScan) -> _Rank:
+        """Unread partitions come first, and the others by timestamp. The order "offset" uses only the number."""
+        if query.order == "offset":
+            return False, 0, scanner.partition
+        _, time_ms = scanner.position
+        is_read = time_ms != UNREAD
+        return is_read, -time_ms if query.order == "newest" else time_ms, scanner.partition
 
-    async def advance(each: PartitionScan) -> None:
-        await each.advance(source, query.search, query.limit - len(found), cost)
+    def is_late() -> bool:
+        return cost.reads > 0 and source.now_s() >= deadline_s  # a page makes at least one read
 
-    found: list[Found] = []
-    cost, size_bytes, concurrency = Cost(), 0, 1
+    async def advance(scanner: PartitionScan) -> None:
+        await scanner.advance(source, query.search, query.limit - len(messages), cost)
+
+    messages: list[Found] = []
+    cost = Cost()
+    size_bytes = 0
+    concurrency = 1
     deadline_s = source.now_s() + SCAN_S
-    heap = sorted((rank(each), each) for each in scans if not each.is_done)
-    while heap and len(found) < query.limit and size_bytes < PAGE_BYTES:
+    heap = sorted((rank(scanner), scanner) for scanner in scans if not scanner.is_done)
+    while heap and len(messages) < query.limit and size_bytes < PAGE_BYTES:
         _, first = heapq.heappop(heap)
         taken = [first]
         if first.matches:
-            found.append(first.matches.popleft()[0])
-            size_bytes += size_of(found[-1].record)
-        elif first.is_throttled or _is_spent(cost, query) or (cost.reads and source.now_s() >= deadline_s):
+            message, _ = first.matches.popleft()
+            messages.append(message)
+            size_bytes += size_of(message.record)
+        elif first.is_throttled or _is_spent(cost, query) or is_late():
             break
         else:
-            while query.order != "offset" and len(taken) < concurrency and heap and _is_unread(heap[0][1]):
-                taken.append(heapq.heappop(heap)[1])
+            if query.order != "offset":  # a merge needs every partition's first record, so read several at once
+                taken += _pop_unread(heap, concurrency - 1)
             bytes_before = cost.size_bytes
             await _for_each(taken, advance)
             is_light = cost.size_bytes - bytes_before < READ_BYTES  # large messages are read one at a time
             concurrency = min(2 * concurrency, CONCURRENT_READS_MAX) if is_light else 1
-        for each in taken:
-            if not each.is_done:
-                heapq.heappush(heap, (rank(each), each))
-    return found
+        for scanner in taken:
+            if not scanner.is_done:
+                heapq.heappush(heap, (rank(scanner), scanner))
+    return messages
 
 
-def _is_unread(each: PartitionScan) -> bool:
-    return each.position[1] == UNREAD and not each.is_throttled
+def _pop_unread(heap: list[tuple[_Rank, PartitionScan]], limit: int) -> list[PartitionScan]:
+    """Take up to `limit` scans that have yet to read a record from the top of the heap."""
+    unread: list[PartitionScan] = []
+    while heap and len(unread) < limit:
+        _, top = heap[0]
+        _, time_ms = top.position
+        if time_ms != UNREAD or top.is_throttled:
+            break
+        heapq.heappop(heap)
+        unread.append(top)
+    return unread
 
 
 def _is_spent(cost: Cost, query: Query) -> bool:

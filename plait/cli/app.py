@@ -97,7 +97,7 @@ COMMANDS = {
 
 
 def build(serve: Callable[..., None] | None = None) -> App:
-    """`serve` replaces the command of that name in completion scripts."""
+    """Build the command tree. Shell completion passes its own `serve`, which declares the broker's flags."""
     app = App(
         name="plait",
         help="Plait, a distributed message broker. Run a broker and manage its topics and queues.",
@@ -151,10 +151,13 @@ def move_global_flags(arguments: Sequence[str]) -> list[str]:
         last = -2 if rest[-2].startswith("-") else -1
         return [COMPLETE, *move_global_flags(rest[1:last]), *rest[last:]]
     front: list[str] = []
-    while rest and rest[0].partition("=")[0] in GLOBAL_FLAGS:
-        flag = rest.pop(0)
-        front.append(flag)
-        if GLOBAL_FLAGS[flag.partition("=")[0]] and "=" not in flag and rest:
+    while rest:
+        name, equals, _ = rest[0].partition("=")
+        if name not in GLOBAL_FLAGS:
+            break
+        front.append(rest.pop(0))
+        value_follows = GLOBAL_FLAGS[name] and not equals
+        if value_follows and rest:
             front.append(rest.pop(0))
     end = rest.index("--") if "--" in rest else len(rest)
     return rest[:end] + front + rest[end:]

@@ -1,6 +1,7 @@
 """`plait completion`: print a shell's completion script, and answer its requests.
 
-The scripts only pass on the typed line. Those that cyclopts generates parse it themselves, and differ.
+Each script only passes the typed line to `plait completion SHELL --line`, so all shells behave alike. The scripts
+that cyclopts generates would each parse the line in their own way.
 """
 
 from __future__ import annotations
@@ -22,6 +23,8 @@ from plait.cli.app import COMPLETE, GLOBAL_FLAGS, build, move_global_flags
 from plait.cli.common.options import DEFAULT_OPTIONS, Options
 from plait.config.settings import fields
 
+_SEPARATOR = "\x1f"
+"""Separates the words that cyclopts is given, and starts those of its output lines that are not candidates."""
 _SCRIPTS = {
     "bash": r"""_plait() {
   local rest
@@ -63,41 +66,62 @@ def completion(
     if not line:
         print(_SCRIPTS[shell])
         return
-    (_, *before, typed), is_quoted = _split(line.replace("\\\n", ""))
-    for word, text in _candidates([os.path.expandvars(each) for each in before], typed):
+    words, is_quoted = _split(line.replace("\\\n", ""))
+    _program, *before, typed = words
+    before = [os.path.expandvars(word) for word in before]
+    for word, text in _candidates(before, typed):
         rest = word.removeprefix(typed)  # bash splits words at = and :, and replaces only the last part
         if shell == "fish":
             print(word, text, sep="\t")
         elif shell == "zsh":
-            print(re.sub(r"[:\\]", r"\\\g<0>", word) + (text and f":{text}"))
+            escaped = _escape(r"[:\\]", word)
+            print(f"{escaped}:{text}" if text else escaped)
         elif not is_quoted:
-            print(re.sub(r"[^\w@%+=:,./-]", r"\\\g<0>", rest))
-        elif not re.search(r"""['"$`\\!]""", rest):
+            print(_escape(r"[^\w@%+=:,./-]", rest))
+        elif not re.search(r"""['"$`\\!]""", rest):  # inside quotes, offer only what needs no escaping
             print(rest)
+
+
+def _escape(pattern: str, text: str) -> str:
+    """Put a backslash before each character that matches the pattern."""
+    return re.sub(pattern, r"\\\g<0>", text)
 
 
 def _split(line: str) -> tuple[list[str], bool]:
     """Return the words, of which the last may be empty, and whether the line ends inside quotes."""
+    # Try each way to close the line. A NUL marks the cursor, so that shlex keeps an empty last word.
     for quote in ("", "'", '"'):
         with suppress(ValueError):
-            return [word.removesuffix("\0") for word in shlex.split(f"{line}\0{quote}")], bool(quote)
+            words = shlex.split(f"{line}\0{quote}")
+            return [word.removesuffix("\0") for word in words], quote != ""
     raise AssertionError("one of the quotes closes any line")
 
 
 def _candidates(before: list[str], typed: str) -> list[tuple[str, str]]:
     """Return the commands, flags and values that start with `typed`, with their descriptions."""
     app = build_for_completion()
-    _, *before, _ = move_global_flags([COMPLETE, *before, typed])
+    before = move_global_flags([COMPLETE, *before, typed])[1:-1]
     commands, apps, rest = app.parse_commands(before)
-    is_value = rest and re.fullmatch(r"--[\w-]+", rest[-1]) and GLOBAL_FLAGS.get(rest[-1], True)
-    if not is_value and any(not name.startswith("-") for name in apps[-1]):
+    previous = rest[-1] if rest else ""
+    is_flag_value = re.fullmatch(r"--[\w-]+", previous) and GLOBAL_FLAGS.get(previous, True)
+    has_subcommands = any(not name.startswith("-") for name in apps[-1])
+    if has_subcommands and not is_flag_value:
         before = list(commands)  # cyclopts offers no command after a flag
-    os.environ["CYCLOPTS_COMPLETION_WORDS"] = "\x1f".join([*before, typed, ""])  # asks for more than names
+    # Given the words in this variable, cyclopts prints each candidate with its description, after a tab.
+    os.environ["CYCLOPTS_COMPLETION_WORDS"] = _SEPARATOR.join([*before, typed, ""])
     with redirect_stdout(StringIO()) as output:
         app([COMPLETE])
-    flag = typed[: typed.find("=") + 1] if typed.startswith("--") else ""
-    rows = [(flag + row).partition("\t") for row in output.getvalue().split("\n") if row[:1] not in "\x1f"]
-    return [(word, text) for word, _, text in rows if word.startswith(typed)]
+    prefix = ""
+    if typed.startswith("--") and "=" in typed:  # for --flag=value, cyclopts prints only the values
+        prefix = typed[: typed.index("=") + 1]
+    candidates = []
+    for row in output.getvalue().split("\n"):
+        if not row or row.startswith(_SEPARATOR):
+            continue
+        word, _, text = (prefix + row).partition("\t")
+        if word.startswith(typed):
+            candidates.append((word, text))
+    return candidates
 
 
 def build_for_completion() -> App:
@@ -118,13 +142,17 @@ def _serve_with_flags() -> Callable[..., None]:
         """Run a broker."""
 
     flags = [Argument("config", Argument.KEYWORD_ONLY, default=None, annotation=Path)]
-    for each in fields():
-        kind: object = bool if each.is_switch else Path if each.shape in ("FILE", "DIR", "PATH") else str
-        if each.choices:
-            kind = Literal[each.choices]
-        parameter = Parameter(name=each.flag, negative="", help=each.description)
+    for setting in fields():
+        kind: object = str
+        if setting.choices:
+            kind = Literal[setting.choices]
+        elif setting.is_switch:
+            kind = bool
+        elif setting.shape in ("FILE", "DIR", "PATH"):
+            kind = Path
+        parameter = Parameter(name=setting.flag, negative="", help=setting.description)
         annotation = Annotated[kind, parameter]  # type: ignore[valid-type]  # built at run time
-        name = each.flag.removeprefix("--").replace("-", "_")
+        name = setting.flag.removeprefix("--").replace("-", "_")
         flags.append(Argument(name, Argument.KEYWORD_ONLY, default=None, annotation=annotation))
     serve.__signature__ = Signature(flags)  # type: ignore[attr-defined]  # read by inspect.signature
     return serve

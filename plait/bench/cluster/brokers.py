@@ -20,7 +20,7 @@ WAIT_TIMEOUT_S = 120.0
 """Timeout for the cluster to reach an expected state."""
 POLL_INTERVAL_S = 0.1
 IDLE_PERCENT = 5.0
-"""A node that uses less of a core for IDLE_S has finished its background work."""
+"""A node that uses less than this percentage of a core for IDLE_S has finished its background work."""
 IDLE_S = 1.5
 
 
@@ -89,14 +89,14 @@ class Brokers:
 
     def wait_leaders_spread(self, name: str) -> list[int]:
         """Wait until all partitions have leaders, spread across nodes, and return them. Raises BrokerFailed."""
-        found: list[int] = []
+        leaders: list[int] = []
 
         def condition() -> bool:
-            found[:] = self.leaders(name)
-            return 0 not in found and len(set(found)) == min(len(found), len(self.nodes))
+            leaders[:] = self.leaders(name)
+            return 0 not in leaders and len(set(leaders)) == min(len(leaders), len(self.nodes))
 
-        self._wait_until(condition, lambda: f"the leaders of {name} are {found}")
-        return found
+        self._wait_until(condition, lambda: f"the leaders of {name} are {leaders}")
+        return leaders
 
     def wait_healthy(self) -> None:
         """Wait until every node is ready and every replica has caught up. Raises BrokerFailed."""
@@ -110,15 +110,16 @@ class Brokers:
 
     def wait_quiesced(self) -> list[int]:
         """Wait until all replicas are idle and stop Raft heartbeats. Return their count per node."""
-        found: list[tuple[int, int]] = []
+        counts: list[tuple[int, int]] = []
 
         def condition() -> bool:
-            quiesced, all_ = self.scrape("plait_raft_asleep_replicas"), self.scrape("plait_raft_replicas")
-            found[:] = [(int(one), int(other)) for one, other in zip(quiesced, all_, strict=True)]
-            return all(one == other for one, other in found)
+            asleep = self.scrape("plait_raft_asleep_replicas")
+            totals = self.scrape("plait_raft_replicas")
+            counts[:] = [(int(quiesced), int(total)) for quiesced, total in zip(asleep, totals, strict=True)]
+            return all(quiesced == total for quiesced, total in counts)
 
-        self._wait_until(condition, lambda: f"the (quiesced, total) replica counts are {found}")
-        return [one for one, _ in found]
+        self._wait_until(condition, lambda: f"the (quiesced, total) replica counts are {counts}")
+        return [quiesced for quiesced, _ in counts]
 
     def wait_idle(self) -> None:
         """Wait until no node has background work left. Raises BrokerFailed."""
@@ -137,7 +138,8 @@ class Brokers:
 
     def cpu_percent(self, seconds: float) -> list[float]:
         """Measure each node's CPU use over `seconds`, as a percentage of one core."""
-        before, started = self.cpu_s(), time.perf_counter()
+        before = self.cpu_s()
+        started = time.perf_counter()
         time.sleep(seconds)
         passed = time.perf_counter() - started
         return [100 * (after - earlier) / passed for after, earlier in zip(self.cpu_s(), before, strict=True)]
@@ -184,16 +186,19 @@ def scrape_all(http: str) -> dict[str, float] | None:
     except OSError:
         return None
     sums: defaultdict[str, float] = defaultdict(float)
-    for name, _, value in (line.rpartition(" ") for line in page.splitlines() if not line.startswith("#")):
-        sums[name.partition("{")[0]] += float(value)
+    for line in page.splitlines():
+        if not line.startswith("#"):
+            series, _, value = line.rpartition(" ")
+            name, _, _labels = series.partition("{")
+            sums[name] += float(value)
     return dict(sums)
 
 
 def _free_ports(count: int) -> list[int]:
     """Find free ports below the ephemeral range, so that no connection takes one while its node restarts."""
-    found: list[int] = []
-    while len(found) < count:
+    ports: list[int] = []
+    while len(ports) < count:
         port = randrange(10_000, 32_000)
         with suppress(OSError), socket.create_server(("127.0.0.1", port)):
-            found.append(port)
-    return found
+            ports.append(port)
+    return ports

@@ -90,9 +90,9 @@ def clients(jobs: Sequence[Job], profiles: Path | None = None) -> Iterator[list[
     """Start one client per job, yield them once all are ready, and kill them on exit. Raises LoadFailed."""
     with ExitStack() as stack:
         processes = []
-        for number, each in enumerate(jobs):
-            profile = None if profiles is None else profiles / f"client-{each.scenario}-{each.name}-{number}.prof"
-            processes.append(ClientProcess(each, profile))
+        for number, job in enumerate(jobs):
+            profile = None if profiles is None else profiles / f"client-{job.scenario}-{job.name}-{number}.prof"
+            processes.append(ClientProcess(job, profile))
             stack.callback(processes[-1].close)
         for client in processes:
             client.wait_ready()
@@ -110,7 +110,8 @@ def cpu_cost(results: Sequence[JobResult], nodes_s: float) -> str:
     """Describe the CPU time per record used by the nodes and by the clients."""
     records = sum(result.count for result in results)
     clients_s = sum(result.cpu_s for result in results)
-    nodes_us, clients_us = nodes_s / records * 1e6, clients_s / records * 1e6
+    nodes_us = nodes_s / records * 1e6
+    clients_us = clients_s / records * 1e6
     return f"a record took {nodes_us:.1f} us of processor time of all nodes and {clients_us:.1f} us of its client"
 
 

@@ -51,7 +51,7 @@ def cluster(
         Print JSON.
     """
     parts = select_parts(only, PARTS)
-    if isinstance(parts, str):
+    if isinstance(parts, str):  # an error message
         return usage_error(parts)
     sizes = sizes or SizeFlags()
     if min(astuple(sizes)) <= 0:

@@ -38,18 +38,19 @@ class DeliverySuite:
 
     def _flow(self, cluster: Brokers) -> Iterator[Measurement]:
         """Measure end-to-end throughput, alternating plain, prioritized and delayed messages."""
-        rounds, consumers = self._sizes.rounds, CLUSTER_WORKLOAD.consumers
+        rounds = self._sizes.rounds
+        consumers = CLUSTER_WORKLOAD.consumers
         rates: dict[str, list[float]] = {"": [], "priority": [], "delay": []}
         costs: dict[str, str] = {}
         with Progress(f"queue throughput with {consumers} consumers", rounds * len(rates), "rounds") as bar:
             for number in range(rounds):
-                for option, found in rates.items():
+                for option, option_rates in rates.items():
                     name = f"flow-{option or 'plain'}-{number}"
                     cluster.create_queue(name)
                     before_s = sum(cluster.cpu_s())
                     result = self._run(Job("flow", cluster.addresses, name, self._sizes.messages, option=option))
                     costs[option] = cpu_cost([result], sum(cluster.cpu_s()) - before_s)
-                    found.append(combined_rate([result]))
+                    option_rates.append(combined_rate([result]))
                     bar.advance(1)
         plain = rates[""]
         yield Measurement(
@@ -60,7 +61,7 @@ class DeliverySuite:
             note=f"{min(plain):,.0f} to {max(plain):,.0f} in {rounds} rounds; {costs['']}",
         )
         for option, what in (("priority", "with priorities"), ("delay", "with delays")):
-            ratios = [one / other for one, other in zip(rates[option], plain, strict=True)]
+            ratios = [rate / plain_rate for rate, plain_rate in zip(rates[option], plain, strict=True)]
             yield Measurement(
                 what=f"{what} / without",
                 measured=median(ratios),
@@ -71,7 +72,8 @@ class DeliverySuite:
 
     def _delayed(self, cluster: Brokers) -> Iterator[Measurement]:
         """Measure memory use and delivery lateness with many delayed messages."""
-        count, targets = self._sizes.delayed, CLUSTER_TARGETS
+        count = self._sizes.delayed
+        targets = CLUSTER_TARGETS
         cluster.create_queue("delayed")
         time.sleep(SETTLE_S)
         empty = cluster.memory_bytes()
@@ -99,19 +101,21 @@ class DeliverySuite:
 
     def _backlog_failover(self, cluster: Brokers) -> Iterator[Measurement]:
         """Compare the failover time of an empty queue with that of a queue with a large backlog."""
-        count, each = self._sizes.waiting, max(1, self._sizes.kills // 2)
+        count = self._sizes.waiting
+        kills_per_queue = max(1, self._sizes.kills // 2)
         times: dict[str, list[float]] = {"empty": [], "waiting": []}
         for name in times:
             cluster.create_queue(name)
         self._run(Job("fill", cluster.addresses, "waiting", count))
-        with Progress("killing leaders of queues", 2 * each, "nodes") as bar:
-            for _ in range(each):
-                for name, found in times.items():
-                    found.append(self._time_failover(cluster, name))
+        with Progress("killing leaders of queues", 2 * kills_per_queue, "nodes") as bar:
+            for _ in range(kills_per_queue):
+                for name, queue_times in times.items():
+                    queue_times.append(self._time_failover(cluster, name))
                     bar.advance(1)
-        empty, full = median(times["empty"]), median(times["waiting"])
+        empty = median(times["empty"])
+        full = median(times["waiting"])
         yield Measurement(
-            what=f"an empty queue works again after SIGKILL, median of {each}", measured=empty, unit="s"
+            what=f"an empty queue works again after SIGKILL, median of {kills_per_queue}", measured=empty, unit="s"
         )
         yield Measurement(
             what=f"with {count:,} messages waiting / empty",
@@ -135,7 +139,8 @@ class DeliverySuite:
 
     def _redelivery(self, cluster: Brokers) -> Iterator[Measurement]:
         """Measure how quickly a dead consumer's leased messages reach another consumer."""
-        count, times = self._sizes.held, []
+        count = self._sizes.held
+        times = []
         with Progress("killing consumers", self._sizes.rounds, "consumers") as bar:
             for number in range(self._sizes.rounds):
                 name = f"held-{number}"

@@ -43,7 +43,8 @@ class ScaleSuite:
             yield from self._fail_over(cluster)
 
     def _use_queues(self, cluster: Brokers, where: str) -> Iterator[Measurement]:
-        count, empty = self._count, max(cluster.memory_bytes())
+        count = self._count
+        empty = max(cluster.memory_bytes())
         with (
             Progress(f"{count:,} queues on {where}", count, "queues") as bar,
             clients([Job("use", cluster.addresses, NAME, count)], self._profiles) as (client,),
@@ -82,19 +83,22 @@ class ScaleSuite:
     def _scrape_under_load(self, cluster: Brokers, where: str) -> Measurement:
         """Count the rounds of scrapes in which a node reports the figures of all queues."""
         served: list[bool] = []
-        longest_s = oldest_s = 0.0
+        longest_s = 0.0
+        oldest_s = 0.0
         with clients([Job("scatter", cluster.addresses, NAME, self._count)], self._profiles) as (client,):
             client.start()
             end_s = time.perf_counter() + self._scrape_s
             while not served or time.perf_counter() < end_s:
                 time.sleep(min(SCRAPE_EVERY_S, self._scrape_s))
-                found: dict[str, float] = {}
+                metrics: dict[str, float] = {}
                 for node in cluster.nodes:
                     started_s = time.perf_counter()
-                    found |= scrape_all(node.http) or {}
+                    metrics |= scrape_all(node.http) or {}
                     longest_s = max(longest_s, time.perf_counter() - started_s)
-                served.append("plait_queue_backlog_records" in found and not found["plait_unavailable_partitions"])
-                oldest_s = max(oldest_s, found.get("plait_cluster_metrics_age_seconds", 0))
+                served.append(
+                    "plait_queue_backlog_records" in metrics and not metrics["plait_unavailable_partitions"]
+                )
+                oldest_s = max(oldest_s, metrics.get("plait_cluster_metrics_age_seconds", 0))
             client.stop()
             rate = combined_rate([client.wait_result()])
         return Measurement(
@@ -126,7 +130,7 @@ class ScaleSuite:
             client.start()
             done = client.wait_result()
         victim.kill()  # reap the process, which the client has killed
-        (first,) = client.samples
+        (first,) = client.samples  # taken when the publishes that were waiting had succeeded
         yield Measurement(
             what="one node killed, queues with a waiting publish serve",
             measured=first.at_s - done.started_s,

@@ -48,7 +48,9 @@ class ClusterSuite:
 
     def batched(self) -> Iterator[Measurement]:
         """Measure the throughput of several producers, connected to different nodes, on one topic."""
-        sizes, workload, targets = self._sizes, CLUSTER_WORKLOAD, CLUSTER_TARGETS
+        sizes = self._sizes
+        workload = CLUSTER_WORKLOAD
+        targets = CLUSTER_TARGETS
         with brokers(self._folder / "batched", workload.nodes, self._profiles) as cluster:
             what = f"publish, {sizes.producers} producers, {workload.small_bytes} bytes"
             rate, note = self._measure_publish(cluster, workload.small_bytes, sizes.records)
@@ -62,7 +64,8 @@ class ClusterSuite:
 
     def through(self) -> Iterator[Measurement]:
         """Compare publishing directly to the leader with forwarding through another node."""
-        sizes, workload = self._sizes, CLUSTER_WORKLOAD
+        sizes = self._sizes
+        workload = CLUSTER_WORKLOAD
         rates: dict[str, list[float]] = {"direct": [], "through": []}
         with brokers(self._folder / "through", workload.nodes, self._profiles) as cluster:
             cluster.create_topic("through", 1)
@@ -91,7 +94,8 @@ class ClusterSuite:
 
     def failover(self) -> Iterator[Measurement]:
         """Measure the time from killing a node until publishes to all partitions succeed."""
-        kills, workload = self._sizes.kills, CLUSTER_WORKLOAD
+        kills = self._sizes.kills
+        workload = CLUSTER_WORKLOAD
         times: dict[str, list[float]] = {"busy": [], "quiet": []}
         with (
             brokers(self._folder / "failover", workload.nodes, self._profiles) as cluster,
@@ -102,21 +106,22 @@ class ClusterSuite:
                 mode = "quiet" if number % 2 else "busy"
                 times[mode].append(self._time_failover(cluster, "failover", BUSY_S if mode == "busy" else 0.0))
                 bar.advance(1)
-        both = [f"{mode} {median(found):.2f} s" for mode, found in times.items() if found]
-        every = times["busy"] + times["quiet"]
+        medians = [f"{mode} {median(seconds):.2f} s" for mode, seconds in times.items() if seconds]
+        all_times = times["busy"] + times["quiet"]
         yield Measurement(
             what=f"publishing again after SIGKILL, median of {kills}",
-            measured=median(every),
+            measured=median(all_times),
             unit="s",
             target=CLUSTER_TARGETS.failover_s,
             at_most=True,
-            note=f"to each of {workload.partitions} partitions; medians: " + ", ".join(both),
+            note=f"to each of {workload.partitions} partitions; medians: " + ", ".join(medians),
         )
-        yield Measurement(what="publishing again after SIGKILL, longest", measured=max(every), unit="s")
+        yield Measurement(what="publishing again after SIGKILL, longest", measured=max(all_times), unit="s")
 
     def join(self) -> Iterator[Measurement]:
         """Measure publish throughput while a fourth node joins."""
-        sizes, workload = self._sizes, CLUSTER_WORKLOAD
+        sizes = self._sizes
+        workload = CLUSTER_WORKLOAD
         with (
             brokers(self._folder / "join", workload.nodes, self._profiles) as cluster,
             Progress("a fourth node joins", None, "") as _,
@@ -154,7 +159,9 @@ class ClusterSuite:
 
     def queues(self) -> Iterator[Measurement]:
         """Measure the creation rate, memory and idle CPU use of many queues."""
-        count, workload, targets = self._sizes.queues, CLUSTER_WORKLOAD, CLUSTER_TARGETS
+        count = self._sizes.queues
+        workload = CLUSTER_WORKLOAD
+        targets = CLUSTER_TARGETS
         with brokers(self._folder / "queues", workload.nodes, self._profiles) as cluster:
             time.sleep(SETTLE_S)
             empty = cluster.memory_bytes()
@@ -200,15 +207,17 @@ class ClusterSuite:
     def _jobs(self, cluster: Brokers, scenario: str, name: str, records: int, record_bytes: int) -> list[Job]:
         """Build one job per producer, assigning nodes round-robin."""
         addresses = [node.address for node in cluster.nodes]
-        each = records // self._sizes.producers
+        records_per_job = records // self._sizes.producers
         return [
-            Job(scenario, addresses[number % len(addresses)], name, each, record_bytes)
+            Job(scenario, addresses[number % len(addresses)], name, records_per_job, record_bytes)
             for number in range(self._sizes.producers)
         ]
 
     def _measure_publish(self, cluster: Brokers, record_bytes: int, records: int) -> tuple[float, str]:
         """Return the median combined publish rate, and a note on its range and CPU cost."""
-        name, rates, costs = f"batched-{record_bytes}", [], []
+        name = f"batched-{record_bytes}"
+        rates = []
+        costs = []
         cluster.create_topic(name, CLUSTER_WORKLOAD.partitions)
         with Progress(f"records of {record_bytes} bytes", self._sizes.rounds, "rounds") as bar:
             for _ in range(self._sizes.rounds):

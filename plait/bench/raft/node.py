@@ -65,8 +65,12 @@ class CountingMachine:
         return ()
 
     def role_changed(self, change: RoleChange) -> None:
-        self._role_counts.leading += change.ready - self.ready
-        self._role_counts.fenced += change.role is Role.FENCED
+        if change.ready and not self.ready:
+            self._role_counts.leading += 1
+        elif self.ready and not change.ready:
+            self._role_counts.leading -= 1
+        if change.role is Role.FENCED:
+            self._role_counts.fenced += 1
         self.ready = change.ready
         self._notify()
 
@@ -148,11 +152,11 @@ class RequestHandlers:
         return {"leading": self._role_counts.leading, "fenced": self._role_counts.fenced}
 
     async def status(self, group: int) -> dict[str, Any]:
-        found = self._groups[group]
+        driver = self._groups[group]
         machine = self._machines[group]
         return {
-            "ready": found.ready,
-            "applied": found.applied_index,
+            "ready": driver.ready,
+            "applied": driver.applied_index,
             "count": machine.count,
             "bytes": machine.bytes,
         }
@@ -167,20 +171,25 @@ class RequestHandlers:
     async def batched(self, group: int, batches: int, in_flight: int) -> dict[str, float]:
         """Propose batches, keeping `in_flight` of them outstanding, until all are applied."""
         payloads = [_batch() for _ in range(DIFFERENT_BATCHES)]
-        driver, machine, size = self._groups[group], self._machines[group], len(payloads[0])
+        driver = self._groups[group]
+        machine = self._machines[group]
+        size = len(payloads[0])
         first = machine.count
         proposed = 0
         started = time.perf_counter()
-        while (done := (machine.count - first) // size) < batches:
+        done = 0
+        while done < batches:
             while proposed < min(done + in_flight, batches):
                 driver.propose(payloads[proposed % DIFFERENT_BATCHES], driver.term)
                 proposed += 1
             await machine.wait_changed()
+            done = (machine.count - first) // size
         return {"entries": batches * size, "seconds": time.perf_counter() - started}
 
     async def single(self, group: int, count: int) -> list[float]:
         """Propose entries one at a time and return the latency of each in seconds."""
-        driver, machine = self._groups[group], self._machines[group]
+        driver = self._groups[group]
+        machine = self._machines[group]
         proposal = [Proposal(KIND, 0, 0, bytes(RAFT_WORKLOAD.entry_bytes))]
         times = []
         for _ in range(count):
@@ -211,7 +220,8 @@ class RequestHandlers:
         return 0
 
     async def _wait_commit(self, group: int) -> int:
-        driver, machine = self._groups[group], self._machines[group]
+        driver = self._groups[group]
+        machine = self._machines[group]
         proposal = [Proposal(KIND, 0, 0, bytes(RAFT_WORKLOAD.entry_bytes))]
         while True:
             while not driver.ready:

@@ -184,10 +184,10 @@ class Cluster:
         """Call a method on all nodes concurrently and return the results by node ID."""
         responses: dict[int, Any] = {}
 
-        async def one(node: NodeProcess) -> None:
+        async def call_node(node: NodeProcess) -> None:
             responses[node.node] = await node.call(method, timeout_s, **args)
 
-        await self._each(one)
+        await self._each(call_node)
         return {node: responses[node] for node in self.nodes}
 
     async def _connect(self, node: NodeProcess) -> None:

@@ -46,6 +46,7 @@ class RaftSuite:
     async def batched(self) -> list[Measurement]:
         """Measure throughput with several batches in flight."""
         sizes = self._sizes
+        # Both are keyed by the number of nodes.
         rates: dict[int, list[float]] = {1: [], 3: []}
         cpu: dict[int, list[float]] = {1: [], 3: []}
         with Progress("entries in batches", 2 * sizes.rounds, "rounds") as bar:
@@ -73,19 +74,20 @@ class RaftSuite:
     async def single(self) -> list[Measurement]:
         """Measure the commit latency of single entries."""
         sizes = self._sizes
+        # Keyed by the number of nodes. Round 0 only warms up.
         times: dict[int, list[float]] = {1: [], 3: []}
         ratios = []
         with Progress("one entry at a time", 2 * sizes.rounds, "rounds") as bar:
             async with self._pair("single") as pair:
                 for number in range(sizes.rounds + 1):
-                    now: dict[int, list[float]] = {}
+                    this_round: dict[int, list[float]] = {}
                     for size, (_, leader) in pair.items():
-                        now[size] = await leader.call("single", group=GROUP, count=sizes.singles)
+                        this_round[size] = await leader.call("single", group=GROUP, count=sizes.singles)
                         bar.advance(1 if number else 0)
                     if number:
-                        ratios.append(median(now[3]) / median(now[1]))
-                        for size, found in now.items():
-                            times[size] += found
+                        ratios.append(median(this_round[3]) / median(this_round[1]))
+                        for size, latencies in this_round.items():
+                            times[size] += latencies
         return [
             *_times("one entry, single node", times[1]),
             *_times("one entry, three nodes", times[3]),
@@ -101,7 +103,8 @@ class RaftSuite:
 
     async def idle(self) -> list[Measurement]:
         """Measure the CPU and memory use of idle groups."""
-        count, seconds = self._sizes.groups, self._sizes.idle_s
+        count = self._sizes.groups
+        seconds = self._sizes.idle_s
         with Progress(f"{count:,} idle groups", None, "") as _:
             async with cluster(self._folder / "idle", 3, self._profiles) as three:
                 await trio.sleep(SETTLE_S)
@@ -170,11 +173,18 @@ class RaftSuite:
             async with cluster(self._folder / "failover", 3, self._profiles) as three:
                 await three.call("open", ELECTION_TIMEOUT_S, first=GROUP, count=1, nodes=[1, 2, 3])
                 for number in range(kills + pauses):
-                    mode = "paused" if number >= kills else ("busy", "asleep")[number % 2]
+                    if number >= kills:
+                        mode = "paused"
+                    elif number % 2 == 0:
+                        mode = "busy"
+                    else:
+                        mode = "asleep"
                     times[mode].append(await _time_failover(three, mode))
                     bar.advance(1)
         killed = times["busy"] + times["asleep"]
-        both = [f"{mode} {median(found):.2f} s" for mode, found in times.items() if found and mode != "paused"]
+        medians = [
+            f"{mode} {median(seconds):.2f} s" for mode, seconds in times.items() if seconds and mode != "paused"
+        ]
         return [
             Measurement(
                 what=f"leader replaced after SIGKILL, median of {kills}",
@@ -182,7 +192,7 @@ class RaftSuite:
                 unit="s",
                 target=RAFT_TARGETS.failover_s,
                 at_most=True,
-                note="until a proposal succeeds; medians: " + ", ".join(both),
+                note="until a proposal succeeds; medians: " + ", ".join(medians),
             ),
             Measurement(what="leader replaced after SIGKILL, longest", measured=max(killed), unit="s"),
             Measurement(
@@ -202,9 +212,9 @@ class RaftSuite:
             cluster(self._folder / f"{name}-3", 3, profiles) as three,
         ):
             leaders = {}
-            for each in (one, three):
-                await each.call("open", first=GROUP, count=1, nodes=list(each.nodes))
-                leaders[len(each.nodes)] = each, await _leader(each)
+            for nodes in (one, three):
+                await nodes.call("open", first=GROUP, count=1, nodes=list(nodes.nodes))
+                leaders[len(nodes.nodes)] = nodes, await _leader(nodes)
             yield leaders
             await _check_replicas_agree(three)
 
@@ -230,10 +240,10 @@ async def _time_failover(three: Cluster, mode: str) -> float:
         else:
             nursery.start_soon(_trickle, leader)
             await trio.sleep(BUSY_S)
-        found: list[int] = []
+        commit_times_ns: list[int] = []
         replaced = trio.Event()
         for node in others:
-            nursery.start_soon(_wait_commit, node, found, replaced)
+            nursery.start_soon(_wait_commit, node, commit_times_ns, replaced)
         for node in others:
             await node.call("role_counts")  # a round trip, so that `wait_commit` has started
         started = time.monotonic_ns()
@@ -246,7 +256,7 @@ async def _time_failover(three: Cluster, mode: str) -> float:
     for node in others:
         await node.call("cancel_wait")
     await _restore_node(three, leader, mode)
-    return (found[0] - started) / 1e9
+    return (commit_times_ns[0] - started) / 1e9
 
 
 async def _restore_node(three: Cluster, former: NodeProcess, mode: str) -> None:
@@ -265,8 +275,8 @@ async def _trickle(leader: NodeProcess) -> None:
         await leader.call("trickle", ELECTION_TIMEOUT_S, group=GROUP)
 
 
-async def _wait_commit(node: NodeProcess, found: list[int], replaced: trio.Event) -> None:
-    found.append(await node.call("wait_commit", FAILOVER_TIMEOUT_S, group=GROUP))
+async def _wait_commit(node: NodeProcess, commit_times_ns: list[int], replaced: trio.Event) -> None:
+    commit_times_ns.append(await node.call("wait_commit", FAILOVER_TIMEOUT_S, group=GROUP))
     replaced.set()
 
 
@@ -285,8 +295,8 @@ async def _wait_leaders(nodes: Cluster, count: int) -> None:
     leading = 0
     with trio.move_on_after(ELECTION_TIMEOUT_S):
         while True:
-            found = await nodes.call("role_counts", ELECTION_TIMEOUT_S)
-            leading = sum(counts["leading"] for counts in found.values())
+            by_node = await nodes.call("role_counts", ELECTION_TIMEOUT_S)
+            leading = sum(counts["leading"] for counts in by_node.values())
             if leading >= count:
                 return
             await trio.sleep(POLL_S)

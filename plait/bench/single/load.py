@@ -112,7 +112,8 @@ async def read(client: Client, job: Job) -> Result:
     """Read a topic from beginning to end with one reader."""
     topic = await client.topic(job.name)
     watch = Stopwatch(job.broker_pid)
-    count = size_bytes = 0
+    count = 0
+    size_bytes = 0
     async for message in topic.read(to_end=True):
         count += 1
         size_bytes += len(message.value)
@@ -238,7 +239,8 @@ async def sync(client: Client, job: Job) -> Result:
         os.close(descriptor)
         os.unlink(job.probe_file)
     result = watch.end(job.records)
-    result.publish_median_s, result.sync_median_s = median(published), median(synced)
+    result.publish_median_s = median(published)
+    result.sync_median_s = median(synced)
     return result
 
 

@@ -29,10 +29,11 @@ WARM_UP_S = 1.5
 """Lets the flood spend the burst that a quota allows."""
 RECORD_BYTES = 100
 FLOODS = {"quiet": 0, "flood under a quota": WORKLOAD.quota_bytes_per_s, "flood without a quota": None}
+"""The flooding user's quota in each kind of round, in bytes per second. 0 means no flood, and None no limit."""
 
 
 def measure_quota(folder: Path, scale: float) -> Iterator[Measurement]:
-    """Alternates the rounds to reduce noise. Raises BrokerFailed."""
+    """Measure the p99 latency for each of FLOODS, in alternating rounds to reduce noise. Raises BrokerFailed."""
     folder.mkdir()
     password = secrets.token_hex(16)
     (folder / "password").write_text(password)
@@ -46,19 +47,22 @@ def measure_quota(folder: Path, scale: float) -> Iterator[Measurement]:
             admin.create_user(user, password)
             admin.grant(user, write=user, configure=user)
         # A flood without a quota comes last, because the disk is busy long after it.
-        for label in sorted([*FLOODS] * WORKLOAD.quota_rounds, key=lambda each: FLOODS[each] is None):
+        rounds = ["quiet", "flood under a quota"] * WORKLOAD.quota_rounds
+        rounds += ["flood without a quota"] * WORKLOAD.quota_rounds
+        for label in rounds:
             limit = FLOODS[label]
             admin.set_quota("user", "flood", publish_bytes_per_s=limit or None)
             flooded = admin.topic("flood")
             with _flooding(broker.address, password, limit != 0):
-                began_s, before = time.perf_counter(), _records(admin)
+                began_s = time.perf_counter()
+                before = _records(admin)
                 count = max(100, round(WORKLOAD.quota_publishes * scale))
                 p99s_ms[label].append(anyio.run(_p99_ms, broker.address, password, count))
                 rates[label].append((_records(admin) - before) / (time.perf_counter() - began_s))
             admin.delete(flooded.name)
-    for label, found in p99s_ms.items():
+    for label, results_ms in p99s_ms.items():
         note = f"the flood stored {median(rates[label]):,.0f} records/s" if FLOODS[label] != 0 else ""
-        yield Measurement(what=f"publish p99, {label}", measured=median(found), unit="ms", note=note)
+        yield Measurement(what=f"publish p99, {label}", measured=median(results_ms), unit="ms", note=note)
     yield Measurement(
         what="p99 with the flood under a quota / quiet",
         measured=median(p99s_ms["flood under a quota"]) / median(p99s_ms["quiet"]),
@@ -69,7 +73,7 @@ def measure_quota(folder: Path, scale: float) -> Iterator[Measurement]:
 
 
 def _records(admin: plait.blocking.Client) -> int:
-    return sum(each["end"] for each in admin.describe("flood").details["partitions_detail"])
+    return sum(partition["end"] for partition in admin.describe("flood").details["partitions_detail"])
 
 
 async def _p99_ms(address: str, password: str, count: int) -> float:
@@ -81,7 +85,8 @@ async def _p99_ms(address: str, password: str, count: int) -> float:
             await topic.publish(bytes(RECORD_BYTES))
             latencies_s.append(time.perf_counter() - began_s)
             await anyio.sleep(INTERVAL_S)
-    return quantiles(latencies_s[1:], n=100)[-1] * 1_000
+    percentiles_s = quantiles(latencies_s[1:], n=100)  # the first publish only warms up
+    return percentiles_s[-1] * 1_000
 
 
 @contextmanager

@@ -146,17 +146,17 @@ class Suite:
                 results.append(
                     self._load("hold", f"{length:,} waiting", name=name, records=records, waiting=length)
                 )
-        middle = {
-            length: sorted(results, key=lambda each: each.rate)[len(results) // 2]
+        median_runs = {
+            length: sorted(results, key=lambda result: result.rate)[len(results) // 2]
             for length, results in done.items()
         }
-        for length, result in middle.items():
+        for length, result in median_runs.items():
             yield Measurement(
                 what=f"queue held at {length:,}", measured=result.rate, unit="lease+ack/s", note=_cpu(result)
             )
         yield Measurement(
             what="speed with the long backlog / the short",
-            measured=middle[waiting].rate / middle[WORKLOAD.short_backlog].rate,
+            measured=median_runs[waiting].rate / median_runs[WORKLOAD.short_backlog].rate,
             unit="",
             target=TARGETS.backlog_speed,
         )
@@ -207,6 +207,7 @@ class Suite:
         return memory_bytes(self._running().pid) / MB
 
     def _records(self, records: int) -> int:
+        """Apply --scale to a record count, and round it to whole sets of payloads."""
         return max(WORKLOAD.values, round(records * self._scale / WORKLOAD.values) * WORKLOAD.values)
 
     def _name(self, what: str) -> str:
@@ -215,10 +216,12 @@ class Suite:
     def _load(
         self, scenario: str, label: str, *, name: str, records: int, waiting: int = 0, probe_file: str = ""
     ) -> Result:
-        server, pid = self._server, 0
+        server = self._server
+        pid = 0
         if not server:
             broker = self._running()
-            server, pid = broker.address, broker.pid
+            server = broker.address
+            pid = broker.pid
         job = Job(scenario, server, name, records, waiting=waiting, broker_pid=pid, probe_file=probe_file)
         command = [sys.executable, "-m", "plait.bench.single.load", msgspec.json.encode(job).decode()]
         if self._profiles is not None:
@@ -259,7 +262,8 @@ def _cpu(done: Result) -> str:
     """Describe the CPU use of the broker and the client."""
     if not done.seconds or not done.broker_cpu_s:
         return ""
-    broker, client = done.broker_cpu_s, done.client_cpu_s
+    broker = done.broker_cpu_s
+    client = done.client_cpu_s
     return (
         f"broker {broker / done.records * 1e6:.2f} us a record ({broker / done.seconds:.0%} of a core), "
         f"client {client / done.records * 1e6:.2f} us ({client / done.seconds:.0%})"

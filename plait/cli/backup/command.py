@@ -50,14 +50,14 @@ KeyFile = Annotated[str | None, Parameter(env_var="PLAIT_ARCHIVE_KEY_FILE", meta
 
 
 def cluster_of(client: Client) -> Cluster:
+    """Return the interface that sends backup operations over this client's connection."""
     connection = client._connection
     if not connection.supports(FEATURE_CUTS):
         raise Unavailable(NOT_UPGRADED)
 
     async def send(operation: bytes) -> Buffer:
-        return (
-            await connection.request(lambda: Backup(0), Ok, payload=[operation], response_s=RESPONSE_S)
-        ).payload
+        response = await connection.request(lambda: Backup(0), Ok, payload=[operation], response_s=RESPONSE_S)
+        return response.payload
 
     return Cluster(send)
 
@@ -99,10 +99,15 @@ def print_summary(options: Options, verb: str, manifest: Manifest, **fields: obj
         return
     counts = [(manifest.counts.get(key, 0), word) for key, word in COUNTED.items()]
     listing = ", ".join(plural(count, word) for count, word in counts if count)
-    name = f"backup {manifest.id}" if manifest.format == FORMAT else f"checkpoint {int(manifest.id[8:], 16)}"
+    is_directory = manifest.format == FORMAT
+    if is_directory:
+        name = f"backup {manifest.id}"
+    else:
+        number = int(manifest.id[8:], 16)  # a checkpoint's id ends with its number, in hexadecimal
+        name = f"checkpoint {number}"
     print_line(f"{verb} {name} of {manifest.started}: {listing or 'the cluster was empty'}")
     if manifest.omitted:
-        which = "" if manifest.format == FORMAT else "latest "
+        which = "" if is_directory else "latest "
         print_line(f"the backup lacks the {which}messages of {abridged(manifest.omitted)}")
 
 

@@ -1,6 +1,7 @@
-"""The requests that list a backup's entries before feature level 8.
+"""Lists the definitions, offsets and Redis strings of a cluster below feature level 8 (before version 0.3).
 
-They return CBOR items. Encoding a typed entry would add fields that the cluster's own version cannot restore.
+The entries stay untyped, as decoded from CBOR. Converting them to today's typed entries would add fields that the
+cluster's own version cannot restore.
 """
 
 from __future__ import annotations
@@ -31,13 +32,17 @@ async def list_definitions(connection: Connection) -> tuple[list[object], list[O
     except BadRequest:  # version 0.1.0 has no such field, and its strings fit in the definitions
         response = await connection.request(lambda: BackupDefinitions(0), Ok)
         is_paged = False
-    return decode_items(response.payload), [Omitted(*fields) for fields in response.fields[0]], is_paged
+    definitions = decode_items(response.payload)
+    unavailable = [Omitted(*fields) for fields in response.fields[0]]
+    return definitions, unavailable, is_paged
 
 
 async def list_pages(
     connection: Connection, kind: type[BackupOffsets | BackupStrings]
 ) -> AsyncGenerator[object, None]:
-    part, after = 0, ""
+    """Yield the entries of all pages. Each response gives the next cursor, whose `part` is negative at the end."""
+    part = 0
+    after = ""
     while part >= 0:
         response = await connection.request(partial(kind, 0, part, after), Ok)
         part, after = response.fields
@@ -47,5 +52,7 @@ async def list_pages(
 
 def unfinished_restore(definitions: list[Entry]) -> str:
     """Return the id of the backup that a cluster is being restored from, or ""."""
-    names = topics_of(definitions)
-    return next((name.removeprefix(MARKER_PREFIX) for name in names if is_restore_marker(name)), "")
+    for name in topics_of(definitions):
+        if is_restore_marker(name):  # a topic that exists only during a restore
+            return name.removeprefix(MARKER_PREFIX)
+    return ""

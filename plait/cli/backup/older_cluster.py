@@ -1,4 +1,7 @@
-"""Copies a cluster that is below feature level 8 to a backup directory, one partition after another."""
+"""Copies a cluster that is below feature level 8 to a backup directory, one partition after another.
+
+Such a cluster has nodes before version 0.3, which cannot take a consistent snapshot of all partitions.
+"""
 
 from __future__ import annotations
 
@@ -45,7 +48,7 @@ PARTITION_ATTEMPTS = 10
 
 
 async def copy_older_cluster(connection: Connection, directory: Path, *, skip_unavailable: bool) -> Manifest:
-    """Raises PlaitError or OSError, and then leaves no files."""
+    """Write a backup, and return its manifest. Raises PlaitError or OSError, and then leaves no files."""
     started = format_now()
     cluster_id = connection.cluster_id
     items, unavailable, is_paged = await list_definitions(connection)
@@ -72,7 +75,7 @@ async def copy_older_cluster(connection: Connection, directory: Path, *, skip_un
                 if _topic_of(entry) not in deleted:
                     write_item(file, item)
                     counts[entry.type] += 1
-            if is_paged and (STRINGS_TOPIC, 0) not in copier.omitted:
+            if is_paged and (STRINGS_TOPIC, 0) not in copier.omitted:  # Redis strings are listed separately
                 async for item in list_pages(connection, BackupStrings):
                     write_item(file, item)
                     counts["string"] += 1
@@ -93,6 +96,7 @@ class _Copier:
         self._cluster_id = cluster_id
         self._skip_unavailable = skip_unavailable
         self.omitted: dict[tuple[str, int], Omitted] = {}
+        """The partitions that the backup leaves out, by name and number."""
 
     def omit(self, partitions: list[Omitted]) -> None:
         check_omitted(partitions, self._skip_unavailable)
@@ -117,7 +121,7 @@ class _Copier:
     async def _copy_topic(self, topic: TopicEntry, file: BinaryIO, progress: Progress) -> list[Section]:
         name = topic.name
         sections = []
-        pinned = PinnedName(name, self._cluster_id, topic.id).encode()
+        pinned = PinnedName(name, self._cluster_id, topic.id).encode()  # does not match a recreated topic
         for number in range(topic.settings["partitions"]):
             if (name, number) in self.omitted:
                 progress.advance(1)
@@ -128,13 +132,16 @@ class _Copier:
             except (TimedOut, Unavailable, OutcomeUnknown):
                 file.truncate(file.seek(start_bytes))
                 _, unavailable, _ = await list_definitions(self._connection)  # raises if the whole cluster is down
-                found = (
-                    partition
-                    for partition in unavailable
-                    if (partition.name, partition.partition) == (name, number)
-                )
-                self.omit([next(found, Omitted(name, number, []))])
+                self.omit([_describe_omitted(name, number, unavailable)])
         return sections
+
+
+def _describe_omitted(name: str, number: int, unavailable: list[Omitted]) -> Omitted:
+    """Return the cluster's own description of a partition that could not be read, or else a bare one."""
+    for partition in unavailable:
+        if partition.name == name and partition.partition == number:
+            return partition
+    return Omitted(name, number, [])
 
 
 async def _copy_partition(

@@ -37,20 +37,33 @@ def sources_first(entries: list[Entry]) -> list[TopicEntry]:
     for entry in entries:
         if isinstance(entry, ExchangeEntry):
             targets["exchange", entry.name] += alternate_nodes
-    seen: set[Node] = set()
-    finished: list[Node] = []
-    stack: list[tuple[Node, Iterator[Node]]] = [(("", ""), reversed(topics))]
-    while stack:
-        node = next((target for target in stack[-1][1] if target not in seen), None)
-        if node is None:
-            finished.append(stack.pop()[0])
-        else:
-            seen.add(node)
-            stack.append((node, iter(targets[node])))
+    finished = _postorder(reversed(topics), targets)
     return [topics[node] for node in reversed(finished) if node in topics]
 
 
+def _postorder(roots: Iterator[Node], targets: dict[Node, list[Node]]) -> list[Node]:
+    """Search depth first, and list each node after those that it leads to. A chain may be too long to recurse."""
+    seen: set[Node] = set()
+    finished: list[Node] = []
+    for root in roots:
+        if root in seen:
+            continue
+        seen.add(root)
+        stack = [(root, iter(targets[root]))]
+        while stack:
+            node, remaining = stack[-1]
+            target = next(remaining, None)
+            if target is None:
+                stack.pop()
+                finished.append(node)
+            elif target not in seen:
+                seen.add(target)
+                stack.append((target, iter(targets[target])))
+    return finished
+
+
 def _edges(entry: Entry) -> Iterator[tuple[Node, Node]]:
+    """Yield (source, target) for each way in which a definition lets messages move."""
     match entry:
         case QueueEntry():
             yield from _dead_letter_edges(entry.name, entry.settings | (entry.policy_dead_letter or {}))
@@ -74,5 +87,6 @@ def _dead_letter_edges(name: str, settings: dict[str, Any]) -> Iterator[tuple[No
     if settings.get("dead_letter_exchange"):
         yield source, ("exchange", settings["dead_letter_exchange"])
     elif routing_key:  # the default exchange, in the queue's namespace
+        # The part before a dot may or may not be a namespace, so both readings get an edge.
         yield source, ("queue", routing_key)
         yield source, ("queue", f"{name.partition('.')[0]}.{routing_key}")

@@ -33,7 +33,9 @@ class PartitionExport:
         self._connection = connection
         export_id = f"{connection.environment.random.getrandbits(128):032x}"
         self._export = name, partition, export_id
-        self._offset = self._position = 0
+        # The cursor of the next page, which each response gives.
+        self._offset = 0
+        self._position = 0
         self._is_complete = False
 
     async def read(self) -> Page | None:
@@ -48,5 +50,5 @@ class PartitionExport:
             if error.interrupted:
                 raise ExportInterrupted(error.message) from None
             raise
-        self._offset, self._position, self._is_complete, records, self.records = response.fields
-        return Page(bytes(response.payload), records)
+        self._offset, self._position, self._is_complete, page_records, self.records = response.fields
+        return Page(bytes(response.payload), page_records)

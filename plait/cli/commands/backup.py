@@ -1,4 +1,7 @@
-"""`plait backup`."""
+"""`plait backup`: write one full copy to a directory, or add checkpoints to an archive.
+
+An archive is an incremental backup at a URL. Each of its numbered checkpoints is a state that can be restored.
+"""
 
 from __future__ import annotations
 
@@ -44,7 +47,8 @@ from plait.wire.errors import NotFound
 from plait.wire.native.features import FEATURE_CUTS
 from plait.wire.plural import plural
 
-INTERVAL_MS, INTERVAL_MS_MIN = 60_000, 100
+INTERVAL_MS = 60_000
+INTERVAL_MS_MIN = 100
 KEEP_MS = 7 * 86_400_000
 NOT_GIVEN = -1
 DURATION_MS_MAX = 1 << 42
@@ -108,9 +112,10 @@ def backup(
             return usage_error(f"only an archive has checkpoints and a key; pass a URL: {path.resolve().as_uri()}")
         return _copy(options, path, skip_unavailable)
     try:
-        periods = _periods(follow, interval, keep)
+        interval_ms, keep_ms = _periods(follow, interval, keep)
         url = check_url(directory)
-        settings = ArchiveSettings(url, read_key(key_file), *periods, skip_unavailable, takes_over=take_over)
+        key = read_key(key_file)
+        settings = ArchiveSettings(url, key, interval_ms, keep_ms, skip_unavailable, takes_over=take_over)
         destination = None if copy_to is None else check_url(copy_to)
     except BackupInvalid as error:
         return usage_error(error.message)
@@ -131,8 +136,8 @@ def _periods(follow: bool, interval_ms: int | None, keep_ms: int | None) -> tupl
     if keep_ms == NOT_GIVEN:
         keep_ms = KEEP_MS if follow else None
     if interval_ms is None:
-        return INTERVAL_MS if follow else 0, keep_ms
-    if not INTERVAL_MS_MIN <= interval_ms <= DURATION_MS_MAX:
+        interval_ms = INTERVAL_MS if follow else 0  # 0 asks for a single checkpoint
+    elif not INTERVAL_MS_MIN <= interval_ms <= DURATION_MS_MAX:
         raise BackupInvalid(f"--interval must be from {INTERVAL_MS_MIN}ms to 100 years")
     return interval_ms, keep_ms
 
@@ -168,11 +173,17 @@ async def _archive(options: Options, settings: ArchiveSettings, client: Client) 
     archiver = Archiver(cluster_of(client), Store(settings.url), settings, Random())
     archiver.on_checkpoint = partial(print_checkpoint, options, "wrote")
     archiver.on_problem = warn
-    await (archiver.follow() if settings.interval_ms else archiver.write_single())
+    if settings.interval_ms:
+        await archiver.follow()
+    else:
+        await archiver.write_single()
 
 
 async def _copy_archives(options: Options, settings: ArchiveSettings, url: str) -> None:
-    """Copy every cluster's folder, because a restored topic may use that of its source."""
+    """Copy the archive of every cluster under the URL.
+
+    A restored topic may still read its old records from the archive of the cluster that it came from.
+    """
     sources = await archives_in(Store(settings.url), settings.key)
     store = Store(url.removesuffix(f"/{sources[0].cluster_id}"))
     pairs = [(source, Archive(store, source.cluster_id, settings.key)) for source in sources]
@@ -188,7 +199,8 @@ async def _copy_archives(options: Options, settings: ArchiveSettings, url: str) 
 
 
 async def _forget(options: Options, settings: ArchiveSettings, client: Client) -> None:
-    if settings.url not in [each["url"] for each in (await client.cluster_status()).get("archives", ())]:
+    status = await client.cluster_status()
+    if settings.url not in [archive["url"] for archive in status.get("archives", ())]:
         raise NotFound(f"`plait cluster status` shows no archive {settings.url}; nothing was changed")
     await cluster_of(client).run(ReportArchive(settings.url, "forgotten"))
     emit(options, {"forgotten": settings.url}, f"the status no longer shows {settings.url}; nothing was deleted")
@@ -196,17 +208,21 @@ async def _forget(options: Options, settings: ArchiveSettings, client: Client) -
 
 async def _list(options: Options, settings: ArchiveSettings) -> None:
     damage: list[str] = []
-    found = {each.url: await _rows(each, damage) for each in await archives_in(Store(settings.url), settings.key)}
+    archives = await archives_in(Store(settings.url), settings.key)
+    rows_by_url = {archive.url: await _rows(archive, damage) for archive in archives}
     if options.json:
-        print_json([row for rows in found.values() for row in rows])
-    for url, rows in () if options.json else found.items():
-        print_table(rows, COLUMNS, url)
+        print_json([row for rows in rows_by_url.values() for row in rows])
+    else:
+        for url, rows in rows_by_url.items():
+            print_table(rows, COLUMNS, url)
     if damage:
         raise Damaged(abridged(damage))
 
 
 async def _rows(archive: Archive, damage: list[str]) -> list[dict[str, Any]]:
-    rows, errors = {}, {}
+    """Return a row for each readable checkpoint, and add the errors of the others to `damage`."""
+    rows = {}
+    errors = {}
 
     async def read(number: int) -> None:
         try:
@@ -215,7 +231,8 @@ async def _rows(archive: Archive, damage: list[str]) -> list[dict[str, Any]]:
             errors[number] = error.finding
 
     numbers = await archive.numbers()
-    await for_each({*numbers, *(each + 1 for each in numbers[:-1])}, read, READS_IN_FLIGHT)
+    successors = [number + 1 for number in numbers[:-1]]  # reading these too reports any gap in the numbers
+    await for_each({*numbers, *successors}, read, READS_IN_FLIGHT)
     first = await archive.first_number() if errors else 0  # some may have expired meanwhile
     damage += [errors[number] for number in sorted(errors) if number >= first]
     return [rows[number] for number in sorted(rows)]

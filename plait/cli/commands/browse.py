@@ -88,7 +88,8 @@ def show_messages(
         async def page(limit: int, after: str | None) -> Page[PeekedMessage]:
             return await target.peek(limit, order="delivery", state=state, after=after, **filters)
 
-        print_page(*await _fetch_pages(page, flags.limit, flags.after), flags, options)
+        messages, cursor = await _fetch_pages(page, flags.limit, flags.after)
+        print_page(messages, cursor, flags, options)
 
     return with_client(options, work)
 
@@ -121,9 +122,9 @@ async def show_pending(client: Client, open_target: OpenTarget, flags: PendingOp
             limit, consumer=flags.consumer, idle_s=idle_s, partition=flags.partition, after=after
         )
 
-    found, cursor = await _fetch_pages(page, flags.max_, flags.after)
-    found.sort(key=lambda each: (each.consumer, each.partition, each.first))
-    rows = [_pending_row(each) for each in found]
+    ranges, cursor = await _fetch_pages(page, flags.max_, flags.after)
+    ranges.sort(key=lambda leased: (leased.consumer, leased.partition, leased.first))
+    rows = [_pending_row(leased) for leased in ranges]
     if options.json:
         print_json({"pending": rows, "after": cursor})
         return
@@ -156,27 +157,27 @@ async def show_trace(
 ) -> None:
     """Run `trace` on a queue or shared subscription and return the exit code."""
     target = await open_target(client)
-    found = await target.trace(partition, offset)
+    history = await target.trace(partition, offset)
     if options.json:
-        print_json(asdict(found))
+        print_json(asdict(history))
         return
     rows = [
         {
-            "time": optional_time(each.at_ms),
-            "event": f"{each.what} to {each.queue}" if each.queue else each.what,
-            "consumer": each.consumer or None,
-            "deliveries": each.deliveries or None,
-            "until": optional_time(each.until_ms),
-            "reason": each.why or None,
+            "time": optional_time(event.at_ms),
+            "event": f"{event.what} to {event.queue}" if event.queue else event.what,
+            "consumer": event.consumer or None,
+            "deliveries": event.deliveries or None,
+            "until": optional_time(event.until_ms),
+            "reason": event.why or None,
         }
-        for each in found.events
+        for event in history.events
     ]
-    if found.published_ms is not None:
-        rows.insert(0, {"time": optional_time(found.published_ms), "event": "published"})
-    print_line(f"message {offset} of {name}, partition {partition}: {found.state}")
+    if history.published_ms is not None:
+        rows.insert(0, {"time": optional_time(history.published_ms), "event": "published"})
+    print_line(f"message {offset} of {name}, partition {partition}: {history.state}")
     if rows:
         print_table(rows, TRACE_COLUMNS)
-    for line in history_gaps(found):
+    for line in history_gaps(history):
         print_line(line)
     if message := await read_message(MessageSource(client, target), partition, offset):
         print("", *describe_content(message.record), sep="\n")
@@ -186,13 +187,13 @@ def _queue(name: str) -> OpenTarget:
     return lambda client: client.queue(name, create=False)
 
 
-def history_gaps(found: Trace) -> list[str]:
+def history_gaps(history: Trace) -> list[str]:
     """Return notices about parts of the message's history that the broker no longer has."""
-    published_ms = found.published_ms or 0
-    if published_ms < found.known_since_ms:
-        return [f"history before {optional_time(found.known_since_ms)} is no longer available"]
-    if published_ms < found.acks_since_ms and found.state == "gone":
-        return [f"acknowledgements before {optional_time(found.acks_since_ms)} are no longer available"]
+    published_ms = history.published_ms or 0
+    if published_ms < history.known_since_ms:
+        return [f"history before {optional_time(history.known_since_ms)} is no longer available"]
+    if published_ms < history.acks_since_ms and history.state == "gone":
+        return [f"acknowledgements before {optional_time(history.acks_since_ms)} are no longer available"]
     return []
 
 
@@ -200,14 +201,14 @@ async def _fetch_pages(
     page: Callable[[int, str | None], Awaitable[Page[T]]], limit: int, after: str | None
 ) -> tuple[list[T], str | None]:
     """Fetch up to `limit` items page by page. Return the items and the next cursor."""
-    found: list[T] = []
+    items: list[T] = []
     while True:
-        result = await page(limit - len(found), after)
-        found += result.items
+        result = await page(limit - len(items), after)
+        items += result.items
         after = result.after
-        if after is None or len(found) >= limit:
+        if after is None or len(items) >= limit:
             warn_left_out(result.unavailable)
-            return found, after
+            return items, after
 
 
 def _pending_row(leased: PendingRange) -> dict[str, Any]:

@@ -25,6 +25,8 @@ COLUMNS = (
 LAGGING_COLUMNS = ("partition", "leader", "lagging_on", "lag_entries", "state")
 UNHEALTHY_COLUMNS = ("partition", "problem", "replicas", "in_sync", "wanted")
 MOVE_COLUMNS = ("partition", "leaves", "replicas", "why")
+MIB = 1 << 20
+GIB = 1 << 30
 NONE = "none"
 SETTING_COLUMNS = ("name", "value", "default", "unit", "description")
 
@@ -33,33 +35,33 @@ SETTING_COLUMNS = ("name", "value", "default", "unit", "description")
 @connected
 async def status(client: Client, *, options: Options = DEFAULT_OPTIONS) -> None:
     """Show each node's state, load and backlog, and the partitions that lack a leader or replicas."""
-    found = await client.cluster_status()
+    report = await client.cluster_status()
     if options.json:
-        print_json(found)
+        print_json(report)
         return
-    nodes = found["nodes"]
-    leader = f"led by node {found['catalogue_leader']}" if found["catalogue_leader"] else "has no leader"
-    title = f"cluster {found['cluster_id']}, catalogue {leader}"
-    if coordinators := found.get("coordinators"):
+    nodes = report["nodes"]
+    leader = f"led by node {report['catalogue_leader']}" if report["catalogue_leader"] else "has no leader"
+    title = f"cluster {report['cluster_id']}, catalogue {leader}"
+    if coordinators := report.get("coordinators"):
         title += f", {plural(coordinators, 'coordinator')}"
     columns = (*COLUMNS, "rack") if any(node.get("rack") for node in nodes) else COLUMNS
     print_table([_node_row(node) for node in nodes], columns, title)
     for node in nodes:
         if shards := node.get("shards"):
             print_line(f"node {node['node']} has shards: {', '.join(map(_describe_shard, shards))}")
-    lagging = [_lag_row(node, each) for node in nodes for each in node.get("lagging", ())]
+    lagging = [_lag_row(node, replica) for node in nodes for replica in node.get("lagging", ())]
     if lagging:
         print()
         print_table(lagging, LAGGING_COLUMNS)
-    _print_unhealthy(found)
-    _print_moves(found)
-    _print_missing(found)
-    _print_archives(found)
-    for mirror in found.get("mirrors", ()):
+    _print_unhealthy(report)
+    _print_moves(report)
+    _print_missing(report)
+    _print_archives(report)
+    for mirror in report.get("mirrors", ()):
         names = plural(mirror["names"], "name")
         line = f"mirror {mirror['direction']} {mirror['url']}: {names}, lag {mirror['lag']:,}"
         print_line(f"{line}; {mirror['problem']}" if mirror["problem"] else line)
-    if found.get("restoring") and not found["archives"]:
+    if report.get("restoring") and not report["archives"]:
         print_line("a restore is incomplete; if `plait restore` has stopped, run it again")
     for node in nodes:
         for reason in node.get("not_ready", ()):
@@ -109,22 +111,27 @@ def set_(setting: str, /, *more: str, dry_run: DryRun = False, options: Options 
     return with_client(options, work)
 
 
-def _show_settings(found: Sequence[Mapping[str, Any]], options: Options, only: Collection[str] = ()) -> None:
-    chosen = [each for each in found if not only or each["name"] in only]
+def _show_settings(settings: Sequence[Mapping[str, Any]], options: Options, only: Collection[str] = ()) -> None:
+    chosen = [setting for setting in settings if not only or setting["name"] in only]
     if options.json:
         print_json(chosen)
     else:
-        print_table([setting_row(each) for each in chosen], SETTING_COLUMNS)
+        print_table([setting_row(setting) for setting in chosen], SETTING_COLUMNS)
+
+
+def _format_nodes(node_ids: Sequence[int]) -> str | None:
+    return ",".join(map(str, node_ids)) or None
 
 
 def _print_unhealthy(status: Mapping[str, Any]) -> None:
     rows = [
         {
-            **each,
-            "problem": ", ".join(each["problems"]),
-            **{name: ",".join(map(str, each[name])) or None for name in ("replicas", "in_sync")},
+            **partition,
+            "problem": ", ".join(partition["problems"]),
+            "replicas": _format_nodes(partition["replicas"]),
+            "in_sync": _format_nodes(partition["in_sync"]),
         }
-        for each in status.get("unhealthy", ())
+        for partition in status.get("unhealthy", ())
     ]
     if not rows:
         return
@@ -138,8 +145,7 @@ def _print_unhealthy(status: Mapping[str, Any]) -> None:
 def _print_moves(status: Mapping[str, Any]) -> None:
     rows = []
     for move in status.get("moves", ()):
-        nodes = {name: ",".join(map(str, move[name])) or None for name in ("leaves", "replicas")}
-        rows.append(move | nodes)
+        rows.append(move | {"leaves": _format_nodes(move["leaves"]), "replicas": _format_nodes(move["replicas"])})
     if rows:
         print()
         print_table(rows, MOVE_COLUMNS, f"moving partitions: {status['moving']:,}; {len(rows)} listed")
@@ -158,13 +164,18 @@ def _print_missing(status: Mapping[str, Any]) -> None:
 
 
 def _print_archives(status: Mapping[str, Any]) -> None:
-    for each in status.get("archives", ()):
-        age = _format_uptime(each["age_ms"] // 1_000)
-        state = (
-            f"checkpoint {each['checkpoint']} is {age} old" if each["checkpoint"] else f"no checkpoint for {age}"
-        )
-        notes = [state + (" (late)" if each["late"] else ""), *filter(None, [each["error"]])]
-        print_line(f"{'standby of' if each['role'] == 'standby' else 'archive'} {each['url']}: {'; '.join(notes)}")
+    for archive in status.get("archives", ()):
+        age = _format_uptime(archive["age_ms"] // 1_000)
+        if archive["checkpoint"]:
+            state = f"checkpoint {archive['checkpoint']} is {age} old"
+        else:
+            state = f"no checkpoint for {age}"
+        if archive["late"]:
+            state += " (late)"
+        if archive["error"]:
+            state += f"; {archive['error']}"
+        role = "standby of" if archive["role"] == "standby" else "archive"
+        print_line(f"{role} {archive['url']}: {state}")
     if paused := status.get("expiry_paused"):
         print_line(
             f"restored queues and topics with paused expiry: {paused:,}; see `plait restore --resume-expiry`"
@@ -195,13 +206,13 @@ def _describe_shard(shard: Mapping[str, Any]) -> str:
     return f"{shard['shard']} is id {shard['node']} ({'leaving, ' if shard.get('leaving') else ''}{state})"
 
 
-def _lag_row(node: Mapping[str, Any], each: Mapping[str, Any]) -> dict[str, Any]:
+def _lag_row(node: Mapping[str, Any], replica: Mapping[str, Any]) -> dict[str, Any]:
     return {
-        "partition": each["partition"],
+        "partition": replica["partition"],
         "leader": node["node"],
-        "lagging_on": each["node"],
-        "lag_entries": each["lag_entries"],
-        "state": each.get("state"),
+        "lagging_on": replica["node"],
+        "lag_entries": replica["lag_entries"],
+        "state": replica.get("state"),
     }
 
 
@@ -209,7 +220,7 @@ def _format_rounded_size(size_bytes: int | None) -> str | None:
     """Format a size, rounded down to whole MiB or GiB."""
     if size_bytes is None:
         return None
-    unit = 1 << 30 if size_bytes >= 10 << 30 else 1 << 20
+    unit = GIB if size_bytes >= 10 * GIB else MIB
     return format_size(size_bytes // unit * unit)
 
 
@@ -220,7 +231,7 @@ def _format_uptime(seconds: int | None) -> str | None:
     parts: list[str] = []
     for unit, size in (("d", 86_400), ("h", 3_600), ("m", 60), ("s", 1)):
         count, seconds = divmod(seconds, size)
-        if count or (parts and len(parts) < 2) or unit == "s":
+        if count or parts or unit == "s":  # leaves out leading zeros
             parts.append(f"{count}{unit}")
         if len(parts) == 2:
             break
@@ -229,16 +240,16 @@ def _format_uptime(seconds: int | None) -> str | None:
 
 def split_settings(texts: Sequence[str]) -> dict[str, str]:
     """Split NAME=VALUE arguments into a dict. Raises ValueError for malformed or repeated ones."""
-    found: dict[str, str] = {}
-    for each in texts:
-        name, equals, text = each.partition("=")
+    settings: dict[str, str] = {}
+    for argument in texts:
+        name, equals, text = argument.partition("=")
         name = name.strip().replace("-", "_")
         if not equals or not name:
-            raise ValueError(f"expected NAME=VALUE, or NAME= to restore the default, got {each!r}")
-        if name in found:
+            raise ValueError(f"expected NAME=VALUE, or NAME= to restore the default, got {argument!r}")
+        if name in settings:
             raise ValueError(f"setting {name} is given twice; remove one")
-        found[name] = text.strip()
-    return found
+        settings[name] = text.strip()
+    return settings
 
 
 def parse_settings(
@@ -249,7 +260,7 @@ def parse_settings(
     `known` is the broker's list of settings, which supplies the units. Unknown names are passed through so that
     the broker can suggest the closest match.
     """
-    units = {each["name"]: each["unit"] for each in known}
+    units = {setting["name"]: setting["unit"] for setting in known}
     values = {name: _parse_value(name, text, units.get(name, "")) for name, text in texts.items() if text}
     return values, [name for name, text in texts.items() if not text]
 

@@ -69,7 +69,8 @@ def consume(
         return usage_error(str(error))
 
     async def work(client: Client) -> None:
-        printer, to_end = Printer(max_, options.json), not follow and max_ is None
+        printer = Printer(max_, options.json)
+        to_end = not follow and max_ is None
         kind = (await client._look_up(target)).kind
         unsupported = (
             flags_given(consumer_flags) if kind == "topic" else [*flags_given(reading), *flags_given(filters)]
@@ -88,7 +89,7 @@ def consume(
             async with topic.read(partition=reading.partition, to_end=to_end, **read_options) as reader:
                 await printer.print_all(reader)
         elif reading.shared:
-            durable = False if reading.ephemeral or reading.passing else None
+            durable = False if reading.ephemeral or reading.passing else None  # --passing is an alias
             create_options = {"from_": start, "filter": read_options["filter"], "durable": durable}
             await _from_shared(topic, name, create_options, printer, follow=not to_end, ack=not no_ack)
         else:
@@ -131,7 +132,9 @@ class Printer:
 
 
 def _prefetch(printer: Printer, ack: bool) -> int:
-    return min(PREFETCH_RECORDS, printer.remaining or PREFETCH_RECORDS) if ack else 0
+    if not ack:
+        return 0  # the messages are only browsed
+    return min(PREFETCH_RECORDS, printer.remaining or PREFETCH_RECORDS)
 
 
 async def _from_queue(
@@ -171,7 +174,8 @@ async def _browse(consumer: Consumer, target: Browsable, printer: Printer, follo
     attached so that the queue or subscription counts as in use.
     """
     printed: set[tuple[int, int]] = set()
-    limit, after = min(printer.remaining or PREFETCH_RECORDS, PREFETCH_RECORDS), None
+    limit = min(printer.remaining or PREFETCH_RECORDS, PREFETCH_RECORDS)
+    after = None
     async with consumer:
         while True:
             page = await target.peek(limit, order="delivery", after=after)
@@ -181,7 +185,8 @@ async def _browse(consumer: Consumer, target: Browsable, printer: Printer, follo
                     printer.write(message)
                     if printer.done:
                         return
-            if (after := page.after) is None:
+            after = page.after
+            if after is None:
                 with trio.move_on_after(IDLE_CHECK_S):
                     await anext(consumer)  # raises if the consumer was refused
                 if not follow:
@@ -202,7 +207,7 @@ async def _from_consumer(
     """Print and acknowledge messages. Unless `follow` is set, stop when `has_ready` returns False."""
     async with consumer:
         while not printer.done:
-            message = await (anext(consumer) if follow else _next_unless_drained(consumer, has_ready))
+            message = await anext(consumer) if follow else await _next_unless_drained(consumer, has_ready)
             if message is None:
                 return
             try:
@@ -214,7 +219,11 @@ async def _from_consumer(
 
 
 async def _next_unless_drained(consumer: Consumer, has_ready: Callable[[], Awaitable[bool]]) -> Leased | None:
-    """Keep receiving during the check, which may wait for a partition, and overlooks messages in flight."""
+    """Return the next message, or None once the broker has no ready ones.
+
+    The consumer keeps receiving during that check and briefly after it, because the check may wait for a
+    partition, and does not count messages that are on their way here.
+    """
     with trio.move_on_after(IDLE_CHECK_S):
         return await anext(consumer)
     message = None

@@ -77,14 +77,14 @@ def add(
         raise ContextError(f"a context name has up to 100 letters, digits and . _ @ -, got {name!r}")
     if name in load_contexts().contexts and not replace_:
         raise ContextError(f"context {name} exists; pass --replace to replace it")
-    files = [path and os.path.abspath(expand_home(path)) for path in (tls_ca, tls_cert, tls_key)]
+    files = [_absolute(path) for path in (tls_ca, tls_cert, tls_key)]
     try:
         context = _build(server, namespace, user, password_file, *files)
     except BadRequest as error:
         raise ContextError(error.message) from None
     if token_file and context.user:
         raise ContextError("a token names its user; pass either --token-file or a user")
-    context = replace(context, token_file=token_file and os.path.abspath(expand_home(token_file)))
+    context = replace(context, token_file=_absolute(token_file))
     saved = load_contexts()  # again, because a prompt can take long
     saved.contexts[name] = context
     save_contexts(saved)
@@ -107,7 +107,7 @@ def use(name: ContextName = "", /, *, none: Flag = False, json: Flag = False) ->
     json
         Print JSON.
     """
-    if bool(name) == none:
+    if (name and none) or (not name and not none):
         raise ContextError("pass either the name of a context or --none")
     saved = load_contexts()
     line = f"using context {name} ({saved.find(name).server})" if name else "using no context"
@@ -150,18 +150,18 @@ def show(name: ContextName = "", /, *, options: Options = DEFAULT_OPTIONS) -> No
     """
     if name:
         saved = load_contexts()
-        found = _describe(name, saved.find(name), saved.current)
+        details = _describe(name, saved.find(name), saved.current)
     else:
         server = choose_server(options)
-        found = {"name": None, "server": redact(server.address)}
+        details = {"name": None, "server": redact(server.address)}
         if server.context is not None:
-            found = _describe(server.context_name, server.context, load_contexts().current)
-        found |= {"namespace": server.namespace or None, "chosen_by": server.chosen_by}
-    found["file"] = str(contexts_path())
+            details = _describe(server.context_name, server.context, load_contexts().current)
+        details |= {"namespace": server.namespace or None, "chosen_by": server.chosen_by}
+    details["file"] = str(contexts_path())
     if options.json:
-        print_json(found)
+        print_json(details)
     else:
-        rows = [{"setting": key, "value": value} for key, value in found.items() if value is not None]
+        rows = [{"setting": key, "value": value} for key, value in details.items() if value is not None]
         print_table(rows, ("setting", "value"))
 
 
@@ -181,9 +181,14 @@ def remove(name: ContextName, /, *, json: Flag = False) -> None:
     del saved.contexts[name]
     line = f"removed context {name}"
     if saved.current == name:
-        saved.current, line = "", f"{line}; no context is in use now"
+        saved.current = ""
+        line += "; no context is in use now"
     save_contexts(saved)
     emit(Options(json=json), {"removed": name}, line)
+
+
+def _absolute(path: str) -> str:
+    return os.path.abspath(expand_home(path)) if path else ""
 
 
 def _build(server: str, namespace: str, user: str, password_file: str, ca: str, cert: str, key: str) -> Context:
@@ -193,7 +198,7 @@ def _build(server: str, namespace: str, user: str, password_file: str, ca: str, 
     if ca or cert or key:
         tls_context(scheme, ca or None, cert or None, key or None, None)
         scheme = TLS_SCHEME
-    addresses = ",".join(scheme + join_address(*each) for each in target.addresses)
+    addresses = ",".join(scheme + join_address(*address) for address in target.addresses)
     context = Context(addresses, namespace, user, tls_ca=ca, tls_cert=cert, tls_key=key)
     if login := target.credentials:
         if user or password_file:

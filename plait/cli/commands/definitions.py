@@ -33,7 +33,7 @@ from plait.wire.plural import plural
 
 ERRORS_SHOWN = 20
 HASHES_IN_FLIGHT = 8
-"""Each takes a round trip, and tens of milliseconds in a thread."""
+"""How many passwords are hashed at once. Each takes a round trip, and tens of milliseconds in a thread."""
 
 
 def apply(
@@ -90,12 +90,14 @@ def apply(
     if options.json:
         print_json(report)
     elif errors := report["errors"]:
-        for each in errors[:ERRORS_SHOWN]:
-            print_error(f"{parsed.describe(each['place'])}: {each['message']}")
+        for mistake in errors[:ERRORS_SHOWN]:
+            print_error(f"{parsed.describe(mistake['place'])}: {mistake['message']}")
         print_error(f"{file} has {plural(len(errors), 'error')}; nothing was changed")
     else:
         _print_report(report, dry_run, prune)
-    return exit_codes.USAGE if report["errors"] else exit_codes.FAILED if report["refused"] else exit_codes.DONE
+    if report["errors"]:
+        return exit_codes.USAGE
+    return exit_codes.FAILED if report["refused"] else exit_codes.DONE
 
 
 async def _add_password_hashes(client: Client, file: DefinitionsFile) -> None:
@@ -113,11 +115,12 @@ async def export(client: Client, *, options: Options = DEFAULT_OPTIONS) -> None:
     if namespace := choose_server(options).namespace:
         if namespace not in content["namespaces"]:
             raise NotFound(f"namespace {namespace!r} is not registered; see `plait namespace list`")
-        content, warnings = {"namespaces": {namespace: content["namespaces"][namespace]}}, []
+        content = {"namespaces": {namespace: content["namespaces"][namespace]}}
+        warnings = []
     if options.json and to_builtins(content) != content:
         warnings.append("JSON turns binary arguments into text; export without --json to keep them")
-    for each in warnings:
-        print_error(f"warning: {each}")
+    for warning in warnings:
+        print_error(f"warning: {warning}")
     if options.json:
         print_json(content)
     else:
@@ -159,6 +162,7 @@ def _shown(value: object) -> str:
 
 
 def _summary(changes: list[dict[str, Any]], is_done: bool) -> str:
+    """Return a text such as "2 created, 1 deleted", or "2 to create, 1 to delete"."""
     counts = Counter(change["action"] for change in changes)
     parts = [f"{count:,} {action}d" if is_done else f"{count:,} to {action}" for action, count in counts.items()]
     return ", ".join(parts) or "no changes"

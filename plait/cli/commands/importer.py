@@ -65,7 +65,8 @@ def rabbitmq(
         if updated := _listing(report["updated"]):
             print(f"of these, {'would update' if dry_run else 'updated'} {updated}")
         for failed, title in ((False, "Not mapped:"), (True, "Not created:")):
-            if rows := [each for each in unmapped if each["failed"] == failed]:
+            rows = [item for item in unmapped if item["failed"] == failed]
+            if rows:
                 print()
                 print_table(rows, ("kind", "vhost", "name", "reason"), title)
         if dry_run:
@@ -73,8 +74,14 @@ def rabbitmq(
             print_preview(report["preview"])
 
     code = with_client(options, work)
-    return code or (exit_codes.FAILED if any(each["failed"] for each in unmapped) else exit_codes.DONE)
+    if code != exit_codes.DONE:
+        return code
+    return exit_codes.FAILED if any(item["failed"] for item in unmapped) else exit_codes.DONE
 
 
 def _listing(counts: dict[str, int]) -> str:
-    return ", ".join(plural(n, kind, "policies" if kind == "policy" else "") for kind, n in counts.items() if n)
+    parts = []
+    for kind, count in counts.items():
+        if count:
+            parts.append(plural(count, kind, "policies") if kind == "policy" else plural(count, kind))
+    return ", ".join(parts)

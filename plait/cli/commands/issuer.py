@@ -127,12 +127,12 @@ def _read_key_set(path: str) -> str:
 @connected
 async def list_(client: Client, *, options: Options = DEFAULT_OPTIONS) -> None:
     """List the issuers."""
-    found = list(await client.issuers())
+    issuers = list(await client.issuers())
     if options.json:
-        print_json(found)
-    elif found:
-        print_table(found, ["name", "url", "audience", "user_claim", "users", "fetches_keys", "keys"])
-        _print_warnings(found)
+        print_json(issuers)
+    elif issuers:
+        print_table(issuers, ["name", "url", "audience", "user_claim", "users", "fetches_keys", "keys"])
+        _print_warnings(issuers)
     else:
         print("no issuers")
 

@@ -41,11 +41,18 @@ app = App(name="mirror", help="Move live queues and topics from another broker, 
 
 WITHDRAW_S = 5.0
 THREAD_SWITCH_S = 0.001
-"""A request changes threads several times, and each time it waits this long for the thread that reads records."""
+"""Python's thread switch interval.
+
+A request changes threads several times, and each time it waits this long for the GIL, which the thread that reads
+records holds.
+"""
 YOUNG_OBJECTS_MAX = 50_000
-"""More than one read creates, so that its messages are freed before the garbage collector visits them."""
+"""The garbage collector's threshold.
+
+It exceeds the objects that one read creates, so those are freed before a collection visits them.
+"""
 DIFFERENCES_SHOWN = 10
-"""For each name. The JSON has all."""
+"""How many differences are printed for each queue or topic. The JSON has all."""
 
 Url = Annotated[
     str,
@@ -163,8 +170,10 @@ def status(*names: str, options: Options = DEFAULT_OPTIONS) -> int:
 
     def work(plait: PlaitCluster) -> None:
         listing = plait.run(ListMirrors())
-        chosen = sorted(finish_request.select(plait, listing.names or [], list(names)), key=lambda each: each.name)
-        rows = [_status_row(each, listing) for each in chosen]
+        chosen = sorted(
+            finish_request.select(plait, listing.names or [], list(names)), key=lambda mirrored: mirrored.name
+        )
+        rows = [_status_row(mirrored, listing) for mirrored in chosen]
         if options.json:
             print_json(rows)
             return
@@ -172,7 +181,7 @@ def status(*names: str, options: Options = DEFAULT_OPTIONS) -> int:
             print_line("nothing is mirrored; start with: plait mirror from URL")
             return
         print_table(rows, ("name", "direction", "url", "state", "lag"))
-        problems = [f"{each.name}: {each.problem}" for each in chosen if each.problem]
+        problems = [f"{mirrored.name}: {mirrored.problem}" for mirrored in chosen if mirrored.problem]
         for route in listing.routes:
             if route.problem and route.problem not in problems:
                 problems.append(f"{route.direction} {route.url}: {route.problem}")
@@ -252,7 +261,11 @@ def _other_endpoint(url: str, other: Other) -> Endpoint:
 
 
 def _in_thread(options: Options, work: Callable[[PlaitCluster], None]) -> int:
-    """A signal or --timeout ends the process at once. A kill is safe, and a blocked client cannot be stopped."""
+    """Run blocking `work` in a thread, and return the exit code.
+
+    A signal or --timeout ends the process at once, because the thread cannot be stopped, and a mirror is safe to
+    kill.
+    """
 
     async def connected(client: Client) -> None:
         deadline_s = trio.current_effective_deadline()
@@ -274,7 +287,7 @@ def _in_thread(options: Options, work: Callable[[PlaitCluster], None]) -> int:
 
 
 async def _clean_up(plait: PlaitCluster, server: Server) -> None:
-    """It needs a new connection, because the command's own was cancelled with it."""
+    """Run the `on_interrupt` hook, on a new connection, because the command's own has been cancelled."""
     if plait.on_interrupt is not None:
         async with open_client(server) as client:
             again = PlaitCluster(client, server.address, server.login_and_tls())
@@ -299,27 +312,32 @@ def _copy(job: Job, plait: PlaitCluster, options: Options) -> None:
 
 
 def _preview(job: Job, plait: PlaitCluster, options: Options) -> None:
-    found = inspection.dry_run(job, plait)
+    plan = inspection.dry_run(job, plait)
     if options.json:
-        print_json(to_builtins(found))
+        print_json(to_builtins(plan))
     else:
-        print_table(to_builtins(found.names), ("name", "source", "partitions", "messages", "bytes"))
+        print_table(to_builtins(plan.names), ("name", "source", "partitions", "messages", "bytes"))
         print()
-        for note in [f"{each.name}: {note}" for each in found.names for note in each.notes] + found.notes:
+        for planned in plan.names:
+            for note in planned.notes:
+                print_line(f"{planned.name}: {note}")
+        for note in plan.notes:
             print_line(note)
-    if refused := sum(each.source == "refused" for each in found.names):
+    refused = sum(1 for planned in plan.names if planned.source == "refused")
+    if refused:
         raise MirrorError(f"{plural(refused, 'name')} would be refused; --exclude leaves one out")
 
 
 def _verify(job: Job, plait: PlaitCluster, options: Options) -> None:
-    found = inspection.verify(job, plait, exit_codes.print_error)
+    by_name = inspection.verify(job, plait, exit_codes.print_error)
     if options.json:
-        print_json(found)
+        print_json(by_name)
     else:
-        for name, differences in sorted(found.items()):
+        for name, differences in sorted(by_name.items()):
             for line in differences[:DIFFERENCES_SHOWN] or ["no difference"]:
                 print_line(f"{name}: {line}")
             if len(differences) > DIFFERENCES_SHOWN:
                 print_line(f"{name}: and {len(differences) - DIFFERENCES_SHOWN:,} more")
-    if differing := sum(map(bool, found.values())):
+    differing = sum(1 for differences in by_name.values() if differences)
+    if differing:
         raise MirrorError(f"the brokers differ in {plural(differing, 'name')}")

@@ -32,20 +32,22 @@ async def create(client: Client, name: str, /, *, adopt: Flag = False, options: 
         print_json({"created": name, "adopted": adopted})
         return
     print(f"created namespace {name}")
-    for each in adopted:
-        print(escape(f"adopted {each}"))
+    for resource in adopted:
+        print(escape(f"adopted {resource}"))
 
 
 @app.command(name="list")
 @connected
 async def list_(client: Client, *, options: Options = DEFAULT_OPTIONS) -> None:
     """List the registered namespaces."""
-    found = list(await client.namespaces())
+    namespaces = list(await client.namespaces())
     if options.json:
-        print_json(found)
-    elif found:
-        columns = ("name", "queues", "topics", *["vhost"] * any("vhost" in each for each in found))
-        print_table([{"vhost": each["name"]} | each for each in found], columns)
+        print_json(namespaces)
+    elif namespaces:
+        columns = ["name", "queues", "topics"]
+        if any("vhost" in namespace for namespace in namespaces):  # a vhost is listed only if its name differs
+            columns.append("vhost")
+        print_table([{"vhost": namespace["name"]} | namespace for namespace in namespaces], columns)
     else:
         print("no namespaces are registered; add one with: plait namespace create NAME")
 

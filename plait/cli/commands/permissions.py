@@ -135,11 +135,13 @@ async def set_namespace(client: Client, name: str, default: str, /, *, options: 
 
 def print_users(users: Sequence[Mapping[str, Any]]) -> None:
     """Print one row for each user and namespace."""
-    rows = [
-        {**user, "login": user.get("login"), "tags": ", ".join(user.get("tags", ())) or None, **row}
-        for user in users
-        for row in _rows(user["permissions"]) or [{}]
-    ]
+    rows = []
+    for user in users:
+        shared = {**user, "login": user.get("login"), "tags": ", ".join(user.get("tags", ())) or None}
+        if not user["permissions"]:
+            rows.append(shared)
+        for row in _rows(user["permissions"]):
+            rows.append(shared | row)
     print_table(rows, ("name", "administrator", "namespace", *_columns(rows), "login", "tags"))
     if any(user.get("login") == "imported" for user in users):
         print(
@@ -149,6 +151,7 @@ def print_users(users: Sequence[Mapping[str, Any]]) -> None:
 
 
 async def _effects_of_groups(client: Client, user: str, patterns: Sequence[str], remove: bool) -> list[str]:
+    """Return warnings for a change of group patterns, which also decide who else may join those groups."""
     if not patterns:
         return []
     request = ChangeRights(
@@ -158,6 +161,7 @@ async def _effects_of_groups(client: Client, user: str, patterns: Sequence[str],
 
 
 async def _effects_on_others(client: Client, request: Request) -> list[str]:
+    """Send a request as a dry run, and return the broker's warnings about its effect on other users."""
     try:
         return list((await try_request(client, request))["effects"])
     except (BadRequest, UnsupportedVersion):  # the broker is older
@@ -175,12 +179,17 @@ def _report(options: Options, user: str, permissions: Sequence[Mapping[str, Any]
 
 
 def _columns(rows: Sequence[Mapping[str, Any]]) -> list[str]:
-    return [*RIGHTS, *(key for key in RARE_COLUMNS if any(row.get(key) for row in rows))]
+    in_use = [column for column in RARE_COLUMNS if any(row.get(column) for row in rows)]
+    return [*RIGHTS, *in_use]
 
 
 def _rows(permissions: Sequence[Mapping[str, Any]]) -> list[dict[str, Any]]:
-    return [
-        {key: ", ".join(rules) or None for key, rules in each.items()}
-        | {"namespace": each["namespace"] or "(default)"}
-        for each in permissions
-    ]
+    """Return one row for each namespace, with the patterns of each right."""
+    rows = []
+    for permission in permissions:
+        row = {"namespace": permission["namespace"] or "(default)"}
+        for right, patterns in permission.items():
+            if right != "namespace":
+                row[right] = ", ".join(patterns) or None
+        rows.append(row)
+    return rows

@@ -20,6 +20,7 @@ app = App(name="policy", help="Manage settings by name pattern.")
 
 ApplyTo = Literal["all", "queues", "exchanges", "classic_queues", "quorum_queues", "streams"]
 _NAME_KEYS = ("dead-letter-exchange", "dead-letter-routing-key", "alternate-exchange")
+"""The keys whose values are names, which stay text even if they look like numbers."""
 
 
 @app.command(name="set")
@@ -74,13 +75,13 @@ def set_(
 @connected
 async def list_(client: Client, *, options: Options = DEFAULT_OPTIONS) -> None:
     """List the policies and operator policies of the namespace."""
-    found = list(await client.policies())
+    policies = list(await client.policies())
     if options.json:
-        print_json(found)
-    elif found:
+        print_json(policies)
+    elif policies:
         rows = [
-            each | {"kind": _kind(each["operator"]), "definition": json.dumps(each["definition"])}
-            for each in found
+            policy | {"kind": _kind(policy["operator"]), "definition": json.dumps(policy["definition"])}
+            for policy in policies
         ]
         print_table(rows, ("name", "kind", "pattern", "apply_to", "priority", "definition"))
     else:
@@ -127,10 +128,14 @@ def _parse_definition(texts: tuple[str, ...]) -> dict[str, Any]:
         key, equals, value = text.partition("=")
         if not equals:
             raise ValueError(f"{text!r} is not KEY=VALUE")
-        if "-" not in key and key not in ("expires", "overflow"):
-            values.update([parse_setting(text)])
+        is_rabbitmq_key = "-" in key or key in ("expires", "overflow")
+        if not is_rabbitmq_key:
+            setting, parsed = parse_setting(text)
+            values[setting] = parsed
+        elif value.removeprefix("-").isdecimal() and key not in _NAME_KEYS:
+            values[key] = int(value)
         else:
-            values[key] = int(value) if value.removeprefix("-").isdecimal() and key not in _NAME_KEYS else value
+            values[key] = value
     if not values:
         raise ValueError("pass at least one KEY=VALUE, such as max-length=1000")
     return values

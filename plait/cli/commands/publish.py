@@ -120,7 +120,8 @@ def _usage_error(
     """Return the usage error for conflicting arguments, or "" if there is no conflict."""
     if tombstone and (key is None or message is not None or from_ is not None):
         return "--tombstone requires --key and cannot be combined with MESSAGE or --from"
-    if not tombstone and (message is None) == (from_ is None):
+    has_one_source = (message is None) != (from_ is None)
+    if not tombstone and not has_one_source:
         return "pass either MESSAGE or --from FILE (- for standard input)"
     if ndjson and (from_ is None or key is not None or headers):
         return (
@@ -142,11 +143,12 @@ class InputFile:
 async def _publish_one(
     destination: Queue | Topic, message: Message, partition: int | None, options: Options
 ) -> None:
-    key, headers = message.key, message.headers
-    receipt = await destination.publish(message.value, key=key, headers=headers, partition=partition)
+    receipt = await destination.publish(
+        message.value, key=message.key, headers=message.headers, partition=partition
+    )
     if options.json:
-        found = {"partition": receipt.partition, "offset": receipt.offset, "timestamp_ms": receipt.timestamp_ms}
-        print_json(found)
+        result = {"partition": receipt.partition, "offset": receipt.offset, "timestamp_ms": receipt.timestamp_ms}
+        print_json(result)
     else:
         print_line(f"published to {destination.name}, partition {receipt.partition}, offset {receipt.offset}")
 
@@ -201,11 +203,12 @@ class FilePublisher:
         return self._count
 
     async def _stream(self) -> None:
-        lines, unflushed_bytes = LineReader(self._file.descriptor), 0
+        lines = LineReader(self._file.descriptor)
+        unflushed_bytes = 0
         with Progress("publishing", _size(self._file.descriptor), unit="bytes") as progress:
             while (chunk := await lines.next()) is not None:
                 await self._send(chunk)
-                size_bytes = sum(map(len, chunk)) + len(chunk)
+                size_bytes = sum(map(len, chunk)) + len(chunk)  # with the newlines
                 progress.advance(size_bytes)
                 unflushed_bytes += size_bytes
                 if unflushed_bytes >= max(FLUSH_BYTES, self._file.batch_bytes):
@@ -213,7 +216,9 @@ class FilePublisher:
                     unflushed_bytes = 0
 
     async def _send(self, lines: list[bytes]) -> None:
-        send, template, partition = self._producer.send, self._file.template, self._file.partition
+        send = self._producer.send
+        template = self._file.template
+        partition = self._file.partition
         for number, line in enumerate(lines, self._sent_line + 1):
             if template is not None:
                 if len(line) > self._longest_valid_bytes:  # only the length differs between messages
@@ -241,7 +246,8 @@ class FilePublisher:
         self._stored_line = self._sent_line
 
     def _progress(self) -> str:
-        first, parts = self._stored_line + 1, []
+        first = self._stored_line + 1
+        parts = []
         if self._stored_line:
             parts.append(f"lines 1 to {self._stored_line} were published")
         if self._sent_line >= first:

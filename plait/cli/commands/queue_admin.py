@@ -51,11 +51,14 @@ def purge(
         Skip the confirmation prompt.
     """
     which = "all messages" if leased else "all unleased messages"
-    if not yes and (exit_code := confirm(f"Permanently delete {which} of queue {name}?")) is not None:
-        return exit_code
+    if not yes:
+        exit_code = confirm(f"Permanently delete {which} of queue {name}?")
+        if exit_code is not None:  # not confirmed
+            return exit_code
 
     async def work(client: Client) -> None:
-        records = await (await client.queue(name, create=False)).purge(leased=leased)
+        queue = await client.queue(name, create=False)
+        records = await queue.purge(leased=leased)
         emit(options, {"purged": name, "records": records}, f"queue {name}: {plural(records, 'message')} removed")
 
     return with_client(options, work)
@@ -85,20 +88,22 @@ async def run_claim(
     options: Options,
 ) -> None:
     """Requeue or acknowledge stalled consumers' messages. `open_consumer` must use prefetch=0."""
+    _, _, name = label.partition(" ")  # "queue NAME" or "subscription NAME"
     ack = flags.ack or flags.take
     async with await open_consumer(client) as consumer:  # closing requeues unacknowledged messages
         claimed = await consumer.claim(idle_s=(flags.idle or 0) / 1_000, limit=flags.max_, counts=False)
         printer = Printer(None, options.json)
-        for _ in claimed if ack else ():
-            message = await anext(consumer)
-            printer.write(message)
-            message.ack_soon()
+        if ack:
+            for _ in claimed:
+                message = await anext(consumer)
+                printer.write(message)
+                message.ack_soon()
         await consumer.flush()
     if ack:
         return
     emit(
         options,
-        {"claimed": label.partition(" ")[2], "records": len(claimed)},
+        {"claimed": name, "records": len(claimed)},
         f"{label}: {plural(len(claimed), 'message')} requeued",
     )
 
@@ -139,7 +144,8 @@ def redrive(
     stop
         Stop the running redrive. Unsent messages return to the dead-letter queue.
     """
-    if (status or stop) and ((status and stop) or no_wait or {to, from_, subscription, max_} != {None}):
+    has_start_flags = no_wait or any(value is not None for value in (to, from_, subscription, max_))
+    if [status, stop, has_start_flags].count(True) > 1:
         return usage_error("--status and --stop cannot be combined with each other or with other redrive flags")
 
     async def work(client: Client) -> None:
@@ -166,7 +172,8 @@ async def _wait_for_redrive(queue: Queue, status: RedriveStatus) -> RedriveStatu
         while status.state == "running":
             if status.problem != problem and status.problem:
                 exit_codes.print_error(f"blocked: {status.problem}")
-            problem, moved = status.problem, status.moved
+            problem = status.problem
+            moved = status.moved
             await anyio.sleep(REDRIVE_POLL_S)
             status = await queue.redrive_status()
             progress.advance(status.moved - moved)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Literal
+from typing import Any, Literal
 
 from cyclopts import App
 
@@ -53,33 +53,37 @@ def clear(holder: str, /, *, options: Options = DEFAULT_OPTIONS) -> int:
 @connected
 async def list_(client: Client, *, options: Options = DEFAULT_OPTIONS) -> None:
     """List the quotas with their current use. Rates and connections are those of the busiest node."""
-    found = list(await client.quotas())
+    holders = list(await client.quotas())
     if options.json:
-        print_json(found)
-    elif found:
-        rows = [
-            {
-                "holder": f"{each['kind']}:{each['name']}" if each["name"] else f"default-{each['kind']}",
-                "quota": quota,
-                "limit": each["limits"][quota],
-                "used": each["used"][quota],
-                "archived": each.get("archived_bytes") if quota == STORED_BYTES else None,
-                "source": "default-user" if quota in each["inherited"] else "own",
-            }
-            for each in found
-            for quota in QUOTAS
-            if quota in each["limits"]
-        ]
-        print_table(
-            rows, ("holder", "quota", "limit", "used", *["archived"] * any(e["archived"] for e in rows), "source")
-        )
+        print_json(holders)
+    elif holders:
+        rows = []
+        for holder in holders:
+            rows += [_row(holder, quota) for quota in QUOTAS if quota in holder["limits"]]
+        columns = ["holder", "quota", "limit", "used", "archived", "source"]
+        if not any(row["archived"] for row in rows):
+            columns.remove("archived")
+        print_table(rows, columns)
     else:
         print("no quotas are set; add one with: plait quota set user:NAME QUOTA=LIMIT")
 
 
+def _row(holder: dict[str, Any], quota: str) -> dict[str, Any]:
+    return {
+        "holder": f"{holder['kind']}:{holder['name']}" if holder["name"] else f"default-{holder['kind']}",
+        "quota": quota,
+        "limit": holder["limits"][quota],
+        "used": holder["used"][quota],
+        "archived": holder.get("archived_bytes") if quota == STORED_BYTES else None,
+        "source": "default-user" if quota in holder["inherited"] else "own",
+    }
+
+
 def _change(holder: str, limits: dict[str, int | None], outcome: str, options: Options) -> int:
     prefix, _, name = holder.partition(":")
-    if holder not in ("default-user", "default-namespace") and not (prefix in ("user", "namespace") and name):
+    is_default = holder in ("default-user", "default-namespace")
+    is_named = prefix in ("user", "namespace") and name != ""
+    if not (is_default or is_named):
         return usage_error(
             f"expected user:NAME, namespace:NAME, default-user or default-namespace, got {holder!r}"
         )

@@ -57,7 +57,7 @@ def recover(
         return exit_codes.FAILED
     import plait.server.recover
 
-    refusal: int | None = None
+    refusal: int | None = None  # the exit code, if the operator does not confirm
 
     def show_and_confirm(report: Report) -> bool:
         nonlocal refusal
@@ -81,7 +81,7 @@ def recover(
     if json:
         fields = to_builtins(outcome.report) if outcome.report is not None else {}
         if outcome.archive is None:
-            del fields["cluster_id"]  # each run draws another
+            del fields["cluster_id"]  # nothing was recovered, and a real run would draw another random id
         print_json({"needed": outcome.needed, "old_files": outcome.archive, **fields})
     else:
         _print_outcome(data, outcome)
@@ -116,7 +116,7 @@ def _print_report(report: Report) -> None:
     print_table(rows, ["name", "kind", "partitions", "messages", "last_write", "may_be_lost"])
     print()
     if report.rewound_offsets:
-        rows = [to_builtins(each) for each in report.rewound_offsets]
+        rows = [to_builtins(offset) for offset in report.rewound_offsets]
         print_table(rows, list(rows[0]), "These committed offsets move back to the end of their partition:")
         print()
     for warning in report.warnings:

@@ -58,7 +58,7 @@ _DURATION_FLAGS = (
 )
 """The flags of `create` whose settings are named with the suffix "_ms"."""
 _UNSET = {"replicas": "cluster default", "max_record_bytes": "node default", "exclusive": "no"}
-"""The settings for which "none" would mislead."""
+"""What to print for an unset setting, where "none" would mislead."""
 _DAMAGED_FIGURES = {"end": None, "backlog_records": warnings.DAMAGED, "backlog_bytes": None}
 _UNKNOWN_FIGURES = dict.fromkeys(("start", "end", "backlog_records", "leased", "consumers", "leader"))
 
@@ -78,8 +78,12 @@ def create(
 
     async def work(client: Client) -> None:
         created = await (client.queue(name, **settings) if kind == "queue" else client.topic(name, **settings))
-        found = await created.describe()
-        emit(options, found.details, f"{kind} {name} is ready with {plural(found.partitions, 'partition')}")
+        description = await created.describe()
+        emit(
+            options,
+            description.details,
+            f"{kind} {name} is ready with {plural(description.partitions, 'partition')}",
+        )
         await warn_missing_dead_letter_queue(client, settings.get("dead_letter"))
 
     return with_client(options, work)
@@ -87,16 +91,16 @@ def create(
 
 @connected
 async def list_all(client: Client, options: Options, kind: Kind) -> None:
-    found = await client.list(kind)
-    if kind == "queue" and any(len(part["replicas"]) > 1 for each in found for part in _partitions(each)):
-        await _add_consumers(client, found)
+    descriptions = await client.list(kind)
+    if kind == "queue" and any(_is_replicated(description) for description in descriptions):
+        await _add_consumers(client, descriptions)
     if options.json:
-        print_json([each.details for each in found])
-    elif found:
-        print_table([_row(each) for each in found], LIST_COLUMNS[kind])
+        print_json([description.details for description in descriptions])
+    elif descriptions:
+        print_table([_row(description) for description in descriptions], LIST_COLUMNS[kind])
     else:
         print(f"no {kind}s; create one with: plait {kind} create NAME")
-    warnings.warn_failures(partition for each in found for partition in _partitions(each))
+    warnings.warn_failures(partition for description in descriptions for partition in _partitions(description))
 
 
 @connected
@@ -104,52 +108,62 @@ async def describe(client: Client, options: Options, kind: Kind, name: str) -> N
     """Print the settings, partitions and subscriptions of a queue or topic."""
     await require_quorum(client, name)
     item = await open_existing(client, kind, name)
-    found = await item.describe()
+    description = await item.describe()
     subscriptions = await item.subscriptions() if isinstance(item, Topic) else []
-    if found.details.get("dead_letter_missing"):
-        warnings.warn_missing_target(found.settings["dead_letter"], f"queue {name}")
+    if description.details.get("dead_letter_missing"):
+        warnings.warn_missing_target(description.settings["dead_letter"], f"queue {name}")
     warnings.warn_missing_targets(subscriptions)
-    log_warnings(found.details)
+    log_warnings(description.details)
     if options.json:
-        print_json({**found.details, "subscriptions": subscriptions})
+        print_json({**description.details, "subscriptions": subscriptions})
         return
-    exact = {
-        key: value for key, value in inexact_settings(found.settings).items() if key not in found.setting_sources
-    }
-    settings = [
-        {"setting": key, "value": format_setting(key, exact.get(key, value))}
-        for key, value in found.settings.items()
-    ]
-    for row in settings:
-        if source := found.setting_sources.get(key := row["setting"]):
-            source += f" (without it: {format_setting(key, found.details['declared_settings'][key])})"
-        row["source"] = source or kind
-    print_table(settings, ("setting", "value", *(["source"] if found.setting_sources else ())), f"{kind} {name}")
+    _print_settings(description, kind, name)
     print()
-    if declared := given_arguments(found.settings.get("attributes")):
+    if declared := given_arguments(description.settings.get("attributes")):
         rows = [
             {"argument": key, "declared": json.dumps(value, ensure_ascii=False, default=str)}
             for key, value in declared.items()
         ]
         print_table(rows, ("argument", "declared"), "AMQP declaration")
         print()
-    print_table(partitions := _partitions(found), _partition_columns(kind, found))
-    if tiered := [each for each in partitions if "archived_bytes" in each]:
+    partitions = _partitions(description)
+    print_table(partitions, _partition_columns(kind, description))
+    tiered = [partition for partition in partitions if "archived_bytes" in partition]
+    if tiered:
         print()
         print_table(tiered, ("partition", "local_start", "local_bytes", "archived_bytes"))
-    for line in _pending_dead_letters(found):
+    for line in _pending_dead_letters(description):
         print()
         print_line(line)
-    if kind == "queue" and found.discarded:
-        print(f"\ndiscarded: {format_discards(found.discarded)}")
-    print_tenants(found.tenants)
+    if kind == "queue" and description.discarded:
+        print(f"\ndiscarded: {format_discards(description.discarded)}")
+    print_tenants(description.tenants)
     if subscriptions:
         print()
-        print_table([_subscription(each) for each in subscriptions], ("subscription", "kind", "lag", "discarded"))
-    print_stuck(found.stuck, f"{kind} {name}")
-    for each in subscriptions:
-        own = [reason for reason in each.get("stuck", ()) if reason not in found.stuck]
-        print_stuck(own, f"subscription {each['subscription']}")
+        print_table(
+            [_subscription(subscription) for subscription in subscriptions],
+            ("subscription", "kind", "lag", "discarded"),
+        )
+    print_stuck(description.stuck, f"{kind} {name}")
+    for subscription in subscriptions:
+        own = [reason for reason in subscription.get("stuck", ()) if reason not in description.stuck]
+        print_stuck(own, f"subscription {subscription['subscription']}")
+
+
+def _print_settings(description: Description, kind: Kind, name: str) -> None:
+    """Print the settings. For one that a policy overrides, also print its source and the declared value."""
+    sources = description.setting_sources
+    as_declared = inexact_settings(description.settings)  # AMQP arguments that the settings only approximate
+    rows = []
+    for key, value in description.settings.items():
+        shown = value if key in sources else as_declared.get(key, value)
+        row = {"setting": key, "value": format_setting(key, shown), "source": kind}
+        if sources.get(key):
+            declared = format_setting(key, description.details["declared_settings"][key])
+            row["source"] = f"{sources[key]} (without it: {declared})"
+        rows.append(row)
+    columns = ("setting", "value", "source") if sources else ("setting", "value")
+    print_table(rows, columns, f"{kind} {name}")
 
 
 def resize(options: Options, kind: Kind, name: str, partitions: int, replicas: int) -> int:
@@ -159,12 +173,12 @@ def resize(options: Options, kind: Kind, name: str, partitions: int, replicas: i
 
     async def work(client: Client) -> None:
         await open_existing(client, kind, name)
-        found = await client.resize(name, partitions=partitions, replicas=replicas)
+        description = await client.resize(name, partitions=partitions, replicas=replicas)
         if options.json:
-            print_json(found.details)
+            print_json(description.details)
         else:
             moving = f", and {plural(replicas, 'replica')} of each as far as nodes allow" if replicas else ""
-            print_line(f"{kind} {name} has {plural(found.partitions, 'partition')}{moving}")
+            print_line(f"{kind} {name} has {plural(description.partitions, 'partition')}{moving}")
 
     return with_client(options, work)
 
@@ -189,17 +203,22 @@ async def warn_missing_dead_letter_queue(client: Client, queue: str | None) -> N
 
 async def open_existing(client: Client, kind: Kind, name: str) -> Queue | Topic:
     """Open an existing queue or topic. Raises NotFound or WrongKind."""
-    found = await client._open_existing(name)
-    found_kind = "queue" if isinstance(found, Queue) else "topic"
-    if found_kind != kind:
-        raise WrongKind(f"{name} is a {found_kind}, not a {kind}; use: plait {found_kind} ...")
-    return found
+    item = await client._open_existing(name)
+    actual_kind = "queue" if isinstance(item, Queue) else "topic"
+    if actual_kind != kind:
+        raise WrongKind(f"{name} is a {actual_kind}, not a {kind}; use: plait {actual_kind} ...")
+    return item
+
+
+def _is_replicated(description: Description) -> bool:
+    # `replicas` is a text such as "1,2,3".
+    return any(len(partition["replicas"]) > 1 for partition in _partitions(description))
 
 
 async def _add_consumers(client: Client, queues: Sequence[Description]) -> None:
-    """A list may come from followers, and only the leaders know the consumers."""
+    """Fill in consumer counts from the overview. A list may come from followers, which do not know them."""
     try:
-        consumers = {each["name"]: each["consumers"] for each in await client.overview("queue")}
+        consumers = {row["name"]: row["consumers"] for row in await client.overview("queue")}
     except PlaitError:  # an older broker has no overview
         return
     for queue in queues:
@@ -208,53 +227,56 @@ async def _add_consumers(client: Client, queues: Sequence[Description]) -> None:
                 partition["consumers"] = consumers[queue.name]
 
 
-def _row(found: Description) -> dict[str, Any]:
-    details = _partitions(found)
-    row = {"name": found.name, "partitions": found.partitions}
-    if any(each["failure"] for each in details):
+def _row(description: Description) -> dict[str, Any]:
+    details = _partitions(description)
+    row = {"name": description.name, "partitions": description.partitions}
+    if any(partition["failure"] for partition in details):
         return row | {"records": warnings.DAMAGED, "backlog": warnings.DAMAGED}
-    if not all(each["replicas"] for each in details):  # the connected node lacks a replica, and reports zeros
+    if not all(
+        partition["replicas"] for partition in details
+    ):  # the connected node lacks a replica, and reports zeros
         return row | {"records": "unknown", "backlog": "unknown"}
     return row | {
-        "records": sum(each["end"] - each["start"] for each in details),
-        "backlog": sum(each["backlog_records"] for each in details),
-        "bytes": sum(each["backlog_bytes"] for each in details),
-        "leased": sum(each["leased"] for each in details),
+        "records": sum(partition["end"] - partition["start"] for partition in details),
+        "backlog": sum(partition["backlog_records"] for partition in details),
+        "bytes": sum(partition["backlog_bytes"] for partition in details),
+        "leased": sum(partition["leased"] for partition in details),
         # every consumer attaches to all partitions
-        "consumers": max((each.get("consumers", 0) for each in details), default=0),
+        "consumers": max((partition.get("consumers", 0) for partition in details), default=0),
     }
 
 
-def _partition_columns(kind: Kind, found: Description) -> list[str]:
+def _partition_columns(kind: Kind, description: Description) -> list[str]:
     columns = list(PARTITION_COLUMNS[kind])
-    if "homes" in found.details:
+    if "homes" in description.details:
         columns.insert(columns.index("leader") + 1, "home")
     return columns
 
 
-def _partitions(found: Description) -> list[dict[str, Any]]:
-    details: list[dict[str, Any]] = found.details.get("partitions_detail", [])
-    homes = dict(enumerate(found.details.get("homes", ())))
-    return [
-        {
-            **each,
-            "home": homes.get(each["partition"]) or None,
-            **(_DAMAGED_FIGURES if each.get("failure") else {}),
-            **(_UNKNOWN_FIGURES if each["partition"] in found.unavailable else {}),
-            "failure": each.get("failure") or None,
-            "replicas": _nodes(each.get("replicas")),
-            "caught_up": _nodes(each.get("caught_up")),
-        }
-        for each in details
-    ]
+def _partitions(description: Description) -> list[dict[str, Any]]:
+    """Return a table row for each partition, without the figures of damaged and unavailable ones."""
+    homes = dict(enumerate(description.details.get("homes", ())))
+    rows = []
+    for partition in description.details.get("partitions_detail", []):
+        row = dict(partition)
+        row["home"] = homes.get(partition["partition"]) or None
+        if partition.get("failure"):
+            row |= _DAMAGED_FIGURES
+        if partition["partition"] in description.unavailable:
+            row |= _UNKNOWN_FIGURES
+        row["failure"] = partition.get("failure") or None
+        row["replicas"] = _nodes(partition.get("replicas"))
+        row["caught_up"] = _nodes(partition.get("caught_up"))
+        rows.append(row)
+    return rows
 
 
-def _pending_dead_letters(found: Description) -> list[str]:
+def _pending_dead_letters(description: Description) -> list[str]:
     """Describe dead letters that have not reached the dead-letter queue, one line per cause of delay."""
     waiting: Counter[str] = Counter()
-    for each in found.details.get("partitions_detail", []):
-        waiting[each.get("dead_letters_problem", "")] += each.get("dead_letters", 0)
-    target = found.settings.get("dead_letter") or "the queues of its dead-letter exchange"
+    for partition in description.details.get("partitions_detail", []):
+        waiting[partition.get("dead_letters_problem", "")] += partition.get("dead_letters", 0)
+    target = description.settings.get("dead_letter") or "the queues of its dead-letter exchange"
     return [
         f"{plural(count, 'dead letter')} in flight to {target}" + (f", blocked: {problem}" if problem else "")
         for problem, count in sorted(waiting.items())
@@ -267,15 +289,15 @@ def _nodes(nodes: Sequence[int] | None) -> str | None:
     return ",".join(str(node) for node in nodes) if nodes else None
 
 
-def _subscription(found: Mapping[str, Any]) -> dict[str, Any]:
-    lag = warnings.backlog_of(found)
-    return {**found, "lag": lag, "discarded": format_discards(found.get("discarded", {}))}
+def _subscription(subscription: Mapping[str, Any]) -> dict[str, Any]:
+    lag = warnings.backlog_of(subscription)
+    return {**subscription, "lag": lag, "discarded": format_discards(subscription.get("discarded", {}))}
 
 
 def print_tenants(tenants: Sequence[Mapping[str, Any]]) -> None:
     if tenants:
         labels = {"": "(none)", None: "(not read yet)"}
-        rows = [{**each, "tenant": labels.get(each["tenant"], each["tenant"])} for each in tenants]
+        rows = [{**row, "tenant": labels.get(row["tenant"], row["tenant"])} for row in tenants]
         print()
         print_table(rows, ("tenant", "ready", "leased"), "busiest tenants")
 
@@ -308,7 +330,7 @@ def _parse_value(key: str, text: str) -> Any:
     if is_none(text):
         return None
     if text.isascii() and text.isdigit():
-        if int(text) >> 63:
+        if int(text) >= 2**63:
             raise ValueError("the number is too large")
         return int(text)
     if key.endswith("_ms"):
@@ -426,11 +448,11 @@ def change(options: Options, kind: Kind, name: str, texts: Sequence[str], dry_ru
         if dry_run:
             await preview(client, options, Change(0, name, settings))
             return
-        found = await client.change(name, **settings)
+        description = await client.change(name, **settings)
         if options.json:
-            print_json(found.details)
+            print_json(description.details)
         else:
-            summary = ", ".join(f"{key}={format_setting(key, found.settings[key])}" for key in settings)
+            summary = ", ".join(f"{key}={format_setting(key, description.settings[key])}" for key in settings)
             print_line(f"updated {kind} {name}: {summary}")
         await warn_missing_dead_letter_queue(client, settings.get("dead_letter"))
 
@@ -440,9 +462,9 @@ def change(options: Options, kind: Kind, name: str, texts: Sequence[str], dry_ru
 @connected
 async def pause(client: Client, options: Options, name: str, *, paused: bool) -> None:
     await open_existing(client, "queue", name)
-    found = await client.change(name, paused=paused)
+    description = await client.change(name, paused=paused)
     if options.json:
-        print_json(found.details)
+        print_json(description.details)
     else:
         summary = "paused" if paused else "resumed"
         print_line(f"{summary} queue {name}")

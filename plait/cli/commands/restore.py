@@ -1,4 +1,4 @@
-"""`plait restore`."""
+"""`plait restore`: load a backup directory, or a checkpoint of an archive (an incremental backup at a URL)."""
 
 from __future__ import annotations
 
@@ -88,7 +88,8 @@ class Choices:
         names_checkpoint = self.at is not None or self.checkpoint is not None
         is_standby = self.follow or self.promote
         modes = [self.check, self.follow, self.promote, self.resume_expiry]
-        if bool(location) == self.resume_expiry:
+        has_one_source = bool(location) != self.resume_expiry
+        if not has_one_source:
             return "pass a backup's directory or an archive's URL, or only --resume-expiry"
         if modes.count(True) > 1:
             return "pass only one of --check, --follow and --promote"
@@ -107,7 +108,7 @@ class Choices:
         return ""
 
     def when(self) -> When:
-        """Raises ValueError for an invalid --at."""
+        """Return which checkpoint --at or --checkpoint asks for. Raises ValueError for an invalid --at."""
         if self.at is None:
             return When(number=self.checkpoint)
         try:
@@ -116,6 +117,7 @@ class Choices:
             return When(age_ms=min(parse_age_ms(self.at), TIME_MS_MAX))
         if moment.tzinfo is not None:
             return When(time_ms=_to_ms(moment))
+        # A time without a zone is UTC. The local reading is passed along in case the operator meant that.
         return When(time_ms=_to_ms(moment.replace(tzinfo=UTC)), local_time_ms=_to_ms(moment))
 
 

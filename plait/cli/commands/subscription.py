@@ -68,18 +68,18 @@ async def list_(client: Client, topic: TopicName, /, *, options: Options = DEFAU
     topic
         Topic name.
     """
-    found = await (await client.topic(topic, create=False)).subscriptions()
+    subscriptions = await (await client.topic(topic, create=False)).subscriptions()
     if options.json:
-        print_json(found)
-    elif found:
-        print_table([_row(each) for each in found], COLUMNS)
+        print_json(subscriptions)
+    elif subscriptions:
+        print_table([_row(subscription) for subscription in subscriptions], COLUMNS)
     else:
         print_line(
             f"topic {topic} has no subscriptions; "
             f"create one with: plait subscription create {shlex.quote(topic)} NAME"
         )
-    warn_failures(found)
-    warn_missing_targets(found)
+    warn_failures(subscriptions)
+    warn_missing_targets(subscriptions)
 
 
 @app.command
@@ -98,19 +98,19 @@ async def describe(
     """
     await require_quorum(client, topic)
     listed = await (await client.topic(topic, create=False)).subscriptions()
-    found = [each for each in listed if each["subscription"] == name]
-    if not found:
+    matching = [subscription for subscription in listed if subscription["subscription"] == name]
+    if not matching:
         advice = f"list them with: plait subscription list {shlex.quote(topic)}"
         raise NotFound(f"topic {topic} has no subscription {name!r}; {advice}")
     if options.json:
-        print_json(found)
+        print_json(matching)
     else:
-        print_table([_row(each) for each in found], COLUMNS)
-        for each in found:
-            print_tenants(each.get("tenants", ()))
-            print_stuck(each.get("stuck", ()), f"subscription {name}")
-    warn_failures(found)
-    warn_missing_targets(found)
+        print_table([_row(subscription) for subscription in matching], COLUMNS)
+        for subscription in matching:
+            print_tenants(subscription.get("tenants", ()))
+            print_stuck(subscription.get("stuck", ()), f"subscription {name}")
+    warn_failures(matching)
+    warn_missing_targets(matching)
 
 
 @app.command
@@ -259,8 +259,8 @@ def seek(
     assert target is not None, "TO is a required argument"
 
     async def work(client: Client) -> None:
-        found: Topic = await client.topic(topic, create=False)
-        offsets = await found.seek_subscription(name, target, partition=partition, kind=kind)
+        opened: Topic = await client.topic(topic, create=False)
+        offsets = await opened.seek_subscription(name, target, partition=partition, kind=kind)
         if options.json:
             print_json({str(number): offset for number, offset in offsets.items()})
         else:
@@ -270,13 +270,13 @@ def seek(
     return with_client(options, work)
 
 
-def _row(found: dict[str, Any]) -> dict[str, Any]:
+def _row(subscription: dict[str, Any]) -> dict[str, Any]:
     return {
-        **found,
-        "backlog": backlog_of(found),
-        "positions": " ".join(f"{number}:{offset}" for number, offset in found.get("positions", ())),
-        "trimmed": found.get("trimmed_records"),
-        "discarded": format_discards(found.get("discarded", {})),
+        **subscription,
+        "backlog": backlog_of(subscription),
+        "positions": " ".join(f"{number}:{offset}" for number, offset in subscription.get("positions", ())),
+        "trimmed": subscription.get("trimmed_records"),
+        "discarded": format_discards(subscription.get("discarded", {})),
     }
 
 
@@ -365,9 +365,9 @@ def claim(
     """
 
     async def consumer(client: Client) -> Consumer:
-        found = await client.topic(topic, create=False)
-        await found.shared_subscription(name).pending(1)  # fails if missing; subscribing would create it
-        return found.subscribe(name, shared=True, prefetch=0)
+        opened = await client.topic(topic, create=False)
+        await opened.shared_subscription(name).pending(1)  # fails if missing; subscribing would create it
+        return opened.subscribe(name, shared=True, prefetch=0)
 
     return run_claim(consumer, f"subscription {name}", flags, options)
 

@@ -57,8 +57,10 @@ def purge(
     yes
         Skip the confirmation prompt.
     """
-    if not yes and (exit_code := confirm(f"Skip all messages of subscription {name}?")) is not None:
-        return exit_code
+    if not yes:
+        exit_code = confirm(f"Skip all messages of subscription {name}?")
+        if exit_code is not None:  # not confirmed
+            return exit_code
 
     async def work(client: Client) -> None:
         await (await client.topic(topic, create=False)).seek_subscription(name, "end", kind="shared")

@@ -72,11 +72,11 @@ def create(
 @connected
 async def list_(client: Client, *, options: Options = DEFAULT_OPTIONS) -> None:
     """List the users and their permissions."""
-    found = list(await client.users())
+    users = list(await client.users())
     if options.json:
-        print_json(found)
-    elif found:
-        print_users(found)
+        print_json(users)
+    elif users:
+        print_users(users)
     else:
         print("no users")
 

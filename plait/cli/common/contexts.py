@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from codecs import BOM_UTF8
 from contextlib import suppress
 from pathlib import Path
 
@@ -16,7 +17,7 @@ class ContextError(Exception):
 
 
 class Context(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
-    """Paths are absolute. `server` has no credentials."""
+    """The address, login and TLS files for one cluster. Paths are absolute, and `server` has no credentials."""
 
     server: str
     namespace: str = ""
@@ -37,7 +38,7 @@ class Contexts(msgspec.Struct, forbid_unknown_fields=True):
     contexts: dict[str, Context] = {}
 
     def find(self, name: str) -> Context:
-        """Raises ContextError."""
+        """Return the named context. Raises ContextError if there is none."""
         if name not in self.contexts:
             known = f"choose from {', '.join(sorted(self.contexts))}"
             fix = known if self.contexts else "create it with `plait context add`"
@@ -48,23 +49,25 @@ class Contexts(msgspec.Struct, forbid_unknown_fields=True):
 def contexts_path() -> Path:
     folder = os.environ.get("XDG_CONFIG_HOME", "")
     if not os.path.isabs(folder):  # a relative path would let the current directory choose the server
-        folder = (os.name == "nt" and os.environ.get("APPDATA")) or os.path.expanduser("~/.config")
+        app_data = os.environ.get("APPDATA") if os.name == "nt" else None
+        folder = app_data or os.path.expanduser("~/.config")
     return Path(folder, "plait", "contexts.json")
 
 
 def load_contexts() -> Contexts:
-    """Raises ContextError. A user without a home directory has no contexts."""
+    """Read the file. Without it, or without a home directory, there are no contexts. Raises ContextError."""
     path = contexts_path()
     if not path.is_absolute() or not os.path.exists(path):
         return Contexts()
     try:
-        found = msgspec.json.decode(path.read_bytes().removeprefix(b"\xef\xbb\xbf"), type=Contexts)
+        saved = msgspec.json.decode(path.read_bytes().removeprefix(BOM_UTF8), type=Contexts)
     except (OSError, ValueError, msgspec.DecodeError) as error:
         cause = error.strerror if isinstance(error, OSError) else error
         raise ContextError(f"cannot read the contexts in {path}: {cause}; repair or delete the file") from None
-    if os.name == "posix" and path.stat().st_mode & 0o077 and any(c.password for c in found.contexts.values()):
+    is_open_to_others = os.name == "posix" and path.stat().st_mode & 0o077
+    if is_open_to_others and any(context.password for context in saved.contexts.values()):
         print_error(f"warning: other users can read the passwords in {path}; run chmod 600 on it")
-    return found
+    return saved
 
 
 def save_contexts(contexts: Contexts) -> None:

@@ -26,10 +26,15 @@ else:
 
 _TAG = "tag:yaml.org,2002:"
 _PLAIN = re.compile(r"(?i)true|false|null|~|<<|-?(0|[1-9][0-9]*)(\.[0-9]*(e[-+][0-9]+)?)?|-?\.inf|\.nan|")
+"""The unquoted scalars that YAML may convert: booleans, nulls, the merge key, decimal numbers, and nothing."""
 
 
 class _Loader(SafeLoader):
-    """Keys are text and unique. So are the values that YAML 1.1 converts, such as no, 010, 1_0 and dates."""
+    """A stricter YAML loader.
+
+    Keys are always text, and must be unique. Values that YAML 1.1 converts by surprise, such as no, 010, 1_0 and
+    dates, stay text.
+    """
 
     def resolve(self, kind: Any, value: Any, implicit: Any) -> Any:
         if kind is yaml.ScalarNode and not _PLAIN.fullmatch(value):
@@ -43,9 +48,12 @@ class _Loader(SafeLoader):
                 problem = f"{key.value!r} is given twice" if isinstance(key.value, str) else "a key must be text"
                 raise yaml.MarkedYAMLError(problem=problem, problem_mark=key.start_mark)
             seen.add(key.value)
-            key.tag = key.tag if key.tag == f"{_TAG}merge" else f"{_TAG}str"
+            if key.tag != f"{_TAG}merge":
+                key.tag = f"{_TAG}str"
         super().flatten_mapping(node)
-        node.value = list({key.value: (key, value) for key, value in node.value}.values())
+        # A merge (<<) can repeat a key. Keep the last, so that the check above passes if this node is reused.
+        last_pairs = {key.value: (key, value) for key, value in node.value}
+        node.value = list(last_pairs.values())
 
 
 class DefinitionsFile:
@@ -63,7 +71,8 @@ class DefinitionsFile:
                 text += "; indent with spaces, and put text that starts with a symbol in quotes"
             raise ValueError(f"{name}:{line}: {text}") from None
         except UnicodeDecodeError as error:
-            raise ValueError(f"{name}:{len(data[: error.end].splitlines())}: save the file as UTF-8") from None
+            line = len(data[: error.end].splitlines())
+            raise ValueError(f"{name}:{line}: save the file as UTF-8") from None
         except (ValueError, yaml.YAMLError, RecursionError) as error:
             raise ValueError(f"{name}: {' '.join(str(error).split())}") from None
         if not isinstance(self.content, dict):
@@ -71,7 +80,7 @@ class DefinitionsFile:
         if self.content.keys() & {"rabbit_version", "vhosts"}:
             raise ValueError(f"{name} is an export of RabbitMQ; use `plait import rabbitmq`")
         self.passwords: dict[str, str] = {}
-        """By user. `content` has no `password_file`."""
+        """The content of each user's `password_file`, by user. That key is removed from `content`."""
         users = self.content.get("users")
         if isinstance(users, dict):
             for user, body in users.items():
@@ -89,7 +98,7 @@ class DefinitionsFile:
             with suppress(ValueError):  # YAML refuses JSON's surrogate pairs
                 return json.loads(text)
             raise
-        return self._root and loader.construct_document(self._root)
+        return None if self._root is None else loader.construct_document(self._root)
 
     def _read_password(self, user: str, password_file: object) -> str:
         path = str(Path(self._name).parent / os.path.expanduser(str(password_file)))
@@ -104,18 +113,29 @@ class DefinitionsFile:
         return password
 
     def describe(self, place: Sequence[str]) -> str:
-        """Return FILE:LINE: PLACE."""
-        node, line = self._root, ""
+        """Format a path of keys as FILE:LINE: PATH. The line is that of the deepest key that the file has."""
+        node = self._root
+        location = self._name
         for key in place:
-            children = node.value if isinstance(node, yaml.CollectionNode) else []
-            if isinstance(node, yaml.SequenceNode):
-                found = [(each, each) for index, each in enumerate(children) if str(index) == key]
-            else:
-                found = [each for each in children if each[0].value == key]
-            if not found:
+            child = _find_child(node, key)
+            if child is None:
                 break
-            line, node = f":{found[0][0].start_mark.line + 1}", found[0][1]
-        return f"{self._name}{line}: {'/'.join(place)}"
+            node, line = child
+            location = f"{self._name}:{line}"
+        return f"{location}: {'/'.join(place)}"
+
+
+def _find_child(node: yaml.Node | None, key: str) -> tuple[yaml.Node, int] | None:
+    """Return the node under a map's key or a list's index, and the line on which that entry starts."""
+    if isinstance(node, yaml.SequenceNode):
+        for index, item in enumerate(node.value):
+            if str(index) == key:
+                return item, item.start_mark.line + 1
+    elif isinstance(node, yaml.MappingNode):
+        for key_node, value_node in node.value:
+            if key_node.value == key:
+                return value_node, key_node.start_mark.line + 1
+    return None
 
 
 def to_yaml(content: object) -> str:

@@ -38,28 +38,37 @@ async def long_request(client: Client, request: Request, payload: bytes) -> dict
 
 
 async def try_request(client: Client, request: Request) -> dict[str, Any]:
-    return await long_request(client, PreviewRequest(0), encode_plain(replace(request, correlation=1).head()))
+    """Send `request` inside a PreviewRequest, and return what it would do."""
+    encoded = encode_plain(replace(request, correlation=1).head())  # any valid correlation id will do
+    return await long_request(client, PreviewRequest(0), encoded)
 
 
 async def preview(client: Client, options: Options, request: Request) -> None:
-    found = await try_request(client, request)
-    (print_json if options.json else print_preview)(found)
+    report = await try_request(client, request)
+    if options.json:
+        print_json(report)
+    else:
+        print_preview(report)
 
 
-def print_preview(found: dict[str, Any]) -> None:
-    if rows := [each | {"changes": _changes(each["changes"])} for each in found["queues"]]:
+def print_preview(report: dict[str, Any]) -> None:
+    rows = [queue | {"changes": _changes(queue["changes"])} for queue in report["queues"]]
+    if rows:
         print_table(rows, ("name", "kind", "messages", "removed", "changes", "note"))
-    if hidden := found["affected"] - len(rows):
+    hidden = report["affected"] - len(rows)
+    if hidden:
         print(f"{hidden:,} not listed")
-    affected = plural(found["affected"], "queue or topic", "queues and topics")
-    unknown = f", not counting {found['unavailable']:,} unavailable" if found["unavailable"] else ""
-    print(f"dry run: would affect {affected} and remove {plural(found['removed'], 'stored message')}{unknown}")
-    if found["at_risk"]:
-        print(f"up to {found['at_risk']:,} more can go soon afterwards; see the notes")
+    affected = plural(report["affected"], "queue or topic", "queues and topics")
+    unknown = f", not counting {report['unavailable']:,} unavailable" if report["unavailable"] else ""
+    print(f"dry run: would affect {affected} and remove {plural(report['removed'], 'stored message')}{unknown}")
+    if report["at_risk"]:
+        print(f"up to {report['at_risk']:,} more can go soon afterwards; see the notes")
 
 
 def _changes(changes: dict[str, Any]) -> str:
-    shown = {
-        name: " -> ".join("none" if each is None else str(each) for each in pair) for name, pair in changes.items()
-    }
-    return ", ".join(f"{name}: {text}" for name, text in shown.items())
+    """Format each setting's old and new value, as in "max_deliveries: none -> 5"."""
+    parts = []
+    for name, old_and_new in changes.items():
+        texts = ["none" if value is None else str(value) for value in old_and_new]
+        parts.append(f"{name}: {' -> '.join(texts)}")
+    return ", ".join(parts)

@@ -31,7 +31,10 @@ def seconds(type_: Any, tokens: Sequence[Any]) -> float:
 
 
 def _from_flag(type_: Any, tokens: Sequence[Any]) -> str | None:
-    """Leave a variable to `choose_server`, which ranks it below every flag."""
+    """Return a flag's value, or None if cyclopts took it from the environment.
+
+    `choose_server` reads the environment variables itself, because they rank below every flag.
+    """
     return None if tokens[0].source == "env" else str(tokens[0].value)
 
 
@@ -141,7 +144,7 @@ def time_ms(type_: Any, tokens: Sequence[Any]) -> int:
 
 def flags_given(options: Any) -> list[str]:
     """Return the flags of an options dataclass whose values differ from their defaults."""
-    names = [each.name for each in fields(options) if getattr(options, each.name) != each.default]
+    names = [option.name for option in fields(options) if getattr(options, option.name) != option.default]
     return [f"--{name.strip('_').replace('_', '-')}" for name in names]
 
 

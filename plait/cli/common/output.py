@@ -47,9 +47,10 @@ def emit(options: Options, result: Any, line: str) -> None:
 def print_table(rows: Sequence[Mapping[str, Any]], columns: Sequence[str], title: str = "") -> None:
     """Print rows as a table, with numeric columns aligned to the right."""
     texts = [[format_cell(row.get(column)) for column in columns] for row in rows]
-    alignments = [
-        RIGHT if rows and all(_is_number(row.get(column)) for row in rows) else LEFT for column in columns
-    ]
+    alignments = []
+    for column in columns:
+        is_numeric = bool(rows) and all(_is_number(row.get(column)) for row in rows)
+        alignments.append(RIGHT if is_numeric else LEFT)
     headings = [column.replace("_", " ") for column in columns]
     title = escape(title)
     if sys.stdout.isatty():

@@ -60,6 +60,10 @@ StateFilter = Annotated[
 ]
 
 
+def _time_ms(text: str | None) -> int | None:
+    return None if text is None else round(parse_past_time(text).timestamp() * 1_000)
+
+
 def _filter(text: str, metavar: str) -> Parameter:
     return Parameter(group=FILTERS, help=text, metavar=metavar)
 
@@ -103,20 +107,20 @@ class PeekOptions:
 
     @property
     def limit(self) -> int:
-        return self.max_ if self.max_ is not None else sys.maxsize if self.follow else DEFAULT_LIMIT
+        if self.max_ is not None:
+            return self.max_
+        return sys.maxsize if self.follow else DEFAULT_LIMIT
 
     def query(self) -> Query:
-        """Raises ValueError for a malformed value, or flags that contradict each other."""
+        """Build the search. Raises ValueError for a malformed value, or flags that contradict each other."""
         for flag, value in (("--max", self.max_), ("--scan", self.scan)):
             if value is not None and value < 1:
                 raise ValueError(f"{flag} must be at least 1, got {value}")
         if self.follow and (self.order == "newest" or self.until or self.scan):
             raise ValueError("--follow prints messages as they arrive; omit --order newest, --until and --scan")
         header, header_value = self._header()
-        since_ms, until_ms = (
-            None if each is None else round(parse_past_time(each).timestamp() * 1_000)
-            for each in (self.since, self.until)
-        )
+        since_ms = _time_ms(self.since)
+        until_ms = _time_ms(self.until)
         key = None if self.key is None else os.fsencode(self.key)
         search = Search(key, header, header_value, os.fsencode(self.text or ""), since_ms, until_ms)
         order = "tail" if self.follow else self.order
@@ -137,7 +141,10 @@ class PeekOptions:
         }
 
     def _header(self) -> tuple[str, bytes | None]:
-        return parse_header(self.header) if self.header and "=" in self.header else (self.header or "", None)
+        """Return the name in --header, and its value if one is given."""
+        if self.header and "=" in self.header:
+            return parse_header(self.header)
+        return self.header or "", None
 
 
 def show_scan(open_target: OpenSource, state: State | None, flags: PeekOptions, options: Options) -> int:
@@ -149,7 +156,10 @@ def show_scan(open_target: OpenSource, state: State | None, flags: PeekOptions, 
 
     async def work(client: Client) -> None:
         source = MessageSource(client, await open_target(client), state or "")
-        await (_follow if flags.follow else _search)(source, query, flags, options)
+        if flags.follow:
+            await _follow(source, query, flags, options)
+        else:
+            await _search(source, query, flags, options)
 
     return with_client(options, work)
 
@@ -161,9 +171,9 @@ def print_page(
     options: Options,
     scanned: int | None = None,
 ) -> None:
-    """`scanned` is the number of messages that a search has looked at."""
+    """Print messages and the next page's cursor. `scanned` is how many messages a search has looked at."""
     if options.json:
-        page = {"messages": [_json_fields(each) for each in messages], "after": cursor}
+        page = {"messages": [_json_fields(message) for message in messages], "after": cursor}
         print_json(page if scanned is None else page | {"scanned": scanned})
         return
     if not messages:
@@ -171,10 +181,10 @@ def print_page(
         if flags.order == "newest" and flags.until and cursor is None:
             print_line("if timestamps are out of order, try --order oldest, which does not stop at a later one")
     elif flags.full:
-        for each in messages:
-            _print_whole(each)
+        for message in messages:
+            _print_whole(message)
     else:
-        _print_rows([_row(each) for each in messages])
+        _print_rows([_row(message) for message in messages])
     if scanned is not None:
         print_line(f"scanned {plural(scanned, 'message')}")
     if cursor is not None:
@@ -184,7 +194,8 @@ def print_page(
 async def _search(source: MessageSource, query: Query, flags: PeekOptions, options: Options) -> None:
     scan_max = flags.scan or (sys.maxsize if options.json else DEFAULT_SCAN_MESSAGES)
     messages: list[Received] = []
-    scanned, is_search = 0, query.search.reads_content
+    scanned = 0
+    is_search = query.search.reads_content
     with Progress("scanning", None, quiet=not is_search) as progress:
         while True:
             page = await _next_page(
@@ -195,7 +206,8 @@ async def _search(source: MessageSource, query: Query, flags: PeekOptions, optio
             messages += _messages(page)
             scanned += page.scanned
             progress.advance(page.scanned)
-            if page.after is None or len(messages) >= query.limit or (is_search and scanned >= scan_max):
+            has_scanned_enough = is_search and scanned >= scan_max
+            if page.after is None or len(messages) >= query.limit or has_scanned_enough:
                 break
             if page.after == query.after:  # a quota holds the reads back
                 await trio.sleep(POLL_S)
@@ -205,11 +217,13 @@ async def _search(source: MessageSource, query: Query, flags: PeekOptions, optio
 
 
 async def _follow(source: MessageSource, query: Query, flags: PeekOptions, options: Options) -> None:
-    left, left_out = query.limit, list[int]()
+    left = query.limit
+    left_out: list[int] = []  # the unavailable partitions of the last warning
     while True:
         page = await _next_page(source, query, left)
         if page.unavailable != left_out:
-            warn_left_out(left_out := page.unavailable)
+            left_out = page.unavailable
+            warn_left_out(left_out)
         for message in _messages(page):
             if options.json:
                 print_json(_json_fields(message))
@@ -228,13 +242,15 @@ async def _follow(source: MessageSource, query: Query, flags: PeekOptions, optio
 
 async def _next_page(source: MessageSource, query: Query, limit: int) -> ScanPage:
     name = source.target.name
-    found = await source.client._look_up(name)
+    description = await source.client._look_up(name)
     query = replace(query, limit=min(limit, PAGE_MESSAGES))
-    return await scan(source, name, found.details["id"], found.partitions, query, found.unavailable)
+    return await scan(
+        source, name, description.details["id"], description.partitions, query, description.unavailable
+    )
 
 
 def _messages(page: ScanPage) -> list[Received]:
-    return [each.delivery or Received(each.record, each.partition) for each in page.messages]
+    return [match.delivery or Received(match.record, match.partition) for match in page.messages]
 
 
 def _print_whole(message: Received) -> None:
@@ -247,12 +263,16 @@ def _print_rows(rows: list[dict[str, Any]]) -> None:
     """Print a table or, if the terminal is too narrow for it, a few lines per message."""
     is_terminal = sys.stdout.isatty()
     optional = COLUMNS if is_terminal else OPTIONAL_COLUMNS
-    columns = [
-        each
-        for each in COLUMNS
-        if each in rows[0] and (each not in optional or any(row[each] is not None for row in rows))
-    ]
-    width = sum(3 + max(len(each), *(len(format_cell(row[each])) for row in rows)) for each in columns)
+    columns = []
+    width = 0
+    for column in COLUMNS:
+        if column not in rows[0]:
+            continue
+        if column in optional and all(row[column] is None for row in rows):
+            continue
+        columns.append(column)
+        widest_cell = max(len(format_cell(row[column])) for row in rows)
+        width += max(len(column), widest_cell) + 3  # with the padding
     if not is_terminal or width <= shutil.get_terminal_size().columns:
         print_table(rows, columns)
         return

@@ -47,7 +47,10 @@ class Server:
 
 
 def choose_server(options: Options) -> Server:
-    """Raises ContextError."""
+    """Take the server from a flag, the environment, the current context or the default, in that order.
+
+    Raises ContextError.
+    """
     if options.server is not None and options.context is not None:
         raise ContextError("--server and --context each name a server; pass only one")
     namespace = options.namespace
@@ -57,13 +60,16 @@ def choose_server(options: Options) -> Server:
         namespace = os.environ.get("PLAIT_NAMESPACE")
     if options.server is not None:
         return Server(options.server, namespace or "", "--server")
-    if (address := os.environ.get("PLAIT_SERVER")) is not None:
+    address = os.environ.get("PLAIT_SERVER")
+    if address is not None:
         return Server(address, namespace or "", "PLAIT_SERVER")
     if name := os.environ.get("PLAIT_CONTEXT"):
         return _from_context(name, namespace, "PLAIT_CONTEXT")
     # A script that brings its own login was written for the default server.
-    if not any(map(os.environ.get, LOGIN_VARIABLES)) and (name := load_contexts().current):
-        return _from_context(name, namespace, "plait context use")
+    if not any(os.environ.get(variable) for variable in LOGIN_VARIABLES):
+        name = load_contexts().current
+        if name:
+            return _from_context(name, namespace, "plait context use")
     return Server(DEFAULT_SERVER, namespace or "", "default")
 
 

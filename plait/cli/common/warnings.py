@@ -27,13 +27,17 @@ class WarningPrinter(logging.Handler):
 
 def backlog_of(subscription: Mapping[str, Any]) -> int | str | None:
     """Return a subscription's lag or backlog for a table."""
+    if subscription.get("unavailable"):
+        return "unknown"
+    if subscription.get("failure"):
+        return DAMAGED
     backlog: int | None = subscription.get("lag_records", subscription.get("backlog_records"))
-    return "unknown" if subscription.get("unavailable") else DAMAGED if subscription.get("failure") else backlog
+    return backlog
 
 
 def warn_failures(items: Iterable[Mapping[str, Any]]) -> None:
     """Print each distinct failure of these partitions or subscriptions."""
-    for failure in dict.fromkeys(each["failure"] for each in items if each.get("failure")):
+    for failure in dict.fromkeys(item["failure"] for item in items if item.get("failure")):
         print_error(f"warning: {failure}")
 
 
@@ -44,9 +48,11 @@ def warn_left_out(partitions: Iterable[int]) -> None:
 
 def warn_missing_targets(subscriptions: Iterable[Mapping[str, Any]]) -> None:
     """Warn about each subscription whose dead-letter queue does not exist."""
-    for each in subscriptions:
-        if each.get("dead_letter_missing"):
-            warn_missing_target(each["settings"]["dead_letter"], f"subscription {each['subscription']}")
+    for subscription in subscriptions:
+        if subscription.get("dead_letter_missing"):
+            warn_missing_target(
+                subscription["settings"]["dead_letter"], f"subscription {subscription['subscription']}"
+            )
 
 
 def warn_missing_target(target: str, source: str) -> None:
@@ -59,18 +65,20 @@ def warn_missing_target(target: str, source: str) -> None:
 async def warn_deleted_target(client: Client, name: str) -> None:
     """Warn about each queue and subscription that uses the deleted queue `name` as its dead-letter queue."""
 
-    async def check_topic(found: Description) -> None:
+    async def check_topic(description: Description) -> None:
         with suppress(PlaitError):
-            for each in await Topic(client, found).subscriptions():
-                if each.get("settings", {}).get("dead_letter") == name:
-                    warn_missing_target(name, f"subscription {each['subscription']} of topic {found.name}")
+            for subscription in await Topic(client, description).subscriptions():
+                if subscription.get("settings", {}).get("dead_letter") == name:
+                    warn_missing_target(
+                        name, f"subscription {subscription['subscription']} of topic {description.name}"
+                    )
 
     # The deletion has succeeded, so a failed search must not fail the command. The broker logs the same warning.
     with trio.move_on_after(SEARCH_S), suppress(PlaitError):
         listed = await client.list()
-        for found in listed:
-            if found.settings.get("dead_letter") == name:
-                warn_missing_target(name, f"queue {found.name}")
-        for found in listed:
-            if found.kind == "topic":
-                await check_topic(found)
+        for description in listed:
+            if description.settings.get("dead_letter") == name:
+                warn_missing_target(name, f"queue {description.name}")
+        for description in listed:
+            if description.kind == "topic":
+                await check_topic(description)

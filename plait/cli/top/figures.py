@@ -19,6 +19,7 @@ SORT_FIELDS: dict[Sort, str] = {
     "name": "name",
 }
 _RATES = {"publish_rate": "published", "consume_rate": "acked"}
+"""For each rate, the counter that it is computed from."""
 
 
 class Figures:
@@ -26,6 +27,7 @@ class Figures:
 
     def __init__(self) -> None:
         self._rows: dict[tuple[str, str | None, str], Row] = {}
+        """By kind, topic (for a subscription) and name."""
         self.has_rates = False
 
     @property
@@ -33,27 +35,33 @@ class Figures:
         return list(self._rows.values())
 
     def update(self, overview: Iterable[Row]) -> None:
-        previous, self._rows = self._rows, {}
+        """Replace the rows, and compute each row's rates since its previous version."""
+        previous = self._rows
+        self._rows = {}
         for row in overview:
-            if row["kind"] == "group":  # its subscriptions have the same figures by topic
+            if row["kind"] == "group":  # a consumer group also has a row for each topic that it reads
                 continue
-            if row["kind"] == "topic":  # likewise
+            if row["kind"] == "topic":  # the rows of its subscriptions show the consumers' figures
                 row = row | dict.fromkeys(("acked", "backlog", "leased", "consumers", "oldest_age_ms"))
             key = row["kind"], row["topic"], row["name"]
             before = previous.get(key)
             if before is not None and before["time_ms"] == row["time_ms"]:  # the broker's cached figures
                 self._rows[key] = before
                 continue
-            self.has_rates |= before is not None
+            if before is not None:
+                self.has_rates = True
             self._rows[key] = row | {rate: _rate(before, row, total) for rate, total in _RATES.items()}
 
 
 def _rate(before: Row | None, row: Row, total: str) -> float | None:
-    """A total falls after a seek, or if its queue was recreated. The rate is then unknown."""
+    """Return how much the counter named `total` has grown per second, or None if that is unknown."""
     if before is None or before[total] is None or row[total] is None:
         return None
-    count, span_ms = row[total] - before[total], row["time_ms"] - before["time_ms"]
-    return round(1_000 * count / span_ms, 2) if count >= 0 and span_ms > 0 else None
+    count: int = row[total] - before[total]
+    span_ms: int = row["time_ms"] - before["time_ms"]
+    if count < 0 or span_ms <= 0:  # a counter falls after a seek, or if its queue was recreated
+        return None
+    return round(1_000 * count / span_ms, 2)
 
 
 @dataclass
@@ -63,23 +71,28 @@ class Selection:
     only_stuck: bool
 
     def apply(self, rows: Iterable[Row]) -> list[Row]:
-        """Filter and sort. Among equal figures, stuck rows come first and then busy ones."""
-        text, field = self.text.casefold(), SORT_FIELDS[self.sort]
-        found = [row for row in rows if text in full_name(row).casefold()]
+        """Return the matching rows, in the order in which they are shown."""
+        text = self.text.casefold()
+        matching = [row for row in rows if text in full_name(row).casefold()]
         if self.only_stuck:
-            found = [row for row in found if is_stuck(row["stuck"])]
-        found.sort(key=full_name)
+            matching = [row for row in matching if is_stuck(row["stuck"])]
+        matching.sort(key=full_name)
         if self.sort != "name":
-            found.sort(key=lambda row: (_is_unknown(row), row[field] or 0, *_urgency(row)), reverse=True)
-        return found
+            matching.sort(key=self._rank, reverse=True)
+        return matching
+
+    def _rank(self, row: Row) -> tuple[bool, float, bool, float]:
+        """Rows without figures rank highest. Then the sorted figure decides, then being stuck, then traffic."""
+        figure = row[SORT_FIELDS[self.sort]] or 0
+        traffic = (row["publish_rate"] or 0) + (row["consume_rate"] or 0)
+        return _is_unknown(row), figure, is_stuck(row["stuck"]), traffic
 
 
 def _is_unknown(row: Row) -> bool:
-    return row["published" if row["kind"] == "topic" else "backlog"] is None
-
-
-def _urgency(row: Row) -> tuple[bool, float]:
-    return is_stuck(row["stuck"]), (row["publish_rate"] or 0) + (row["consume_rate"] or 0)
+    """Return whether the broker could not report the row's figures."""
+    if row["kind"] == "topic":
+        return row["published"] is None
+    return row["backlog"] is None
 
 
 def full_name(row: Row) -> str:
@@ -91,8 +104,10 @@ def totals(rows: Sequence[Row]) -> dict[str, Any]:
     queues = [row for row in rows if row["kind"] == "queue"]
     subscriptions = [row for row in rows if row["topic"] is not None]
 
-    def backlog(found: list[Row]) -> int | None:
-        return None if any(map(_is_unknown, found)) else sum(row["backlog"] for row in found)
+    def backlog(parts: list[Row]) -> int | None:
+        if any(_is_unknown(row) for row in parts):
+            return None
+        return int(sum(row["backlog"] for row in parts))
 
     def rate(field: str) -> float | None:
         known = [row[field] for row in rows if row[field] is not None]
@@ -105,7 +120,7 @@ def totals(rows: Sequence[Row]) -> dict[str, Any]:
         **{field: rate(field) for field in _RATES},
         "backlog": backlog(queues),
         "lag": backlog(subscriptions),
-        "stuck": sum(is_stuck(row["stuck"]) for row in rows),
+        "stuck": sum(1 for row in rows if is_stuck(row["stuck"])),
     }
 
 
@@ -126,7 +141,9 @@ def cells(row: Row) -> dict[str, Any]:
 
 def whole(rate: float | None) -> int | None:
     """Round a rate, but not to 0 while messages move."""
-    return None if rate is None else max(round(rate), int(rate > 0))
+    if rate is None:
+        return None
+    return max(1, round(rate)) if rate > 0 else 0
 
 
 def _age(age_ms: int | None) -> str | None:

@@ -24,12 +24,16 @@ COLUMNS = ("name", "kind", "in/s", "out/s", "backlog", "leased", "consumers", "o
 DROPPED_FIRST = ("leased", "kind", "oldest", "consumers", "in/s", "out/s", "status")
 """The order in which columns leave a narrow terminal."""
 LEFT_ALIGNED = ("name", "kind", "status")
+GAP = "  "
 NAME_CELLS_MIN = 16
 STATUS_CELLS_MAX = 20
 RESIZE_CHECK_S = 0.25
 _KEYS = re.compile(r"\x1b[\[O][0-9;]*[~A-Za-z]|.", re.DOTALL)
+"""Matches one key press: an escape sequence, or a single character."""
 _LINES = {"j": 1, "\x1b[B": 1, "\x1bOB": 1, "k": -1, "\x1b[A": -1, "\x1bOA": -1}
+"""How many lines a key scrolls: j, k, and the down and up arrows in both of their encodings."""
 _PAGES = {" ": 1, "\x1b[6~": 1, "\x1b[5~": -1}
+"""How many pages a key scrolls: space, Page Down and Page Up."""
 
 
 class Screen:
@@ -43,6 +47,7 @@ class Screen:
         self._rows: list[Row] = []
         self._totals = totals([])
         self._first = 0
+        """The index of the first visible row."""
         self._console = Console(markup=False, emoji=False, highlight=False)
         self._live = Live(console=self._console, screen=True, auto_refresh=False)
 
@@ -54,7 +59,8 @@ class Screen:
 
     def refresh(self) -> None:
         rows = self._selection.apply(self._figures.rows)
-        self._rows, self._totals = rows[: self._limit], totals(rows)
+        self._rows = rows[: self._limit]
+        self._totals = totals(rows)
         self._draw()
 
     async def interact(self) -> None:
@@ -71,7 +77,9 @@ class Screen:
                 for key in keys:
                     self._press(key)
                 self._draw()
-            if size != (size := self._console.size):
+            new_size = self._console.size
+            if new_size != size:
+                size = new_size
                 self._draw()
 
     def _press(self, key: str) -> None:
@@ -88,37 +96,45 @@ class Screen:
         self.refresh()
 
     def _capacity(self) -> int:
+        """Return how many rows fit, beside the header, the column headings and the help line."""
         return max(1, self._console.height - len(self._header()) - 2)
 
     def _header(self) -> list[Text]:
-        found, width = self._totals, self._console.width
-        counts = [plural(found[f"{noun}s"], noun) for noun in ("queue", "topic", "subscription")]
+        """Return the title, the totals on as many lines as they need, and a line for any problem."""
+        sums = self._totals
+        width = self._console.width
+        counts = [plural(sums[f"{noun}s"], noun) for noun in ("queue", "topic", "subscription")]
         figures = [
-            f"in {format_cell(whole(found['publish_rate']))}/s",
-            f"out {format_cell(whole(found['consume_rate']))}/s",
-            *(f"{name} {format_cell(found[name])}" for name in ("backlog", "lag", "stuck")),
+            f"in {format_cell(whole(sums['publish_rate']))}/s",
+            f"out {format_cell(whole(sums['consume_rate']))}/s",
+            *(f"{name} {format_cell(sums[name])}" for name in ("backlog", "lag", "stuck")),
         ]
         lines = [Text(f"{escape(self._title)}: {', '.join(counts)}", "bold"), Text()]
-        for each in figures:
-            if lines[-1] and len(lines[-1]) + len(each) > width:
+        for figure in figures:
+            if lines[-1] and len(lines[-1]) + len(figure) > width:
                 lines.append(Text())
-            lines[-1].append(f"{each}  ")
+            lines[-1].append(f"{figure}  ")
         return [*lines, Text(escape(self.problem), "bold red")]
+
+    def _style_of(self, row: Row) -> str:
+        if self.problem:
+            return "dim"
+        return "yellow" if is_stuck(row["stuck"]) else ""
 
     def _draw(self) -> None:
         self._live.update(Group(*self.lines()), refresh=True)
 
     def lines(self) -> list[Text]:
-        capacity, width, selection = self._capacity(), self._console.width, self._selection
+        capacity = self._capacity()
+        width = self._console.width
+        selection = self._selection
         self._first = max(0, min(self._first, len(self._rows) - capacity))
         rows = self._rows[self._first : self._first + capacity]
         texts = [{column: format_cell(value) for column, value in cells(row).items()} for row in rows]
         widths = _fit(texts, width)
         lines = [*self._header(), _line({column: column.upper() for column in COLUMNS}, widths, "reverse")]
         for row, text in zip(rows, texts, strict=True):
-            lines.append(
-                _line(text, widths, "dim" if self.problem else "yellow" if is_stuck(row["stuck"]) else "")
-            )
+            lines.append(_line(text, widths, self._style_of(row)))
         lines += [Text()] * (capacity - len(rows))
         position = f"{self._first + 1:,}-{self._first + len(rows):,} of {len(self._rows):,}" if rows else "no rows"
         shown = "stuck" if selection.only_stuck else "all"
@@ -131,19 +147,23 @@ class Screen:
 
 def _fit(texts: list[dict[str, str]], width: int) -> dict[str, int]:
     """Choose the columns and their widths. Names and statuses are shortened, but never numbers."""
-    widths = {column: max([len(column), *(cell_len(each[column]) for each in texts)]) for column in COLUMNS}
-    name, status = widths["name"], widths["status"]
-    widths["status"] = min(status, STATUS_CELLS_MAX)
+    needed = {column: len(column) for column in COLUMNS}
+    for text in texts:
+        for column in COLUMNS:
+            needed[column] = max(needed[column], cell_len(text[column]))
+    widths = needed | {"status": min(needed["status"], STATUS_CELLS_MAX)}
 
-    def spare() -> int:
-        return width - sum(cells + 2 for column, cells in widths.items() if column != "name")
+    def room_for_name() -> int:
+        return width - sum(used + len(GAP) for column, used in widths.items() if column != "name")
 
     for column in DROPPED_FIRST:
-        if spare() < min(name, NAME_CELLS_MIN if column != "status" else NAME_CELLS_MIN // 2):
+        name_min = NAME_CELLS_MIN // 2 if column == "status" else NAME_CELLS_MIN  # a status is worth a short name
+        if room_for_name() < min(needed["name"], name_min):
             del widths[column]
-    widths["name"] = max(1, min(name, spare()))
-    if "status" in widths:
-        widths["status"] = min(status, widths["status"] + spare() - widths["name"]) if texts else status
+    widths["name"] = max(1, min(needed["name"], room_for_name()))
+    if "status" in widths and texts:
+        unused = room_for_name() - widths["name"]
+        widths["status"] = min(needed["status"], widths["status"] + unused)
     return widths
 
 
@@ -154,13 +174,14 @@ def _line(texts: dict[str, str], widths: dict[str, int], style: str) -> Text:
         part.truncate(width, overflow="ellipsis")
         part.align("left" if column in LEFT_ALIGNED else "right", width)
         parts.append(part)
-    return Text("  ", style).join(parts)
+    return Text(GAP, style).join(parts)
 
 
 def _shorten(name: str, width: int) -> str:
     """Cut out the middle, because related names often differ only at the end."""
     if cell_len(name) <= width:
         return name
+    # `set_cell_size` keeps the start of a text, so the name is reversed to keep its end.
     end = set_cell_size(name[::-1], (width - 1) // 2)[::-1]
     return f"{set_cell_size(name, width // 2)}…{end}"
 
