@@ -1,4 +1,8 @@
-"""The blocking client's entry points: `connect` and `Client`."""
+"""The blocking client's entry points: `connect` and `Client`.
+
+The async client runs in a background thread. `call` wraps one of its methods so that it blocks, and `make` also
+wraps the method's result in a blocking class.
+"""
 
 from __future__ import annotations
 
@@ -112,7 +116,7 @@ class connect(Client, AbstractContextManager[Client]):  # noqa: N801 - used like
     def __enter__(self) -> Client:
         if self._session.closed:
             self._new_session()
-        _ = self._inner
+        _ = self._inner  # reading this property connects
         return self
 
     def __exit__(

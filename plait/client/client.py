@@ -162,8 +162,8 @@ class Client:
             return Exchange(self._connection, name, type)
         if not durable or auto_delete or internal or arguments:
             raise SettingInvalid('Declaring an exchange with options needs its type, such as "direct".')
-        found = await self._connection.request(lambda: DescribeExchange(0, name), Described)
-        return Exchange(self._connection, name, found.description["type"])
+        described = await self._connection.request(lambda: DescribeExchange(0, name), Described)
+        return Exchange(self._connection, name, described.description["type"])
 
     async def exchanges(self) -> Sequence[dict[str, Any]]:
         """List the exchanges, each with `name`, `type`, `durable`, `auto_delete`, `internal` and `arguments`."""
@@ -238,7 +238,7 @@ class Client:
     async def list(self, kind: Kind | None = None) -> Sequence[Description]:
         """List the namespace's topics and queues, or only those of `kind`, sorted by name."""
         items = await list_descriptions(self._connection, kind or "")
-        return sorted(map(_description, items), key=lambda each: each.name)
+        return sorted(map(_description, items), key=lambda description: description.name)
 
     async def cluster_status(self) -> dict[str, Any]:
         """Return the cluster's status. `nodes` has each node's metadata and, if reachable, its live status."""
@@ -361,7 +361,10 @@ class Client:
         if keys is not None and not (keys and isinstance(keys, str | bytes)):
             raise BadRequest("`keys` must be the text of a JSON Web Key Set; nothing was changed.")
         fields: dict[str, Any] = {"name": name, "url": url, "audience": audience, "user_claim": user_claim}
-        fields |= {"users": [[*each] for each in (users or {}).items()], "close_on_expiry": close_on_expiry}
+        fields |= {
+            "users": [[value, user] for value, user in (users or {}).items()],
+            "close_on_expiry": close_on_expiry,
+        }
         # Older brokers refuse the following fields, so they are sent only when they are in use.
         flags = {"kubernetes": kubernetes, "claim_is_user": claim_is_user, "force": force}
         fields |= {flag: value for flag, value in flags.items() if value}
@@ -369,7 +372,8 @@ class Client:
             fields["audience_claim"] = audience_claim
         if expand_claim is not None:
             fields["expand_claim"] = expand_claim
-        payload = [keys.encode() if isinstance(keys, str) else keys or b""]
+        key_set = keys or b""
+        payload = [key_set.encode() if isinstance(key_set, str) else key_set]
         await self._connection.request(lambda: PutIssuer(0, fields), Empty, payload=payload, response_s=DEADLINE_S)
 
     async def issuers(self) -> Sequence[dict[str, Any]]:
@@ -465,8 +469,9 @@ class Client:
 
         With `force`, its queues and topics are deleted too, with their messages.
         """
-        request = (ForceDeleteNamespace if force else DeleteNamespace)(0, name)
-        await self._connection.request(lambda: request, Empty, idempotent=False, response_s=LONG_REQUEST_S * force)
+        request = ForceDeleteNamespace(0, name) if force else DeleteNamespace(0, name)
+        response_s = LONG_REQUEST_S if force else 0
+        await self._connection.request(lambda: request, Empty, idempotent=False, response_s=response_s)
 
     async def delete(self, name: str) -> None:
         """Delete a topic or queue and all its messages. Raises NotFound.
@@ -477,7 +482,8 @@ class Client:
         try:
             await delete(self._connection, name)
         finally:
-            if (accumulator := self._accumulators.by_name.pop(name, None)) is not None:
+            accumulator = self._accumulators.by_name.pop(name, None)
+            if accumulator is not None:
                 accumulator.close()
 
     def transaction(self, name: str, *, timeout_s: Duration = TRANSACTION_S) -> Transaction:
@@ -519,9 +525,9 @@ class Client:
         """
         result = await self._connection.request(lambda: DescribeGroup(0, subscription), Described)
         for topic in result.description["topics"]:
-            for each in topic["partitions"]:
-                located = await locate(self._connection, topic["name"], each["partition"], "end")
-                each["lag"] = max(0, located.end - max(each["position"], located.start))
+            for partition in topic["partitions"]:
+                located = await locate(self._connection, topic["name"], partition["partition"], "end")
+                partition["lag"] = max(0, located.end - max(partition["position"], located.start))
         return result.description
 
     async def delete_group(self, name: str) -> None:
@@ -583,7 +589,7 @@ class Client:
             await self._flush()
 
     def _open_accumulators(self) -> Sequence[Accumulator]:
-        return [each for each in self._connection.listeners if isinstance(each, Accumulator)]
+        return [listener for listener in self._connection.listeners if isinstance(listener, Accumulator)]
 
     def _on_end(self) -> None:
         """Fail everything that still waits for the connection."""
@@ -601,14 +607,14 @@ class Client:
         return self._note(await self._describe_or_create(kind, name, create, plain_settings(settings)))
 
     async def _open_existing(self, name: str) -> Queue | Topic:
-        found = self._note(await self._look_up(name))
-        return Queue(self, found, self._replies) if found.kind == "queue" else Topic(self, found)
+        description = self._note(await self._look_up(name))
+        return Queue(self, description, self._replies) if description.kind == "queue" else Topic(self, description)
 
-    def _note(self, found: Description) -> Description:
+    def _note(self, description: Description) -> Description:
         """Tell the publishers a topic's or queue's current partitions."""
-        self._accumulators.drop_stale(found.name, found.partitions)
-        self._accumulators.leaders.set_unavailable(found.name, found.details)
-        return found
+        self._accumulators.drop_stale(description.name, description.partitions)
+        self._accumulators.leaders.set_unavailable(description.name, description.details)
+        return description
 
     async def _describe_or_create(
         self, kind: Kind, name: str, create: bool, settings: dict[str, Any]
@@ -695,6 +701,7 @@ class connect:  # noqa: N801 - used like a function: `async with plait.connect(.
         self._client: Client | None = None
 
         def prepare(address: str | Sequence[str], namespace: str) -> Callable[[], Connection]:
+            """Check the arguments, and return a function that creates a connection with them."""
             target = parse_target(address)
             login = find_login(user, password, target.credentials, token)
             context = tls_context(target.scheme, tls_ca, tls_cert, tls_key, ssl_context)
@@ -702,9 +709,13 @@ class connect:  # noqa: N801 - used like a function: `async with plait.connect(.
             own_rack = os.environ.get("PLAIT_RACK", "") if rack is None else rack
             return lambda: Connection(target.addresses, name or "", namespace, timeout_s, network, login, own_rack)
 
+        def connection_from_environment() -> Connection:
+            new_connection = prepare(*from_environment(namespace))
+            return new_connection()
+
         self._new_connection: Callable[[], Connection]
         if address is None:  # a test may set the variables after the application was imported
-            self._new_connection = lambda: prepare(*from_environment(namespace))()
+            self._new_connection = connection_from_environment
         else:
             self._new_connection = prepare(address, namespace or "")
 

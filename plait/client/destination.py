@@ -60,7 +60,7 @@ class Description:
 
     @property
     def setting_sources(self) -> dict[str, str]:
-        """The policy behind each setting that one determines: "policy NAME" or "operator policy NAME"."""
+        """For each setting that comes from a policy, that policy: "policy NAME" or "operator policy NAME"."""
         return dict(self.details.get("setting_sources", {}))
 
     @property
@@ -232,9 +232,9 @@ class Destination:
     async def _refresh_partitions(self) -> None:
         """Reload the partition count, in case the topic or queue was recreated with fewer partitions."""
         with suppress(PlaitError):
-            found = await self._client._look_up(self.name)
-            self.partitions = found.partitions
-            self._accumulators.drop_stale(found.name, found.partitions)
+            description = await self._client._look_up(self.name)
+            self.partitions = description.partitions
+            self._accumulators.drop_stale(description.name, description.partitions)
 
     def producer(
         self,
@@ -273,7 +273,8 @@ class Destination:
     async def change(self, /, **settings: Any) -> Description:
         """Update this topic's or queue's settings. See `Client.change`."""
         result = await self._client.change(self.name, **settings)
-        self.settings, self.partitions = result.settings, result.partitions
+        self.settings = result.settings
+        self.partitions = result.partitions
         return result
 
     async def describe(self) -> Description:

@@ -89,6 +89,7 @@ class Transaction:
         self._leaders = leaders
         self._timeout_s = seconds(timeout_s)
         self._key: tuple[str, int, int] | None = None
+        """The transactional id, producer id and epoch, once the transaction has begun."""
         self._ended = False
         self._committing = False
         """Whether the commit has started, after which no operation may be added."""
@@ -152,7 +153,7 @@ class Transaction:
             self._acks.append(message)
             self._acked.append(message)
             self._to_join[message.lease.tracker.source, message.partition] = None
-        elif not any(each is message for each in self._acks):  # committing could process it twice
+        elif not any(acked is message for acked in self._acks):  # committing could process it twice
             self._failure = LeaseLost(
                 f"The message at offset {message.offset} of partition {message.partition} was already "
                 "settled, or was requeued by an aborted transaction, so this transaction cannot commit. "
@@ -183,6 +184,7 @@ class Transaction:
         Raises LeaseLost, StaleGeneration, TransactionAborted, ProducerFenced or a publish error if the transaction
         was aborted. Raises OutcomeUnknown if no broker reported the outcome before the deadline.
         """
+        # Misuse, such as a second commit, raises here, without aborting.
         if self._ended or self._failure is None:
             self._check_open()
         try:
@@ -228,10 +230,12 @@ class Transaction:
 
     def _begin_request(self) -> BeginTransaction:
         """Number each attempt, so that one which arrives after its retry does not fence a later transaction."""
-        connection, timeout_ms = self._connection, max(0, round(self._timeout_s * 1_000))
+        connection = self._connection
+        timeout_ms = max(0, round(self._timeout_s * 1_000))
         if not connection.supports(FEATURE_ATTEMPT):
             return BeginTransaction(0, self.name, timeout_ms)
         if not connection.begin_attempt:
+            # The random high bits identify this client, and the low bits count its attempts.
             connection.begin_attempt = connection.environment.random.randrange(1 << 30) << ATTEMPT_BITS
         connection.begin_attempt += 1
         return BeginTransaction(0, self.name, timeout_ms, connection.begin_attempt)
@@ -260,7 +264,8 @@ class Transaction:
         for accumulator in self._accumulators.values():
             accumulator.flush()
         if any(message.deliveries > 1 for message in self._acks):
-            # The publishes may be refused again, and the broker requeues a locked message without a retry delay.
+            # This is a retry, so the publishes may fail again. Learn that before the acks lock their messages,
+            # because the broker requeues a locked message without a retry delay.
             await self._wait_for_publishes()
         await self._lock_acks()
         await self._stage_offsets()
@@ -319,7 +324,8 @@ class Transaction:
         join = JoinTransaction(0, *self._key, partitions)
         await self._connection.request(lambda: join, Empty)
         for name, numbers in partitions.items():
-            if (accumulator := self._accumulators.get(name)) is not None:
+            accumulator = self._accumulators.get(name)
+            if accumulator is not None:
                 accumulator.joined.update(numbers)
                 accumulator.pump()
 
@@ -328,17 +334,17 @@ class Transaction:
         sources: dict[Source, list[Leased | ReceivedMessage]] = {}
         for message in self._acks:
             tracker = message.lease.tracker
-            if (
-                message.lease.incarnation != tracker.incarnation
-            ):  # a recreated queue may have issued the same lease id again
+            # The broker cannot check this: a recreated queue may have issued the same lease id again.
+            if message.lease.incarnation != tracker.incarnation:
                 raise lease_lost(message.partition, message.offset, "ack")
             sources.setdefault((tracker.source, message.partition, tracker.subscription), []).append(message)
         for source, messages in sources.items():
-            settlement = Settlement(source[1], "ack")
+            _, partition, _ = source
+            settlement = Settlement(partition, "ack")  # only to merge the offsets into ranges
             for message in messages:
                 settlement.add(message.lease.lease_id, message.offset, message.offset)
             for ranges in settlement.frames(TAKE_RANGES_MAX):
-                await self._lock_ranges(source, [(each[0], each[1], each[2]) for each in ranges])
+                await self._lock_ranges(source, [(lease_id, first, last) for lease_id, first, last in ranges])
             for message in messages:
                 message.lease.tracker.untrack(message.lease, message.offset)
             taken = set(map(id, messages))
@@ -349,15 +355,19 @@ class Transaction:
         take = TakeInTransaction(0, *self._key, *source, ranges)
         settled = await self._connection.request(lambda: take, Settled)
         if settled.lost:
-            raise lease_lost(source[1], settled.lost[0][0], "ack")
+            _, partition, _ = source
+            first_lost, _ = settled.lost[0]
+            raise lease_lost(partition, first_lost, "ack")
 
     async def _stage_offsets(self) -> None:
         """Send the subscription offsets to the broker, which applies them only if the transaction commits."""
         assert self._key is not None, "checked"
         for subscription, request in self._positions:
-            member, generation = "", 0
+            member = ""
+            generation = 0
             if isinstance(request, MemberCommit):
-                member, generation = request.member, request.generation
+                member = request.member
+                generation = request.generation
             commit = CommitInTransaction(
                 0,
                 *self._key,
@@ -390,7 +400,7 @@ class Transaction:
         self._ended = True
         for message in self._acks:
             if isinstance(message, Leased) and message.keep_after_abort():
-                self._acked = [each for each in self._acked if each is not message]
+                self._acked = [acked for acked in self._acked if acked is not message]
             else:
                 message.lease.tracker.settle(message.lease, message.offset, "return")
         self._acks = []

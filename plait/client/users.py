@@ -67,8 +67,10 @@ async def put_user(
 
 
 async def set_password(connection: Connection, name: str | None, password: str, keep_old_s: float | None) -> None:
-    if name is None and not (name := connection.user):
-        raise BadRequest("This client has no user: name the user whose password to change.")
+    if name is None:
+        name = connection.user
+        if not name:
+            raise BadRequest("This client has no user: name the user whose password to change.")
     if keep_old_s is None:
         password_hash = await _hash(connection, password)
         await connection.request(lambda: SetPassword(0, name, password_hash), Empty)
@@ -81,6 +83,7 @@ async def set_password(connection: Connection, name: str | None, password: str, 
 
 
 def _adopt(connection: Connection, name: str, password: str) -> None:
+    """If the client has changed its own password, use the new one when it reconnects."""
     if isinstance(connection.login, Login) and connection.login.user == name:
         connection.login.password = password  # the broker closes the connection when the old one ends
 
@@ -152,12 +155,12 @@ class Omitted(Enum):
 async def grant(
     connection: Connection, user: str, namespace: str | None, *rights: Patterns
 ) -> Sequence[dict[str, Any]]:
-    """`rights` are the read, write, configure, view, group and create patterns."""
+    """Add permissions. `rights` are the read, write, configure, view, group and create patterns."""
     read, write, configure, view, group, create = map(_as_list, rights)
     namespace = connection.namespace if namespace is None else namespace
     request = GrantPermissions(0, user, namespace, read, write, configure)
     if view or group or create:
-        request = ChangeRights(0, user, namespace, read, write, configure, view, group, create, False)
+        request = ChangeRights(0, user, namespace, read, write, configure, view, group, create, remove=False)
     return (await connection.request(lambda: request, Listed)).items
 
 
@@ -166,13 +169,13 @@ async def revoke(
 ) -> Sequence[dict[str, Any]]:
     """Like `grant`. Removes everything in the namespace only if all `rights` are omitted."""
     read, write, configure, view, group, create = (
-        [] if isinstance(each, Omitted) else _as_list(each) for each in rights
+        [] if isinstance(patterns, Omitted) else _as_list(patterns) for patterns in rights
     )
-    everything = all(isinstance(each, Omitted) for each in rights)
+    everything = all(isinstance(patterns, Omitted) for patterns in rights)
     namespace = connection.namespace if namespace is None else namespace
     request: GrantPermissions = RevokePermissions(0, user, namespace, read, write, configure, everything)
     if view or group or create:
-        request = ChangeRights(0, user, namespace, read, write, configure, view, group, create, True)
+        request = ChangeRights(0, user, namespace, read, write, configure, view, group, create, remove=True)
     return (await connection.request(lambda: request, Listed, idempotent=everything)).items
 
 

@@ -1,4 +1,4 @@
-"""Reads the parts of a certificate (RFC 5280, 4.1) that the `ssl` module does not give as they are encoded.
+"""A minimal DER reader for a certificate's validity and subject (RFC 5280, 4.1), whose raw form `ssl` hides.
 
 OpenSSL has parsed the certificate before. Other input raises IndexError or ValueError.
 """
@@ -8,6 +8,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 _VERSION_TAG = 0xA0
+_VALIDITY_INDEX = 3
+_SUBJECT_INDEX = 4
 _MORE = 0x80
 """Marks a length that has further bytes, or a byte of an object identifier that is not its number's last."""
 
@@ -24,11 +26,12 @@ class Item:
 
 
 def read_items(der: bytes) -> list[Item]:
+    """Split DER into its items. Each is a tag byte, a length and the content."""
     items = []
     while der:
         start = 2
         size = der[1]
-        if size & _MORE:
+        if size & _MORE:  # the long form: the low bits say how many bytes the length has
             start += size - _MORE
             size = int.from_bytes(der[2:start])
         end = start + size
@@ -38,11 +41,11 @@ def read_items(der: bytes) -> list[Item]:
 
 
 def validity_of(certificate: bytes) -> Item:
-    return _signed_fields(certificate)[3]
+    return _signed_fields(certificate)[_VALIDITY_INDEX]
 
 
 def subject_of(certificate: bytes) -> Item:
-    return _signed_fields(certificate)[4]
+    return _signed_fields(certificate)[_SUBJECT_INDEX]
 
 
 def dotted(identifier: Item) -> str:
@@ -50,11 +53,11 @@ def dotted(identifier: Item) -> str:
     numbers = []
     number = 0
     for byte in identifier.content:
-        number = number << 7 | byte & ~_MORE
+        number = (number << 7) | (byte & ~_MORE)
         if not byte & _MORE:
             numbers.append(number)
             number = 0
-    root = min(numbers[0] // 40, 2)  # the first number encodes two
+    root = min(numbers[0] // 40, 2)  # the first two parts are stored together, as 40 * first + second
     return ".".join(map(str, [root, numbers[0] - 40 * root, *numbers[1:]]))
 
 

@@ -23,14 +23,18 @@ def detail(*, default: T, kw_only: bool = True) -> T:
 
 
 class _ErrorWithDetails(Exception):
-    """Fields are no class attributes, because they would collide with those of a program's subclass."""
+    """Makes each field that is declared with `detail` readable as an attribute, from `details`.
+
+    The declarations are removed from the class, where they could collide with the attributes of a program's own
+    subclass.
+    """
 
     details: dict[str, Any]
     _detail_defaults: ClassVar[dict[str, object]] = {}
 
     def __init_subclass__(cls, **options: Any) -> None:
         super().__init_subclass__(**options)
-        declared = {name: each.default for name, each in vars(cls).items() if isinstance(each, _Detail)}
+        declared = {name: value.default for name, value in vars(cls).items() if isinstance(value, _Detail)}
         for name in declared:
             delattr(cls, name)
         if declared:
@@ -346,7 +350,10 @@ class Closed(PlaitError):
 
 
 def partial_purge_error(name: str, unavailable: list[int], records: int | None = None) -> OutcomeUnknown:
-    """Not Unavailable, which would mean that nothing was done, and be retried."""
+    """Build the error for a purge that skipped partitions.
+
+    It is not Unavailable, which would mean that nothing was done, and would be retried.
+    """
     count = "" if records is None else f" (this request removed {records:,})"
     return OutcomeUnknown(
         f"{name} was purged only in part{count}: these partitions have no leader and keep their messages: "
@@ -358,10 +365,10 @@ def partial_purge_error(name: str, unavailable: list[int], records: int | None =
 
 
 def _all_classes(base: type[PlaitError]) -> dict[str, type[PlaitError]]:
-    found = {base.code: base}
+    by_code = {base.code: base}
     for child in base.__subclasses__():
-        found |= _all_classes(child)
-    return found
+        by_code |= _all_classes(child)
+    return by_code
 
 
 BY_CODE: dict[str, type[PlaitError]] = _all_classes(PlaitError) | {"internal": InternalError}

@@ -4,7 +4,7 @@ Hashes use PostgreSQL's format, `SCRAM-SHA-256$iterations:salt$StoredKey:ServerK
 the first call imports scramp, so call these functions in a thread. Never log or display a password or hash.
 
 Kafka's clients hash a password's own bytes, and others apply SASLprep first. If that makes a difference, a second
-`$StoredKey:ServerKey` follows, for the password's own bytes.
+`$StoredKey:ServerKey` follows, for the password's own bytes. Each of those two forms is called a "spelling".
 
 A request or command that sets a password has a pair: the SCRAM-SHA-256 hash, a space and the SCRAM-SHA-512 hash.
 Older clients and clusters below feature level 9 have only the first.
@@ -34,10 +34,10 @@ PASSWORD_BYTES_MAX = 1_024
 TOKEN_CHARACTERS_MAX = 15_000
 """Leaves room for the rest of a login within the 16 KiB that gateways read before it."""
 IMPORTED = "RABBITMQ$"
-"""The prefix of a hash from RabbitMQ. Base64 of a salt and of the digest of that salt and the password follows."""
+"""The prefix of a hash from RabbitMQ. The rest is base64(salt + digest(salt + password))."""
 IMPORTED_SALT_BYTES = 4
 IMPORTED_ALGORITHMS = {16: "md5", 32: "sha256", 64: "sha512"}
-"""By the size of the digest."""
+"""RabbitMQ's hash algorithms, by the size of the digest in bytes."""
 
 
 @dataclass(frozen=True, slots=True, repr=False)
@@ -62,10 +62,10 @@ def derive_keys(spelling: bytes, salt: bytes, iterations: int, mechanism: str = 
 
 def hash_password(password: str, salt: bytes, iterations: int = ITERATIONS, mechanism: str = MECHANISM) -> str:
     """Hash a new password. Raises BadRequest if it is invalid."""
-    found = spellings(password)
-    if min(password) < " ":
+    forms = spellings(password)
+    if any(character < " " for character in password):
         raise BadRequest("the password has control characters or line breaks, which SASLprep prohibits")
-    return hash_spellings(found, salt, iterations, mechanism)
+    return hash_spellings(forms, salt, iterations, mechanism)
 
 
 def hash_pair(password: str, sha256: Salting, sha512: Salting | None) -> str:
@@ -86,14 +86,14 @@ def split_pair(pair: str) -> tuple[str, str]:
     return (sha256, sha512) if sha256 and sha512 else (pair, "")
 
 
-def hash_spellings(found: list[bytes], salt: bytes, iterations: int, mechanism: str = MECHANISM) -> str:
-    keys = (derive_keys(each, salt, iterations, mechanism) for each in found)
-    encoded = b"$".join(b64encode(each.stored) + b":" + b64encode(each.server) for each in keys)
+def hash_spellings(forms: list[bytes], salt: bytes, iterations: int, mechanism: str = MECHANISM) -> str:
+    derived = (derive_keys(form, salt, iterations, mechanism) for form in forms)
+    encoded = b"$".join(b64encode(form_keys.stored) + b":" + b64encode(form_keys.server) for form_keys in derived)
     return f"{mechanism}${iterations}:{b64encode(salt).decode()}${encoded.decode()}"
 
 
 def with_one_spelling(password_hash: str) -> str:
-    """Return the form that nodes below feature level 8 read."""
+    """Drop the keys of the second spelling, which nodes below feature level 8 cannot read."""
     return "$".join(password_hash.split("$")[:3])
 
 
@@ -104,9 +104,9 @@ def import_hash(algorithm: str, encoded: str) -> str:
     """
     if not encoded:
         return ""
-    found, salt, digest = parse_imported(IMPORTED + encoded.strip())
-    if algorithm.lower().removeprefix("rabbit_password_hashing_") not in ("", found):
-        raise BadRequest(f"the hashing algorithm is {algorithm!r:.100}, but the hash has the size of {found}")
+    detected, salt, digest = parse_imported(IMPORTED + encoded.strip())
+    if algorithm.lower().removeprefix("rabbit_password_hashing_") not in ("", detected):
+        raise BadRequest(f"the hashing algorithm is {algorithm!r:.100}, but the hash has the size of {detected}")
     return IMPORTED + b64encode(salt + digest).decode()
 
 
@@ -114,7 +114,8 @@ def parse_imported(password_hash: str) -> tuple[str, bytes, bytes]:
     """Return the algorithm, the salt and the digest. Raises BadRequest without revealing the hash."""
     with suppress(ValueError, KeyError):
         decoded = b64decode(password_hash.removeprefix(IMPORTED), validate=True)
-        salt, digest = decoded[:IMPORTED_SALT_BYTES], decoded[IMPORTED_SALT_BYTES:]
+        salt = decoded[:IMPORTED_SALT_BYTES]
+        digest = decoded[IMPORTED_SALT_BYTES:]
         return IMPORTED_ALGORITHMS[len(digest)], salt, digest
     raise BadRequest("the password hash is not RabbitMQ's salted SHA-256, SHA-512 or MD5 hash in base64")
 
@@ -132,5 +133,8 @@ def spellings(password: str) -> list[bytes]:
     """Return the one or two forms in which clients hash a password. Raises BadRequest."""
     with suppress(UnicodeError):
         if isinstance(password, str) and 0 < len(password.encode()) <= PASSWORD_BYTES_MAX:
-            return [each.encode() for each in dict.fromkeys((normalize(password), password)) if each]
+            normalized = normalize(password)
+            if normalized and normalized != password:
+                return [normalized.encode(), password.encode()]
+            return [password.encode()]
     raise BadRequest(f"a password must be text of 1 to {PASSWORD_BYTES_MAX:,} bytes in UTF-8")

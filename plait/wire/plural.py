@@ -9,7 +9,8 @@ NAMES_SHOWN = 10
 
 def plural(count: int, noun: str, nouns: str = "") -> str:
     """Return "1 message" or "1,200 messages". `nouns` is the plural, if adding an s does not make it."""
-    return f"{count:,} {noun if count == 1 else nouns or noun + 's'}"
+    plural_form = nouns or f"{noun}s"
+    return f"{count:,} {noun if count == 1 else plural_form}"
 
 
 def listing(names: Sequence[str]) -> str:

@@ -22,7 +22,7 @@ ATTRIBUTE_PREFIX = "amqp."
 POLICY_PREFIX = "amqp-policy."
 """Prefix of the attributes with the arguments in effect under a policy. The broker derives them."""
 OTHER_ARGUMENTS = "amqp-arguments"
-"""The attribute with the arguments that the others do not show, as JSON."""
+"""The attribute that holds, as JSON, the declared arguments that have no attribute of their own."""
 OTHER_ARGUMENTS_BYTES_MAX = 24_000
 DECLARED_IN = "amqp-namespace"
 """The attribute that tells `a.b` in the default virtual host from `b` in the unregistered host `a`."""
@@ -43,11 +43,13 @@ _INTEGERS = {
     "x-delivery-limit": (-(2**63), 2**63 - 1),
     "x-consumer-timeout": (0, DURATION_MS_MAX),
 }
+"""The lowest and highest value of each integer argument."""
 _CHOICES = {
     "x-queue-type": (("classic", "quorum", "stream"), "unsupported_queue_type"),
     "x-overflow": (("drop-head", "reject-publish", "reject-publish-dlx"), "invalid_overflow"),
     "x-dead-letter-strategy": (("at-most-once", "at-least-once"), "invalid_dlx_strategy"),
 }
+"""The allowed values of each enumerated argument, and RabbitMQ's name for the error."""
 _TEXTS = ("x-dead-letter-exchange", "x-dead-letter-routing-key", "x-max-age", "x-fair-by")
 _BOOLEANS = ("x-single-active-consumer", "x-strict-priorities")
 ARGUMENTS = (*_CHOICES, *_INTEGERS, *_TEXTS, *_BOOLEANS)
@@ -103,10 +105,13 @@ class Declaration:
         if declared["x-queue-type"] == "quorum":
             declared.setdefault("x-dead-letter-strategy", "at-most-once")
         settings = self._stream_settings() if self.kind == "topic" else self._queue_settings()
-        settings |= {"replicas": self.replicas} if self.replicas else {}
+        if self.replicas:
+            settings["replicas"] = self.replicas
         attributes = {ATTRIBUTE_PREFIX + name: value for name, value in declared.items()}
-        attributes |= {OTHER_ARGUMENTS: self.others} if self.others else {}
-        attributes |= {} if declared_in is None else {DECLARED_IN: declared_in}
+        if self.others:
+            attributes[OTHER_ARGUMENTS] = self.others
+        if declared_in is not None:
+            attributes[DECLARED_IN] = declared_in
         return settings | {"attributes": attributes}
 
     def check_equivalent(self, kind: str, settings: Mapping[str, Any]) -> None:
@@ -117,7 +122,7 @@ class Declaration:
         declared = declared_arguments(settings)
         self._compare("durable", self.durable, declared.get("durable", self.durable))
         self._compare("auto_delete", self.auto_delete, settings.get("auto_delete", False))
-        if "durable" in declared:
+        if "durable" in declared:  # it was declared through AMQP
             for name in ARGUMENTS:
                 if name not in _NEVER_COMPARED and name != _NOT_COMPARED.get(self.arguments["x-queue-type"]):
                     self._compare(name, self.arguments.get(name), declared.get(name))
@@ -150,12 +155,17 @@ class Declaration:
 
     def _stream_settings(self) -> dict[str, Any]:
         age = self.arguments.get("x-max-age")
-        return {"retention_ms": age and interval_ms(age), "retention_bytes": self._limit("x-max-length-bytes")}
+        return {
+            "retention_ms": interval_ms(age) if age else None,
+            "retention_bytes": self._limit("x-max-length-bytes"),
+        }
 
     def _queue_settings(self) -> dict[str, Any]:
         get = self.arguments.get
-        quorum, dead_letters = get("x-queue-type") == "quorum", "x-dead-letter-exchange" in self.arguments
-        records, size_bytes = self._limit("x-max-length"), self._limit("x-max-length-bytes")
+        quorum = get("x-queue-type") == "quorum"
+        dead_letters = "x-dead-letter-exchange" in self.arguments
+        records = self._limit("x-max-length")
+        size_bytes = self._limit("x-max-length-bytes")
         # Without a declared limit, the cluster's default limit must refuse messages instead of dropping them.
         default = "drop-head" if records or size_bytes else "reject-publish"
         overflow = get("x-overflow", default)
@@ -213,7 +223,8 @@ def parse_declaration(
         )
     queue_type = known["x-queue-type"]
     for key in known:
-        if key not in _STREAM_ARGUMENTS if queue_type == "stream" else key == "x-max-age":
+        is_allowed = key in _STREAM_ARGUMENTS if queue_type == "stream" else key != "x-max-age"
+        if not is_allowed:
             raise SettingInvalid(f"invalid arg '{key}' for {label} of queue type rabbit_{queue_type}_queue")
     for flag, is_set in (
         ("auto-delete", auto_delete),
@@ -226,14 +237,21 @@ def parse_declaration(
     size = arguments.get(size_key) if size_key else None
     if size is not None and (type(size) is not int or size < 1):
         raise SettingInvalid(f"invalid arg '{size_key}' for {label}: give a positive integer, not {size!r:.40}")
+    replicas = None if size is None else min(size, REPLICAS_MAX)
+    others = _encode_others(arguments, known)
+    return Declaration(label, durable and not exclusive, auto_delete, known, replicas, others)
+
+
+def _encode_others(arguments: Mapping[str, Any], known: Mapping[str, Any]) -> str:
+    """Return the value of the attribute OTHER_ARGUMENTS, or "" for none."""
+    # The strategy "at-most-once" is also recorded by default, so only this attribute shows that it was given.
     others = {key: value for key, value in arguments.items() if key not in known or known[key] == "at-most-once"}
-    encoded = json.dumps(others, sort_keys=True, default=_json_value) if others else ""
-    if (
-        encoded and len(json.dumps(encoded)) > OTHER_ARGUMENTS_BYTES_MAX
-    ):  # releases accepted these, so do not refuse
-        encoded = ""
-    replicas = size and min(size, REPLICAS_MAX)
-    return Declaration(label, durable and not exclusive, auto_delete, known, replicas, encoded)
+    if not others:
+        return ""
+    encoded = json.dumps(others, sort_keys=True, default=_json_value)
+    if len(json.dumps(encoded)) > OTHER_ARGUMENTS_BYTES_MAX:
+        return ""  # earlier releases accepted arguments of this size, so they are dropped instead of refused
+    return encoded
 
 
 def _json_value(value: Any) -> str:
@@ -271,20 +289,23 @@ def interval_ms(text: str) -> int | None:
 
 
 def inexact_settings(settings: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the declared limit for each setting that can hold only the nearest value."""
-    found = {}
+    """Return the declared value of each setting that only approximates its AMQP argument."""
+    declared = {}
     for name, value in given_arguments(settings.get("attributes")).items():
-        stored = settings.get(_SETTING_OF.get(name, ""))
-        if name == "x-max-priority":
-            is_nearest = type(value) is int and stored == PRIORITY_MAX < value
-        else:
-            is_nearest = name != "x-delivery-limit" and (value, stored) in (
-                (0, 1),
-                ("reject-publish-dlx", "refuse"),
-            )
-        if is_nearest and type(value) is not bool:
-            found[_SETTING_OF[name]] = value
-    return found
+        setting = _SETTING_OF.get(name, "")
+        if _is_approximated(name, value, settings.get(setting)):
+            declared[setting] = value
+    return declared
+
+
+def _is_approximated(argument: str, declared: Any, stored: Any) -> bool:
+    if type(declared) is bool or argument == "x-delivery-limit":  # 0 redeliveries are exactly 1 delivery
+        return False
+    if argument == "x-max-priority":
+        return type(declared) is int and stored == PRIORITY_MAX and declared > PRIORITY_MAX
+    if declared == 0:  # Plait's lowest TTL and length limit are 1
+        return bool(stored == 1)
+    return bool(declared == "reject-publish-dlx" and stored == "refuse")
 
 
 def _problem(name: str, value: Any) -> str:
@@ -295,12 +316,16 @@ def _problem(name: str, value: Any) -> str:
             return f'"expected integer, got {_type_name(value)}"'
         if low <= value <= high:
             return ""
-        return f"{{value_{'too_large' if value > high else 'negative' if value else 'zero'},{value}}}"
-    if type(value) is not (bool if name in _BOOLEANS else str):
+        if value > high:
+            return f"{{value_too_large,{value}}}"
+        return f"{{value_negative,{value}}}" if value < 0 else "{value_zero,0}"
+    expected_type = bool if name in _BOOLEANS else str
+    if type(value) is not expected_type:
         return f"{{unacceptable_type,{_type_name(value)}}}"
-    if name in _CHOICES and value not in _CHOICES[name][0]:
+    if name in _CHOICES:
         choices, problem = _CHOICES[name]
-        return f"{problem} {value!r:.40}; use one of {', '.join(choices)}"
+        if value not in choices:
+            return f"{problem} {value!r:.40}; use one of {', '.join(choices)}"
     if name == "x-max-age" and not interval_ms(str(value)):
         return "invalid_max_age"
     if name == "x-fair-by" and not is_valid_fair_by(value):

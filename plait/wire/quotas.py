@@ -2,14 +2,16 @@
 
 from plait.wire.errors import LimitReached
 
-USER, NAMESPACE = KINDS = "user", "namespace"
-PUBLISH_RATE, CONSUME_RATE, CONNECTIONS, QUEUES, STORED_BYTES = QUOTAS = (
-    "publish_bytes_per_s",
-    "consume_bytes_per_s",
-    "connections",
-    "queues",
-    "stored_bytes",
-)
+USER = "user"
+NAMESPACE = "namespace"
+KINDS = (USER, NAMESPACE)
+
+PUBLISH_RATE = "publish_bytes_per_s"
+CONSUME_RATE = "consume_bytes_per_s"
+CONNECTIONS = "connections"
+QUEUES = "queues"
+STORED_BYTES = "stored_bytes"
+QUOTAS = (PUBLISH_RATE, CONSUME_RATE, CONNECTIONS, QUEUES, STORED_BYTES)
 
 
 def quota_reason(kind: str, quota: str) -> str:

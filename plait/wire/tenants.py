@@ -1,4 +1,7 @@
-"""The setting `fair_by`, which says where a message names its tenant."""
+"""The setting `fair_by`, which says where a message names its tenant.
+
+In a fair queue, tenants take turns at delivery. A message's tenant is its key, or the value of one header.
+"""
 
 from __future__ import annotations
 

@@ -40,15 +40,20 @@ class TlsCodec:
         self.established = False
         self.ended = False
         """Whether the other side has announced the end of its data."""
-        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._incoming = ssl.MemoryBIO()
+        self._outgoing = ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_host is None, server_host)
 
     def peer_certificate(self) -> dict[str, Any]:
         """Return the fields of the other side's verified certificate, or none."""
-        return (self.established and self._tls.getpeercert()) or {}
+        if not self.established:
+            return {}
+        return self._tls.getpeercert() or {}
 
     def peer_certificate_der(self) -> bytes:
-        return (self.established and self._tls.getpeercert(binary_form=True)) or b""
+        if not self.established:
+            return b""
+        return self._tls.getpeercert(binary_form=True) or b""
 
     def decrypt(self, data: Buffer) -> bytes:
         """Advance the handshake, and return the plaintext of all complete records."""
@@ -89,8 +94,10 @@ def explain(error: OSError) -> str:
         return f"the other side's certificate is not valid: {error.verify_message.rstrip('.')}"
     if not isinstance(error, ssl.SSLError):
         return error.strerror or str(error)
-    reason = getattr(error, "reason", None) or ""
-    return _CAUSES.get(reason) or reason.lower().replace("_", " ") or "the data is not in PEM format"
+    reason: str | None = getattr(error, "reason", None)
+    if not reason:
+        return "the data is not in PEM format"
+    return _CAUSES.get(reason, reason.lower().replace("_", " "))
 
 
 def client_context(ca_file: str | None = None) -> ssl.SSLContext:

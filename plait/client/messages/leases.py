@@ -90,15 +90,17 @@ class Settlement:
         """The leases being extended, each with its new expiry time if the extension succeeds."""
         self.future: Future[None] = Future()
         self._items: list[list[int]] = []
+        """The ranges, each as [lease id, first offset, last offset]. A list lets a range grow in place."""
         self._frames_open = 0
 
     def add(self, lease_id: int, first: int, last: int) -> None:
         """Add a range, merging it with the previous one if adjacent."""
         items = self._items
         if items:
-            item = items[-1]
-            if item[2] + 1 == first and item[0] == lease_id:
-                item[2] = last
+            previous = items[-1]
+            previous_lease_id, _, previous_last = previous
+            if previous_last + 1 == first and previous_lease_id == lease_id:
+                previous[-1] = last
                 return
         items.append([lease_id, first, last])
 
@@ -107,10 +109,14 @@ class Settlement:
         self._items.sort()
         joined: list[list[int]] = []
         for item in self._items:
-            if joined and joined[-1][0] == item[0] and joined[-1][2] + 1 >= item[1]:
-                joined[-1][2] = max(joined[-1][2], item[2])
-            else:
-                joined.append(item)
+            if joined:
+                lease_id, first, last = item
+                previous = joined[-1]
+                previous_lease_id, _, previous_last = previous
+                if previous_lease_id == lease_id and previous_last + 1 >= first:
+                    previous[-1] = max(previous_last, last)
+                    continue
+            joined.append(item)
         self._items = []
         frames = [joined[at : at + limit] for at in range(0, len(joined), limit)]
         self._frames_open = len(frames)
@@ -165,6 +171,7 @@ class LeaseTracker:
         self._dirty = dirty
         self._leases: dict[Lease, None] = {}
         self._settlements: dict[tuple[int, str, int, str], Settlement] = {}
+        """The unsent settlements, by (partition, action, span_ms, error)."""
 
     @property
     def has_unsent(self) -> bool:
@@ -206,26 +213,31 @@ class LeaseTracker:
             return lost_settlement(lease, offset, action), [(offset, offset)]
         if offset < lease.first:
             return _covered(lease, action), []
-        settlement, settled = self._open(lease.partition, action, span_ms, error), []
-        for each in list(self._leases):  # in the order of delivery
-            if each.partition == lease.partition:
-                for first, last in self._take_up_to(each, offset if each is lease else each.last):
-                    settlement.add(each.lease_id, first, last)
+        settlement = self._open(lease.partition, action, span_ms, error)
+        settled = []
+        for held in list(self._leases):  # in the order of delivery
+            if held.partition == lease.partition:
+                for first, last in self._take_up_to(held, offset if held is lease else held.last):
+                    settlement.add(held.lease_id, first, last)
                     settled.append((first, last))
-            if each is lease:
+            if held is lease:
                 break
         return settlement, settled
 
     def _take_up_to(self, lease: Lease, offset: int) -> list[Range]:
         """Mark a lease's unsettled records through `offset` as settled, and return their ranges."""
-        start, taken = lease.first, []
+        start = lease.first
+        taken = []
         ahead = sorted(lease.ahead or ())
-        for settled in [*(each for each in ahead if start <= each <= offset), offset + 1]:
+        # The unsettled ranges lie between the offsets that were settled out of order.
+        boundaries = [settled for settled in ahead if start <= settled <= offset]
+        boundaries.append(offset + 1)
+        for settled in boundaries:
             if start < settled:
                 taken.append((start, settled - 1))
             start = settled + 1
         lease.first = max(lease.first, offset + 1)
-        lease.ahead = [each for each in ahead if each > offset]
+        lease.ahead = [settled for settled in ahead if settled > offset]
         count = sum(last - first + 1 for first, last in taken)
         lease.open_records -= count
         self.open_records -= count
@@ -239,7 +251,8 @@ class LeaseTracker:
 
     def settle_up_to_soon(self, lease: Lease, offset: int, action: str, span_ms: int = 0, error: str = "") -> None:
         """Ack, nack or reject a record and its partition's earlier deliveries, without waiting."""
-        self._mark_unawaited(self.settle_up_to(lease, offset, action, span_ms, error)[0])
+        settlement, _ = self.settle_up_to(lease, offset, action, span_ms, error)
+        self._mark_unawaited(settlement)
 
     def _mark_unawaited(self, settlement: Settlement) -> None:
         settlement.unawaited = True

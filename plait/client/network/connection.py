@@ -75,7 +75,7 @@ PINGS_PER_TIMEOUT = 4
 DRAIN_S = 0.25
 """Time allowed for in-flight requests before following a redirect."""
 SLOW_DRAIN_S = 5.0
-"""The same before leaving a slow or distant host, which still responds."""
+"""Time allowed for in-flight requests before leaving a slow or distant host, which still responds."""
 RENEW_S_MIN = 0.5
 """The shortest interval between two renewals of a token."""
 
@@ -130,7 +130,7 @@ class Connection:
         self.rack = rack
         self._greeted_by = ""  # the id of the cluster of the last handshake
         self.login = login
-        self._refusals = 0  # of logins, since the last success
+        self._refusals = 0  # the logins refused since the last success
         self.deadline_s = deadline_s
         self.environment = environment
         self.loop = EventLoop()
@@ -163,7 +163,8 @@ class Connection:
         self._up: Future[None] = Future()
         self._down_since_s = anyio.current_time()
         self._last_error: Exception | None = None
-        self._no_majority: Unavailable | None = None  # says more than the errors of the missing nodes
+        # A broker's report that it waits for other nodes. It says more than the failures to reach those nodes.
+        self._no_majority: Unavailable | None = None
         self._tags = 0
         self._collectors: dict[Callable[[], None], None] = {}
         self._unsent: deque[Callback] | None = None  # set while a disconnect is being handled
@@ -176,7 +177,7 @@ class Connection:
 
     @property
     def host(self) -> str:
-        """Of the current connection, or the current attempt."""
+        """The host of the current connection, or of the current attempt to connect."""
         return self._failover.current[0]
 
     @property
@@ -263,7 +264,9 @@ class Connection:
 
     def end_poll(self, request: Request | None) -> None:
         """End a long poll whose response is no longer needed, so that it does not use up the broker's limit."""
-        if request and self._core and self._core.is_polling(request) and self.supports(FEATURE_END_POLL):
+        if request is None or self._core is None:
+            return
+        if self._core.is_polling(request) and self.supports(FEATURE_END_POLL):
             self.post(EndPoll(0, request.correlation), ignore_reply)
 
     def before_write(self, collect: Callable[[], None]) -> None:
@@ -300,7 +303,8 @@ class Connection:
             return await self._request(build_request, result, idempotent, ambiguous, payload, response_s)
         except PlaitError as error:
             ended = isinstance(error, Closed) or error is self.fatal
-            if ambiguous and not error.unknown and (error.retriable or ended):
+            hides_earlier_attempt = bool(ambiguous) and not error.unknown
+            if hides_earlier_attempt and (error.retriable or ended):
                 raise OutcomeUnknown(
                     "A request got no response: it may or may not have been carried out. The last "
                     f"retry failed: {cause_of(error)}"
@@ -333,7 +337,8 @@ class Connection:
             except PlaitError as error:
                 if error.unknown and not request.READ_ONLY:
                     ambiguous.append(error)
-                if not error.retriable or (error.unknown and not idempotent) or is_lasting_limit(error):
+                is_unsafe_to_repeat = error.unknown and not idempotent
+                if not error.retriable or is_unsafe_to_repeat or is_lasting_limit(error):
                     raise
                 wait_s = max(error.retry_after_s, backoff.next_s())
                 if anyio.current_time() + wait_s >= deadline_s:
@@ -403,7 +408,7 @@ class Connection:
         try:
             try:
                 login = self.login
-                exchange = await login.begin(self._refusals > 0) if isinstance(login, Login) else None
+                exchange = await login.begin(as_typed=self._refusals > 0) if isinstance(login, Login) else None
                 token = await login.get() if isinstance(login, TokenLogin) else ""
                 client_first = exchange.client_first if exchange is not None else ""
                 core: ConnectionCore[Callback] = ConnectionCore(
@@ -415,7 +420,7 @@ class Connection:
                     await self._handshake(stream, core, address, exchange, next_step)
             except (OSError, TimeoutError, anyio.BrokenResourceError, anyio.EndOfStream, PlaitError) as error:
                 self._record_error(error)
-                if self._failover.is_trying_nearer:  # whatever is there, the client's own addresses still work
+                if self._failover.is_trying_nearer:  # never fatal: the client returns to its configured addresses
                     self._failover.on_nearer_failed()
                     return
                 self.fatal = self._failover.on_failed_attempt(error)
@@ -426,9 +431,11 @@ class Connection:
                 if isinstance(error, Unavailable) and error.missing_nodes is not None:
                     self._no_majority = error
             else:
-                self._no_majority, self._refusals = None, 0
+                self._no_majority = None
+                self._refusals = 0
                 assert core.welcome is not None, "the handshake has ended"
-                if not self._failover.on_nearer_host(core.welcome.limits.get(NEARER_HOST), self.loop.time()):
+                should_move = self._failover.on_nearer_host(core.welcome.limits.get(NEARER_HOST), self.loop.time())
+                if not should_move:
                     await self._serve(stream, core)
         finally:
             if stream is not None:  # also on cancellation, or the broker would keep waiting
@@ -441,9 +448,13 @@ class Connection:
         return {OPTION_RACK: self.rack} if self.rack else {}
 
     def _may_log_in_later(self) -> bool:
-        """Return whether a refused password has another spelling, or a token that worked may be replaced."""
+        """Return whether to retry a refused login.
+
+        A non-ASCII password gets one more try, without SASLprep. A token function that has worked before may
+        return a valid token again.
+        """
         if isinstance(self.login, Login):
-            return not (self._refusals or self.login.password.isascii())
+            return self._refusals == 0 and not self.login.password.isascii()
         return self.login is not None and self.login.is_renewable and self.incarnation > 0
 
     @contextmanager
@@ -488,9 +499,11 @@ class Connection:
             for event in events:
                 if isinstance(event, ConnectionEnded):
                     raise event.error
-                if isinstance(event, Ok) and exchange is not None and (reply := await exchange.step(event.fields)):
-                    core.authenticate(reply)
-                    await stream.send(core.outgoing() or b"")
+                if isinstance(event, Ok) and exchange is not None:
+                    reply = await exchange.step(event.fields)
+                    if reply:
+                        core.authenticate(reply)
+                        await stream.send(core.outgoing() or b"")
         if exchange is not None:
             exchange.finish()
         if self._failover.is_trying_nearer and core.welcome.cluster_id != self._greeted_by:
@@ -539,12 +552,14 @@ class Connection:
                 self._check_redirect(event.result)
                 event.token(event.result)
             elif isinstance(event, Deliver):
-                if (receiver := self.receivers.get(event.tag)) is not None:
+                receiver = self.receivers.get(event.tag)
+                if receiver is not None:
                     receiver.on_deliver(event)
             elif isinstance(event, ConsumerGone):
                 error = event.error()
                 self._check_redirect(error)
-                if (receiver := self.receivers.get(event.tag)) is not None:
+                receiver = self.receivers.get(event.tag)
+                if receiver is not None:
                     receiver.on_gone(error)
             elif isinstance(event, ConnectionEnded):
                 raise event.error
@@ -555,7 +570,8 @@ class Connection:
 
     def _outgoing(self, core: ConnectionCore[Callback]) -> bytes | None:
         while self._cleanups:
-            self._cleanups.popleft()()
+            clean_up = self._cleanups.popleft()
+            clean_up()
         while self._collectors:
             collectors, self._collectors = self._collectors, {}
             for collect in collectors:
@@ -575,8 +591,11 @@ class Connection:
             self._draining.set()
 
     def _on_move_suggested(self, event: HostIsSlow | NearerHost) -> None:
-        """The broker sends this only if the consumers that it has confirmed can safely attach again."""
-        if not (self.ready and all(each.may_move for each in self.receivers.values())):
+        """Decide whether to follow the broker's suggestion to use another host.
+
+        The broker suggests that only if the consumers that it has confirmed can safely attach again.
+        """
+        if not (self.ready and all(receiver.may_move for receiver in self.receivers.values())):
             return
         if isinstance(event, NearerHost):
             should_move = self._failover.on_nearer_host(event.address, self.loop.time())
@@ -604,6 +623,7 @@ class Connection:
         scope.cancel()
 
     async def _watch(self, core: ConnectionCore[Callback], scope: anyio.CancelScope) -> None:
+        """Ping a broker that has gone quiet, and end the connection if it stays silent."""
         quiet_s, dead_s = (FAILOVER_QUIET_S, FAILOVER_DEAD_S) if self.can_fail_over else (QUIET_S, DEAD_S)
         while True:
             received_s = self._last_received_s
@@ -652,7 +672,9 @@ class Connection:
             self.declarations.start_sending()
 
     def _on_disconnect(self, core: ConnectionCore[Callback]) -> None:
-        self._core = self._transport = self._response_received = None
+        self._core = None
+        self._transport = None
+        self._response_received = None
         self._down_since_s = anyio.current_time()
         lost = OutcomeUnknown(
             "The connection was lost before the response arrived: the request may or may not have been "
@@ -668,7 +690,8 @@ class Connection:
         for collect in collectors:
             collect()
         while unsent:
-            unsent.popleft()(Unavailable("The connection was lost before the request was sent; nothing was done."))
+            callback = unsent.popleft()
+            callback(Unavailable("The connection was lost before the request was sent; nothing was done."))
         self._unsent = None
         if math.isfinite(self.deadline_s):
             self.timers.call_later(self.deadline_s, self._wake_waiters)

@@ -1,4 +1,8 @@
-"""Tells each new broker which settings this client has declared, so that `plait apply` keeps guarding them."""
+"""Repeats this client's declarations of queues, topics and subscriptions to the broker after a reconnect.
+
+A program fails if it declares a setting that differs from the stored one. So brokers track which settings their
+clients have declared, and `plait apply` guards those against changes.
+"""
 
 from __future__ import annotations
 
@@ -9,13 +13,13 @@ from plait.wire.native.declaration import Request
 from plait.wire.native.requests.definitions import NoteDeclaration
 
 DECLARATIONS_MAX = 50_000
-"""Bounds the memory of a program that keeps creating new names. Those from its start are kept."""
+"""Bounds the memory of a program that keeps creating new names. The earliest declarations are kept."""
 
 
 class Declarations:
     def __init__(self, post: Callable[[Request, Callable[[object], None]], None]) -> None:
         self._post = post
-        self._settings: dict[tuple[str, str], list[str]] = {}  # by topic and subscription
+        self._settings: dict[tuple[str, str], list[str]] = {}  # setting names, by (queue or topic, subscription)
         self._unsent: list[tuple[str, str]] = []
 
     def add(self, name: str, subscription: str, settings: Mapping[str, Any]) -> None:

@@ -51,10 +51,10 @@ class Failover:
         self._failures = Backoff(random)
         self._redirects = Backoff(random)
         self._wait_s = 0.0
-        self._failed: dict[Address, TlsFailed | None] = {}  # since the last connection
-        self._timeouts: Counter[Address] = Counter()  # likewise
+        self._failed: dict[Address, TlsFailed | None] = {}  # the addresses that failed since the last connection
+        self._timeouts: Counter[Address] = Counter()  # how often each timed out since then
         self._stay_until_s: dict[Address, float] = {}
-        self._nearer: Address | None = None  # until the attempt to reach it has ended
+        self._nearer: Address | None = None  # the host in the client's rack that is being tried
         self._nearer_due_s = -math.inf
         self._nearer_retry_s = NEARER_RETRY_S
         self._up_since_s: float | None = None
@@ -88,7 +88,8 @@ class Failover:
         elif target in self.addresses:
             self._index = self.addresses.index(target)
         self._current = target
-        self._up_since_s = self._leaderless_since_s = None
+        self._up_since_s = None
+        self._leaderless_since_s = None
         return target, wait_s
 
     def on_connect(self, node_id: int, now_s: float) -> None:
@@ -102,9 +103,10 @@ class Failover:
         self._timeouts.clear()
 
     def on_failed_attempt(self, error: Exception) -> TlsFailed | None:
-        """Return the TLS failure that ends reconnection, so that one node's certificate does not.
+        """Record a failure. Return a TLS error if the client should stop reconnecting, and otherwise None.
 
-        Every address must have failed: with TlsFailed, or before the first connection in any way.
+        One node's bad certificate must not stop the client, so every address must have failed. If the client has
+        ever connected, all of them must have failed with TlsFailed.
         """
         if isinstance(error, TimeoutError) and self.patience < PATIENCE_MAX:
             self._timeouts[self._current] += 1
@@ -112,7 +114,11 @@ class Failover:
         if any(address not in self._failed for address in self.addresses):
             return None
         errors = [self._failed[address] for address in self.addresses]
-        return None if self._node_addresses and None in errors else next(filter(None, errors), None)
+        tls_errors = [failure for failure in errors if failure is not None]
+        has_connected = bool(self._node_addresses)
+        if has_connected and len(tls_errors) < len(errors):
+            return None
+        return tls_errors[0] if tls_errors else None
 
     def on_disconnect(self, now_s: float) -> None:
         """Record a disconnect or failed attempt, and compute the next delay."""
@@ -127,7 +133,7 @@ class Failover:
     def on_not_leader(self, error: NotLeader, now_s: float) -> bool:
         """Handle NotLeader, and return whether to switch brokers now."""
         target = self._leader_of(error)
-        if error.offline or target == self._current:  # the latter is about to become leader
+        if error.offline or target == self._current:  # a broker that names itself is about to lead
             return False
         searched = bool(error.searched_ms)  # the broker has already waited for a leader
         if target is None and not error.leader and not searched:
@@ -168,7 +174,8 @@ class Failover:
 
     def _leader_of(self, error: NotLeader) -> Address | None:
         """Return the leader's address from the error or an earlier connection, if known."""
-        text, node_id = error.address, error.leader
+        text = error.address
+        node_id = error.leader
         if isinstance(text, str) and text:
             return _parse(text)
         return self._node_addresses.get(node_id) if isinstance(node_id, int) else None

@@ -29,14 +29,17 @@ def find_login(
         raise BadRequest("`user` and `password` must be strings.")
     if token is not None and (user or password):
         raise BadRequest("A token names its user: pass either `token`, or `user` and `password`.")
-    if token is None and user is None and password is None and in_url is None:
+    has_credentials = user is not None or password is not None or in_url is not None
+    if token is None and not has_credentials:
         token = token_from_environment()
     if token is not None:
         return TokenLogin(token)
     if user == "" and not password:
         return None
     if in_url is not None and user in (None, in_url.user):
-        user, password = in_url.user, in_url.password if password is None else password
+        user = in_url.user
+        if password is None:
+            password = in_url.password
     user = os.environ.get("PLAIT_USER", "") if user is None else user
     password = _password_from_environment() if password is None else password
     if user and password:
@@ -51,7 +54,8 @@ def find_login(
 
 
 def _password_from_environment() -> str:
-    password, path = os.environ.get("PLAIT_PASSWORD", ""), os.environ.get("PLAIT_PASSWORD_FILE", "")
+    password = os.environ.get("PLAIT_PASSWORD", "")
+    path = os.environ.get("PLAIT_PASSWORD_FILE", "")
     if password and path:
         raise BadRequest("PLAIT_PASSWORD and PLAIT_PASSWORD_FILE are both set: remove one.")
     return read_password_file(expand_home(path)) if path else password
@@ -67,21 +71,27 @@ class Login:
         self._cached: tuple[tuple[bytes, bytes, int], Keys] | None = None
 
     async def begin(self, as_typed: bool = False) -> Exchange:
-        """`as_typed` skips SASLprep, as Kafka's tools do. Raises AuthenticationFailed for invalid credentials."""
+        """Start a login attempt. Raises AuthenticationFailed for invalid credentials.
+
+        `as_typed` uses the password without SASLprep's normalization, as Kafka's tools do when they set one.
+        """
         if not self._imported:
             await anyio.to_thread.run_sync(import_module, "scramp")
             self._imported = True
         if len(self.user.encode(errors="replace")) > USER_BYTES_MAX or not normalize(self.user):
             raise AuthenticationFailed(f"{self.user!a:.300} is not a valid user name.")
         try:
-            return Exchange(self, spellings(self.password)[-as_typed])
+            forms = spellings(self.password)  # the normalized form first, and the typed one last
+            return Exchange(self, forms[-1] if as_typed else forms[0])
         except BadRequest as error:
             raise AuthenticationFailed(error.message) from None
 
-    async def keys(self, spelling: bytes, salt: bytes, iterations: int) -> Keys:
-        inputs = spelling, salt, iterations
-        if self._cached is not None and self._cached[0] == inputs:
-            return self._cached[1]
+    async def keys(self, password_bytes: bytes, salt: bytes, iterations: int) -> Keys:
+        inputs = password_bytes, salt, iterations
+        if self._cached is not None:
+            cached_inputs, cached_keys = self._cached
+            if cached_inputs == inputs:
+                return cached_keys
         keys = await anyio.to_thread.run_sync(derive_keys, *inputs)
         self._cached = inputs, keys
         return keys
@@ -90,10 +100,11 @@ class Login:
 class Exchange:
     """One login attempt. scramp cannot reuse derived keys, so the proofs of RFC 5802 are computed here."""
 
-    def __init__(self, login: Login, spelling: bytes) -> None:
+    def __init__(self, login: Login, password_bytes: bytes) -> None:
         from scramp import ScramClient  # type: ignore[import-untyped]  # no stubs
 
-        self._login, self._spelling = login, spelling
+        self._login = login
+        self._password_bytes = password_bytes
         self._scram = ScramClient([MECHANISM], login.user, "")
         self.client_first: str = self._scram.get_client_first()
         self._server_final = b""
@@ -124,11 +135,11 @@ class Exchange:
             raise _untrusted() from None
         if int(scram.iterations) > ITERATIONS_MAX:
             raise _untrusted()
-        keys = await self._login.keys(self._spelling, bytes(scram.salt), int(scram.iterations))
+        keys = await self._login.keys(self._password_bytes, bytes(scram.salt), int(scram.iterations))
         without_proof = f"c=biws,r={scram.nonce}"  # "biws" encodes the header "n,,": no channel binding
         signed = f"{scram.client_first_bare},{server_first},{without_proof}".encode()
         signature = hmac.digest(keys.stored, signed, "sha256")
-        proof = bytes(one ^ other for one, other in zip(keys.client, signature, strict=True))
+        proof = bytes(left ^ right for left, right in zip(keys.client, signature, strict=True))
         self._server_final = b"v=" + b64encode(hmac.digest(keys.server, signed, "sha256"))
         return f"{without_proof},p={b64encode(proof).decode()}"
 

@@ -34,21 +34,22 @@ async def detach_consumers(by_tag: Mapping[int, Movable]) -> bool:
     consumers = dict.fromkeys(by_tag.values())
 
     def may_move() -> bool:
-        return all(each.may_move and each in consumers for each in by_tag.values())
+        """Return whether every consumer may move, and none was added since they were suspended."""
+        return all(consumer.may_move and consumer in consumers for consumer in by_tag.values())
 
     if not may_move():
         return False
-    for each in consumers:
-        each.suspend()
+    for consumer in consumers:
+        consumer.suspend()
     deadline_s = anyio.current_time() + SETTLE_S
     try:
         while may_move() and anyio.current_time() < deadline_s:
-            if all(each.is_settled for each in by_tag.values()):
-                for each in by_tag.values():
-                    each.detach()
+            if all(consumer.is_settled for consumer in by_tag.values()):
+                for consumer in by_tag.values():
+                    consumer.detach()
                 return True
             await anyio.sleep(POLL_S)
         return False
     finally:
-        for each in consumers:
-            each.resume()
+        for consumer in consumers:
+            consumer.resume()

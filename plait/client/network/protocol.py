@@ -80,7 +80,11 @@ class ConnectionCore(Generic[T]):
         token: str = "",
         location: dict[str, Any] | None = None,
     ) -> None:
-        """Queue HELLO as the first outgoing frame. With `client_first`, the login's responses are `Ok` events."""
+        """Queue HELLO as the first outgoing frame.
+
+        `client_first` is the first message of a SCRAM login, whose responses `feed` then returns as `Ok` events.
+        `token` is a JSON Web Token, and `location` has further HELLO options.
+        """
         self._logs_in = bool(client_first)
         self.welcome: Welcome | None = None
         """The handshake response. No request may be sent while this is None."""
@@ -90,7 +94,8 @@ class ConnectionCore(Generic[T]):
         self._long_polls: dict[int, Request] = {}  # by correlation id
         self._correlation = 1
         options = {OPTION_LEADERS: True, OPTION_HEARTBEAT: True, OPTION_PENDING: True, OPTION_SCRAM: client_first}
-        options |= {OPTION_TOKEN: token} if token else {}
+        if token:
+            options[OPTION_TOKEN] = token
         options |= location or {}
         self._send(Hello(1, client=name, namespace=namespace, options=options), ())
 

@@ -45,8 +45,9 @@ def tls_context(
         return context
     ca = ca or os.environ.get("PLAIT_TLS_CA") or None
     if not (cert or key):
-        cert, key = os.environ.get("PLAIT_TLS_CLIENT_CERT"), os.environ.get("PLAIT_TLS_CLIENT_KEY")
-    ca, cert, key = (expand_home(os.fspath(each)) if each else None for each in (ca, cert, key))
+        cert = os.environ.get("PLAIT_TLS_CLIENT_CERT")
+        key = os.environ.get("PLAIT_TLS_CLIENT_KEY")
+    ca, cert, key = (expand_home(os.fspath(path)) if path else None for path in (ca, cert, key))
     if key and not cert:
         raise BadRequest(f"The key {key} has no certificate: set `tls_cert` or PLAIT_TLS_CLIENT_CERT too.")
     try:
@@ -85,8 +86,9 @@ class TlsStream:
 
     async def receive(self, max_bytes: int = RECEIVE_BYTES_MAX) -> bytes:
         """Return whole records, which may exceed `max_bytes` by the size of one."""
-        while not (data := self.decrypt(await self.inner.receive(max_bytes))):
-            pass
+        data = b""
+        while not data:
+            data = self.decrypt(await self.inner.receive(max_bytes))
         return data
 
     async def send(self, item: bytes, /) -> None:

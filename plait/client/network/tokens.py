@@ -21,14 +21,17 @@ _logger = logging.getLogger("plait")
 
 
 def token_from_environment() -> Token | None:
-    token, path = os.environ.get("PLAIT_TOKEN", ""), os.environ.get("PLAIT_TOKEN_FILE", "")
+    token = os.environ.get("PLAIT_TOKEN", "")
+    path = os.environ.get("PLAIT_TOKEN_FILE", "")
     if token and path:
         raise BadRequest("PLAIT_TOKEN and PLAIT_TOKEN_FILE are both set: remove one.")
-    return token_in_file(expand_home(path)) if path else token or None
+    if path:
+        return token_in_file(expand_home(path))
+    return token or None
 
 
 def token_in_file(path: str) -> Token:
-    """Raises BadRequest if the file cannot be read now."""
+    """Return a function that reads the file's current token. Raises BadRequest if it cannot be read now."""
     _read(path)
     return partial(_read, path)
 
@@ -42,7 +45,7 @@ def _read(path: str) -> str:
 
 
 class TokenLogin:
-    """Shared by a client's connections."""
+    """Supplies a client's connections with a fixed token, or with the result of the application's function."""
 
     def __init__(self, token: Token) -> None:
         if not (isinstance(token, str) or callable(token)):
@@ -56,7 +59,8 @@ class TokenLogin:
         token: object = self._token
         try:
             with anyio.fail_after(CALLBACK_S):
-                if callable(function := self._token):
+                function = self._token
+                if callable(function):
                     # in a list, because trio refuses a coroutine as a thread's result
                     [token] = await anyio.to_thread.run_sync(lambda: [function()], abandon_on_cancel=True)
                 if inspect.isawaitable(token):
@@ -66,9 +70,8 @@ class TokenLogin:
                 raise Unavailable(f"the `token` function failed: {error!r:.300}") from error
             _logger.warning("The `token` function failed, so the last token is used: %.300r", error)
             return self._last
-        if not (
-            isinstance(token, str) and 0 < len(token := token.strip()) <= TOKEN_CHARACTERS_MAX and token.isascii()
-        ):
+        token = token.strip() if isinstance(token, str) else ""
+        if not (0 < len(token) <= TOKEN_CHARACTERS_MAX and token.isascii()):
             raise AuthenticationFailed(
                 f"A token must be a string of 1 to {TOKEN_CHARACTERS_MAX:,} ASCII characters."
             )

@@ -151,20 +151,29 @@ class OpenBatch:
             )
         else:
             data = encode_batch(self.values, self.timestamp_ms, compression=compression)
-        self.values, self.builder = [], None
+        self.values = []
+        self.builder = None
         return data
 
     def remove(self, errors: dict[int, PlaitError]) -> None:
         """Mark records as rejected, given their errors by index in the encoded batch, and renumber the rest."""
-        removed, indexes = sorted(errors), self._encoded_indexes or range(self.records)
-        self.rejected |= {number: errors[index] for number, index in enumerate(indexes) if index in errors}
-        self._encoded_indexes = [-1 if at in errors else at - bisect_left(removed, at) for at in indexes]
+        removed = sorted(errors)
+        new_indexes = []
+        for number, index in enumerate(self._encoded_indexes or range(self.records)):
+            if index in errors:
+                self.rejected[number] = errors[index]
+                new_indexes.append(-1)  # no longer in the batch
+            else:
+                removed_before = bisect_left(removed, index)
+                new_indexes.append(index - removed_before)
+        self._encoded_indexes = new_indexes
 
     def errors_of(self, numbers: list[int]) -> list[Exception]:
         """Return one error for each failed record among these insertion indexes. The batch must be done."""
         if not self.rejected and self.future.error is None:
             return []
-        return [error for number in numbers if (error := self.rejected.get(number, self.future.error))]
+        errors = [self.rejected.get(number, self.future.error) for number in numbers]
+        return [error for error in errors if error is not None]
 
     def encoded_index(self, number: int) -> int:
         """Map a record's insertion index to its index in the encoded batch."""
@@ -220,6 +229,7 @@ class Accumulator:
         self._sticky_partition = 0
         self._check_at_s = 0.0
         self._owners: dict[Batch, OpenBatch] = {}
+        """For each encoded, unacknowledged batch, the `OpenBatch` that it came from, which has its future."""
         self._space: Future[None] | None = None
         self._identity: tuple[int, int] | None = options.transaction
         self._cluster_id = connection.cluster_id
@@ -256,14 +266,15 @@ class Accumulator:
         routing_key = key if key is not None else self.partition_key(headers)
         buffer = self._buffer_for(routing_key, partition)
         batch = buffer.open
-        if batch is not None and (
-            batch.size_bytes + size_bytes > self.options.batch_bytes
-            or (self.options.group_by_priority and headers and batch.count >= HEADER_RECORDS_MAX)
-        ):
-            self._close(buffer, batch)
-            self._pump(buffer)
-            buffer = self._buffer_for(routing_key, partition)  # keyless records move on to the next partition
-            batch = buffer.open
+        if batch is not None:
+            is_full = batch.size_bytes + size_bytes > self.options.batch_bytes
+            if not is_full and headers and self.options.group_by_priority:
+                is_full = batch.count >= HEADER_RECORDS_MAX
+            if is_full:
+                self._close(buffer, batch)
+                self._pump(buffer)
+                buffer = self._buffer_for(routing_key, partition)  # keyless records move on to the next partition
+                batch = buffer.open
         if batch is None:
             batch = buffer.open = self._open_batch(buffer)
         value_only = key is None and not headers and timestamp_ms is None
@@ -338,14 +349,15 @@ class Accumulator:
             self._notify_space()
 
     def _warn_of_dropped_records(self) -> None:
-        """Log them, because at exit or on cancellation no caller is left to raise an error to."""
+        """Log failed and unconfirmed records. At exit or on cancellation, no caller is left to get an error."""
         logger = logging.getLogger("plait")
         if self.unreported_records:
             logger.warning(
                 "%d records for %r failed, and `flush` did not report it.", self.unreported_records, self.name
             )
-        records = sum(each.records or each.count for each in self.unacknowledged() if not each.awaited)
-        if records := records + self.drop_queued():
+        records = sum(batch.records or batch.count for batch in self.unacknowledged() if not batch.awaited)
+        records += self.drop_queued()
+        if records:
             error = OutcomeUnknown(
                 f"The producer or its client closed before the broker confirmed {plural(records, 'record')} for "
                 f"{self.name!r}: they may or may not have been stored."
@@ -359,7 +371,8 @@ class Accumulator:
     def on_connect(self) -> None:
         """Resume sending, with a new producer id if the cluster has changed."""
         if self._cluster_id != self._connection.cluster_id and self.options.transaction is None:
-            self._cluster_id, self._identity = self._connection.cluster_id, None
+            self._cluster_id = self._connection.cluster_id
+            self._identity = None
             # The new cluster may issue the same producer id to another client.
             for buffer in self._buffers.values():
                 buffer.identity = None
@@ -396,12 +409,17 @@ class Accumulator:
         if not empty:
             self._settle(sequencer.expire(now_s))
             self._send(buffer, now_s)
-        # Behind batches that have all timed out, only its own deadline can end an open batch's wait.
-        if buffer.due and buffer.open is not None and (sequencer.has_room or sequencer.next_time_s(now_s) is None):
-            self._close(buffer, buffer.open)
-            self._send(buffer, now_s)
+        if buffer.due and buffer.open is not None:
+            # If all batches in a full window have timed out, no timer is left. Closing the open batch then lets
+            # its own deadline end its wait.
+            should_close = sequencer.has_room or sequencer.next_time_s(now_s) is None
+            if should_close:
+                self._close(buffer, buffer.open)
+                self._send(buffer, now_s)
         when_s = sequencer.next_time_s(now_s)
-        if when_s is not None and math.isfinite(when_s) and (buffer.timer_s is None or when_s < buffer.timer_s):
+        if when_s is None or not math.isfinite(when_s):
+            return
+        if buffer.timer_s is None or when_s < buffer.timer_s:
             buffer.timer_s = when_s
             self._connection.timers.call_at(when_s, partial(self._on_timer, buffer, when_s))
 
@@ -478,7 +496,8 @@ class Accumulator:
             return
         buffer.target = self._leaders.connection_to(stored.leader, stored.address) or self._connection
         if buffer.target is not self._connection and buffer.target not in self._leader_connections:
-            self._leader_connections[buffer.target] = buffer.target.listeners[self] = None
+            self._leader_connections[buffer.target] = None
+            buffer.target.listeners[self] = None
 
     def _identify(self, buffer: PartitionBuffer) -> bool:
         """Give the partition a producer id it has not used and return True, or request one and return False."""
@@ -589,11 +608,13 @@ class Accumulator:
             self._connection.spawn(refresh)
 
     def _skip_unavailable(self) -> None:
+        """Move keyless records on to the next partition that has a leader."""
         unavailable = self._leaders.unavailable.get(self.name, ())
-        for _ in unavailable:
+        for _ in unavailable:  # bounds the search, in case no partition has a leader
             if self._sticky_partition not in unavailable:
                 return
-            self._sticky_partition, self.sticky = (self._sticky_partition + 1) % self.partitions, None
+            self._sticky_partition = (self._sticky_partition + 1) % self.partitions
+            self.sticky = None
 
     def _close(self, buffer: PartitionBuffer, opened: OpenBatch) -> None:
         """Encode the open batch and queue it for sending. If keyless records went here, they switch partition."""

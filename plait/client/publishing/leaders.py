@@ -108,7 +108,10 @@ class LeaderPool:
 
     def on_not_leader(self, connection: Connection) -> None:
         """Avoid a direct connection for LEADER_RETRY_S after it returned NotLeader."""
-        if isinstance(connection, LeaderConnection) and (leader := self._leaders.get(connection.node_id)):
+        if not isinstance(connection, LeaderConnection):
+            return
+        leader = self._leaders.get(connection.node_id)
+        if leader is not None:
             leader.not_before_s = anyio.current_time() + LEADER_RETRY_S
 
     def _connect(self, leader: _Leader, node_id: int, address: str) -> None:

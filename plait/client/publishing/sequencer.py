@@ -62,6 +62,7 @@ class Batch:
         self.number = 0
         self.sequence: int | None = None
         self.identities = 0
+        """How many producer ids the batch has been given."""
         self.maybe_stored = False
         """Whether an attempt had an unknown outcome, so the batch may be stored."""
         self.failed = False
@@ -99,6 +100,7 @@ class Sequencer:
         self._identity: tuple[int, int] | None = None
         self._next_sequence = 0
         self._gap = False
+        """Whether a batch with a sequence number has failed, so that later batches need a new producer id."""
         self._known = False
         """Whether the broker has stored a batch under this producer id. Until then it accepts any sequence, so
         only one batch may be in flight.
@@ -121,13 +123,11 @@ class Sequencer:
     @property
     def needs_identity(self) -> bool:
         """Whether sending is blocked until `identify` supplies a producer id."""
-        return (
-            self._idempotent
-            and self._identity is None
-            and bool(self._waiting)
-            and self._waiting[0].sequence is None
-            and not self._in_flight
-        )
+        if not self._idempotent or self._identity is not None:
+            return False
+        if self._in_flight or not self._waiting:
+            return False
+        return self._waiting[0].sequence is None
 
     def identify(self, producer_id: int, epoch: int) -> None:
         """Switch to a producer id that has never been used on this partition."""
@@ -137,7 +137,8 @@ class Sequencer:
 
     def forget_identity(self) -> None:
         """Drop the producer id. Batches that are sent or retried from now on get a new one."""
-        self._identity, self._gap = None, False
+        self._identity = None
+        self._gap = False
         for batch in (*self._in_flight, *self._retries, *self._waiting):
             batch.sequence = None
 
@@ -188,7 +189,9 @@ class Sequencer:
         self._reset_identity_counts()
         self._in_flight.remove(batch)
         self._gap = self._gap or batch.sequence is not None
-        batch.data, batch.count, batch.sequence = data, count, None
+        batch.data = data
+        batch.count = count
+        batch.sequence = None
         self._retries.append(batch)
         self._requeue_retries()
 
@@ -213,7 +216,8 @@ class Sequencer:
         outcomes = []
         for batch in self._in_flight:
             if batch.deadline_s <= now_s and not batch.failed:
-                batch.failed = batch.maybe_stored = True  # occupies the window until the broker responds
+                batch.failed = True  # occupies the window until the broker responds
+                batch.maybe_stored = True
                 outcomes.append(Outcome(batch, None, _unknown(batch, batch.last_error)))
         for source in (self._retries, self._waiting):
             late = [batch for batch in source if batch.deadline_s <= now_s]
@@ -241,6 +245,7 @@ class Sequencer:
         return min(times, default=None)
 
     def _ready(self, batch: Batch) -> bool:
+        """Give the batch a sequence number if it needs one, and return whether it can be sent now."""
         if not self._idempotent or batch.sequence is not None:
             return True
         if self._gap:

@@ -48,14 +48,14 @@ async def delete(connection: Connection, name: str) -> None:
     if not connection.supports(FEATURE_ID):  # an older broker deletes by name, so a retry is unsafe
         await connection.request(lambda: Delete(0, name), Empty, idempotent=False)
         return
-    found = await look_up(connection, name)
+    description = await look_up(connection, name)
     with suppress(NotFound):  # deleted by an earlier attempt whose response was lost
-        await connection.request(lambda: Delete(0, name, _topic_id(connection, found)), Empty)
+        await connection.request(lambda: Delete(0, name, _topic_id(connection, description)), Empty)
 
 
 async def list_descriptions(connection: Connection, kind: str) -> list[dict[str, Any]]:
     """List the topics or queues page by page, because a long list does not fit in one frame."""
-    found: dict[str, dict[str, Any]] = {}
+    by_name: dict[str, dict[str, Any]] = {}
     after_id = 0
 
     def build_request() -> ListNames:
@@ -69,31 +69,31 @@ async def list_descriptions(connection: Connection, kind: str) -> list[dict[str,
         if after_id < 0:
             return items
         if not items:
-            return list(found.values())
-        found |= {item["name"]: item for item in items}  # a name that was recreated meanwhile comes twice
+            return list(by_name.values())
+        by_name |= {item["name"]: item for item in items}  # a name that was recreated meanwhile comes twice
         after_id = items[-1]["id"]
 
 
 async def read_overview(connection: Connection, kind: str) -> list[dict[str, Any]]:
-    found: dict[tuple[str, str | None, str], dict[str, Any]] = {}
+    rows: dict[tuple[str, str | None, str], dict[str, Any]] = {}
     offset = 0
     while True:
         page = (await connection.request(partial(Overview, 0, kind, offset), Described)).description
         for row in page["rows"]:  # a row can come twice if the broker collects again between two pages
-            found[row["kind"], row["topic"], row["name"]] = row | {"time_ms": page["time_ms"]}
+            rows[row["kind"], row["topic"], row["name"]] = row | {"time_ms": page["time_ms"]}
         offset += len(page["rows"])
         if not page["more"]:
-            return list(found.values())
+            return list(rows.values())
 
 
-def _topic_id(connection: Connection, found: Mapping[str, Any]) -> int:
-    """Return the id from the DESCRIBE result `found`. Raises Unavailable if the broker cannot check ids."""
+def _topic_id(connection: Connection, description: Mapping[str, Any]) -> int:
+    """Return the id from the DESCRIBE result. Raises Unavailable if the broker cannot check ids."""
     if not connection.supports(FEATURE_ID):
         raise Unavailable(
             "The client reconnected to a broker of an older version, which cannot detect whether "
-            f"{found['name']!r} was recreated; nothing was done. Try again."
+            f"{description['name']!r} was recreated; nothing was done. Try again."
         )
-    return int(found["id"])
+    return int(description["id"])
 
 
 async def begin_redrive(
@@ -120,19 +120,19 @@ async def redrive_status(connection: Connection, queue: str, stop: bool) -> Redr
 def _combine_statuses(partitions: Sequence[Mapping[str, Any]]) -> RedriveStatus:
     waiting: Counter[str] = Counter()
     stayed: Counter[str] = Counter()
-    for each in partitions:
-        waiting.update(each["waiting"])
-        stayed.update(each["stayed"])
-    states = [each["state"] for each in partitions]
+    for partition in partitions:
+        waiting.update(partition["waiting"])
+        stayed.update(partition["stayed"])
+    states = [partition["state"] for partition in partitions]
     state = next((candidate for candidate in ("running", "stopped", "done") if candidate in states), "none")
-    problem = next((each["problem"] for each in partitions if each["problem"]), "")
-    moved = sum(each["moved"] for each in partitions)
+    problem = next((partition["problem"] for partition in partitions if partition["problem"]), "")
+    moved = sum(partition["moved"] for partition in partitions)
     return RedriveStatus(state, moved, dict(waiting), dict(stayed), problem)  # type: ignore[arg-type]  # a valid literal
 
 
 async def purge(connection: Connection, queue: Description, leased: bool) -> int:
     """Purge messages below the end offsets in `queue`, so that a retry spares newer ones. Return the count."""
-    ends = ((each["partition"], each["end"]) for each in queue.details["partitions_detail"])
+    ends = ((partition["partition"], partition["end"]) for partition in queue.details["partitions_detail"])
     before = [(number, end) for number, end in ends if number not in queue.unavailable]
     supports_ids = connection.supports(FEATURE_ID)
 
@@ -140,7 +140,8 @@ async def purge(connection: Connection, queue: Description, leased: bool) -> int
         return Purge(0, queue.name, before, leased, _topic_id(connection, queue.details) if supports_ids else 0)
 
     response = await connection.request(build_request, Described, idempotent=supports_ids)
-    records, left_out = int(response.description["records"]), queue.unavailable
+    records = int(response.description["records"])
+    left_out = queue.unavailable
     if left_out:
         raise partial_purge_error(queue.name, left_out, records)
     return records
@@ -162,13 +163,11 @@ async def claim(
             left = limit - len(claimed)
             request = partial(Claim, 0, tag, partition, ranges, round(idle_s * 1_000), left, counts)
             response = await connection.request(request, Described)
-            found = [
-                (partition, offset)
-                for first, last in response.description["ranges"]
-                for offset in range(first, last + 1)
-            ]
-            claimed += found
-            if not found or ranges:
+            taken: list[tuple[int, int]] = []
+            for first, last in response.description["ranges"]:
+                taken += [(partition, offset) for offset in range(first, last + 1)]
+            claimed += taken
+            if ranges or not taken:  # named offsets need one request; otherwise repeat until none is left
                 break
     return claimed
 
@@ -180,8 +179,10 @@ def _claim_chunks(
     if positions is None:
         return [(partition, []) for partition in range(partitions)]
     chunks: list[tuple[int, list[tuple[int, int]]]] = []
+    by_partition: dict[int, list[tuple[int, int]]] = {}
     for partition, offset in sorted(positions):
-        if not chunks or chunks[-1][0] != partition or len(chunks[-1][1]) == CLAIM_RANGES_MAX:
-            chunks.append((partition, []))
-        chunks[-1][1].append((offset, offset))
+        by_partition.setdefault(partition, []).append((offset, offset))
+    for partition, ranges in by_partition.items():
+        for start in range(0, len(ranges), CLAIM_RANGES_MAX):
+            chunks.append((partition, ranges[start : start + CLAIM_RANGES_MAX]))
     return chunks

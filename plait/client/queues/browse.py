@@ -197,18 +197,32 @@ class Browsable:
                 "Delivery order lists only ready messages, starting with the next one. Omit "
                 "`from_offset` and `state`."
             )
-        name, value = (header, None) if isinstance(header, str) else header or ("", None)
+        name = ""
+        value = None
+        if isinstance(header, str):
+            name = header
+        elif header:
+            name, value = header
 
         def build_request(number: int, priority: int, offset: int, remaining: int) -> Request:
             return Peek(
-                *(0, self.name, number, self._subscription, order, priority, offset, remaining, state or "", name),
+                0,
+                self.name,
+                number,
+                self._subscription,
+                order,
+                priority,
+                offset,
+                remaining,
+                state or "",
+                name,
                 None if value is None else encode_text(value, "a header value"),
                 0 if since is None else _ms(since),
                 I63_MAX if until is None else _ms(until),
             )
 
         def read(result: dict[str, Any], number: int) -> list[PeekedMessage]:
-            return [PeekedMessage(each, number, self._connection.namespace) for each in result["messages"]]
+            return [PeekedMessage(fields, number, self._connection.namespace) for fields in result["messages"]]
 
         return await self._page(build_request, read, limit, from_offset, partition, after)
 
@@ -234,7 +248,7 @@ class Browsable:
             return Pending(0, self.name, number, self._subscription, offset, remaining, consumer or "", idle_ms)
 
         def read(result: dict[str, Any], number: int) -> list[PendingRange]:
-            return [PendingRange(partition=number, **each) for each in result["ranges"]]
+            return [PendingRange(partition=number, **fields) for fields in result["ranges"]]
 
         return await self._page(build_request, read, limit, 0, partition, after)
 
@@ -248,8 +262,9 @@ class Browsable:
             lambda: TraceRequest(0, self.name, partition, self._subscription, offset), Described
         )
         result = response.description
-        events = [TraceEvent(**each) for each in result["events"]]
-        known, acks = result["known_since_ms"], result["acks_since_ms"]
+        events = [TraceEvent(**fields) for fields in result["events"]]
+        known = result["known_since_ms"]
+        acks = result["acks_since_ms"]
         return Trace(partition, offset, result["state"], result["published_ms"], events, known, acks)
 
     async def _page(
@@ -267,14 +282,17 @@ class Browsable:
         number, priority, offset = _parse_cursor(after) if after else (partition or 0, PRIORITY_MAX, from_offset)
         last = self.partitions - 1 if partition is None else partition
         items: list[T] = []
-        may_skip = partition is None and self.partitions > 1
-        left_out = tuple((await look_up(self._connection, self.name)).get("unavailable", ())) if may_skip else ()
+        left_out: tuple[int, ...] = ()
+        if partition is None and self.partitions > 1:
+            description = await look_up(self._connection, self.name)
+            left_out = tuple(description.get("unavailable", ()))
         while True:
             if number not in left_out:
                 request = partial(build_request, number, priority, offset, limit - len(items))
                 result = await self._connection.request(request, Described)
                 items += read(result.description, number)
-                if (cursor := result.description["after"]) is not None:
+                cursor = result.description["after"]
+                if cursor is not None:
                     priority, offset = cursor
                     return Page(items, f"{number}:{priority}:{offset}", left_out)
             if number >= last and partition is None:
@@ -282,7 +300,9 @@ class Browsable:
                 last = self.partitions - 1
             if number >= last:
                 return Page(items, None, left_out)
-            number, priority, offset = number + 1, PRIORITY_MAX, from_offset
+            number = number + 1
+            priority = PRIORITY_MAX
+            offset = from_offset
             if len(items) >= limit:
                 return Page(items, f"{number}:{priority}:{offset}", left_out)
 

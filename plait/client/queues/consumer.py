@@ -50,7 +50,10 @@ DECODE_RECORDS = 1_000
 TICK_MIN_S = 0.01
 """Minimum interval between a consumer's checks for a blocked event loop."""
 RECLAIM_S = 75.0
-"""How long after its leases the broker may keep an exclusive consumer whose node was lost. It waits a minute."""
+"""How long, beyond the lease time, an exclusive consumer retries InUse after it lost its connection.
+
+If its node was lost, the broker keeps the old registration for a minute after its leases end.
+"""
 CANCEL_S = 5.0
 """Maximum time that closing a consumer waits for the broker's confirmation."""
 
@@ -79,7 +82,8 @@ class Attachment:
         """The lease duration requested from the broker; never 0."""
         self.options = options or {}
         self.tracker = LeaseTracker(self._dirty)
-        self.tracker.source, self.tracker.subscription = queue, subscription
+        self.tracker.source = queue
+        self.tracker.subscription = subscription
         self.tracker.namespace = connection.namespace
         self.tracker.check_usable = connection.check_usable
         self.error: PlaitError | None = None
@@ -94,6 +98,7 @@ class Attachment:
         self.has_claimed = False
         self._verifying = False
         self._probed = False
+        """Whether the broker, after a lease timed out, waits for a sign that the application still reads."""
         self.failure: PlaitError | None = None
         """The error of a failed `ack_soon`, `nack_soon` or `reject_soon`, raised by the next `flush`."""
         self.closed = False
@@ -101,6 +106,7 @@ class Attachment:
         self.tag = connection.new_tag()
         self._flow = FlowControl(connection, self.tag, prefetch_bytes)
         self._runs: deque[tuple[Lease, RecordRun]] = deque()
+        """The prefetched, undecoded messages: runs of consecutive records, each with its lease."""
         self._wake: Event | None = None
         self._in_flight: dict[Settlement, None] = {}
         self._abandoned = False
@@ -175,6 +181,7 @@ class Attachment:
             self._verify()
         elif self._attached and self._probed:
             self._probed = False
+            # An empty extension answers the probe.
             self.connection.post(Settle(0, self.tag, 0, "extend", self.lease_ms, []), ignore_reply)
         if self._wake is None or self._wake.is_set():
             self._wake = new_event()
@@ -243,7 +250,10 @@ class Attachment:
 
     @property
     def may_move(self) -> bool:
-        """Another consumer could take an exclusive one's place, and a transaction needs leases until it ends."""
+        """Whether this consumer can safely detach, and attach again on another host.
+
+        An exclusive consumer could lose its place to another, and a transaction needs its leases until it ends.
+        """
         return self.confirmed and not self.options.get("exclusive") and not self.tracker.has_transactions
 
     @property
@@ -287,7 +297,8 @@ class Attachment:
         """Discard buffered messages and leases after the broker has dropped this consumer and requeued them."""
         if self.confirmed and self.options.get("exclusive"):
             self._reclaim_until_s = self.connection.loop.time() + self.lease_ms / 1000 + RECLAIM_S
-        self._attached = self.confirmed = False
+        self._attached = False
+        self.confirmed = False
         self._runs.clear()
         self._flow.clear()
         self.current = iter(())
@@ -300,10 +311,10 @@ class Attachment:
         if not deliver.runs:  # a lease has timed out, and the broker is probing the consumer
             self._probed = True
             self.tracker.mark_unverified()
-        for each in deliver.runs:
-            run = each.run
+        for delivered in deliver.runs:
+            run = delivered.run
             lease = self.tracker.grant(
-                deliver.partition, each.lease_id, run.first_offset, run.count, each.deliveries, now_s
+                deliver.partition, delivered.lease_id, run.first_offset, run.count, delivered.deliveries, now_s
             )
             lease.valid_until_s = self._awake_s + self.lease_ms / 1000
             self._runs.append((lease, run))
@@ -331,7 +342,8 @@ class Attachment:
             return
         self._attached = False
         request = self.subscribe_request
-        if isinstance(reply, NotFound) and request is not None and self.connection.up and not self.closed:
+        may_send = self.connection.up and not self.closed
+        if isinstance(reply, NotFound) and request is not None and may_send:
             self.connection.post(request, self._on_resubscribed)  # auto-deleted with its last consumer
         elif reply.retriable or (isinstance(reply, InUse) and self.connection.loop.time() < self._reclaim_until_s):
             self._attach_later()
@@ -405,11 +417,17 @@ class Attachment:
     # Lease validity
 
     def _tick(self, awake_s: float) -> None:
+        """Note that the event loop was running at `awake_s`, and schedule the next check.
+
+        While the application blocks the loop, deliveries wait in the socket and their leases run down. So a new
+        lease is counted from the last such time.
+        """
         if not self.closed:
             self._awake_s = awake_s
             may_release = self.connection.up and self.connection.supports(FEATURE_SEEN)  # a lost ping ends up here
             if may_release and not self._auto_extend and not self.has_claimed:
-                self._release_unseen(awake_s + self.lease_ms / 2000)
+                half_lease_s = self.lease_ms / 2000
+                self._release_unseen(awake_s + half_lease_s)
             interval_s = max(TICK_MIN_S, self.lease_ms / 1000 / EXTENSIONS_PER_LEASE)
             self.connection.timers.call_later(interval_s, partial(self._check_awake, awake_s + 2 * interval_s))
 
@@ -422,7 +440,7 @@ class Attachment:
         expiring = [
             (lease, run)
             for lease, run in self._runs
-            if run.count == 1 == runs[lease.partition] and lease.valid_until_s < before_s
+            if run.count == 1 and runs[lease.partition] == 1 and lease.valid_until_s < before_s
         ]
         for lease, run in expiring:
             self._runs.remove((lease, run))
@@ -445,24 +463,33 @@ class Attachment:
 
     def _verify(self) -> None:
         """Extend the lease of the next messages to learn which of them this consumer still holds."""
-        for message in list(self._ready)[:1] if not self._verifying else ():
-            self._verifying, lease = True, message.lease
-            ranges = [(lease.lease_id, message.offset, lease.last)]
-            self.connection.post(
-                Settle(0, self.tag, lease.partition, "extend", self.lease_ms, ranges),
-                partial(self._verified, lease, anyio.current_time() + self.lease_ms / 1000),
-            )
+        if self._verifying:
+            return
+        try:
+            message = self._ready[0]
+        except IndexError:  # another thread took it
+            return
+        self._verifying = True
+        lease = message.lease
+        ranges = [(lease.lease_id, message.offset, lease.last)]
+        self.connection.post(
+            Settle(0, self.tag, lease.partition, "extend", self.lease_ms, ranges),
+            partial(self._verified, lease, anyio.current_time() + self.lease_ms / 1000),
+        )
 
     def _verified(self, lease: Lease, until_s: float, reply: Reply) -> None:
         if not isinstance(reply, Ok):
             self.connection.timers.call_later(self._backoff.next_s(), self._end_verifying)
             return
-        lost = {offset for first, last in read_result(Settled, reply).lost for offset in range(first, last + 1)}
-        for message in self._take_current() if lost else ():
-            if message.lease is lease and message.offset in lost:
-                self.tracker.untrack(lease, message.offset)
-            else:
-                self._ready.append(message)
+        lost: set[int] = set()
+        for first, last in read_result(Settled, reply).lost:
+            lost.update(range(first, last + 1))
+        if lost:
+            for message in self._take_current():
+                if message.lease is lease and message.offset in lost:
+                    self.tracker.untrack(lease, message.offset)
+                else:
+                    self._ready.append(message)
         lease.valid_until_s = until_s
         self._end_verifying()
 
@@ -566,6 +593,7 @@ class Consumer:
         self._attachment: Attachment | None = None
         self._yield_records = max(1, min(YIELD_RECORDS_MAX, prefetch // 4))
         self._left = self._yield_records
+        """How many more messages to return before the event loop gets a turn."""
         self._closed = False
 
     async def start(self) -> None:
@@ -585,7 +613,8 @@ class Consumer:
         without counting as delivered. A stopped consumer cannot be restarted.
         """
         self._stopped = True
-        if (attachment := self._attachment) is not None:
+        attachment = self._attachment
+        if attachment is not None:
             attachment.connection.timers.call_threadsafe(attachment.stop)
 
     async def claim(
@@ -618,7 +647,8 @@ class Consumer:
                 attachment.connection, attachment.queue, self._partitions
             )
         self._attachment.has_claimed = True
-        connection, tag = self._attachment.connection, self._attachment.tag
+        connection = self._attachment.connection
+        tag = self._attachment.tag
         return await claim(connection, tag, self._partitions, positions, seconds(idle_s or 0), limit, counts)
 
     async def flush(self) -> None:
@@ -649,7 +679,8 @@ class Consumer:
         """Return up to `limit` prefetched messages without waiting."""
         if self._attachment is None or self._stopped:
             return []
-        return list(islice(iter(self._attachment.poll, None), limit))
+        prefetched = iter(self._attachment.poll, None)  # calls `poll` until it returns None
+        return list(islice(prefetched, limit))
 
     def __aiter__(self) -> Consumer:
         return self
@@ -657,11 +688,15 @@ class Consumer:
     async def __anext__(self) -> Leased:
         self._left -= 1
         attachment = self._attachment
-        if self._left > 0 and attachment and not self._stopped and (message := attachment.poll()) is not None:
-            return message
-        while await self._wait_for_message():
-            if self._attachment is not None and (message := self._attachment.poll()) is not None:
+        if self._left > 0 and attachment and not self._stopped:
+            message = attachment.poll()
+            if message is not None:
                 return message
+        while await self._wait_for_message():
+            if self._attachment is not None:
+                message = self._attachment.poll()
+                if message is not None:
+                    return message
         raise StopAsyncIteration
 
     async def __aenter__(self) -> Consumer:

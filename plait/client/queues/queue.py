@@ -115,13 +115,13 @@ class Queue(Destination, Browsable, Receivable):
         whole = await self._connection.request(lambda: Describe(0, self.name), Described)
         details = whole.description["partitions_detail"]
         self.partitions = len(details)
-        for each in details:
-            if each.get("failure"):
-                raise StorageDamaged(each["failure"], partition=each["partition"])
+        for partition in details:
+            if partition.get("failure"):
+                raise StorageDamaged(partition["failure"], partition=partition["partition"])
         return Backlog(
-            records=sum(each["backlog_records"] for each in details),
-            size_bytes=sum(each["backlog_bytes"] for each in details),
-            leased=sum(each["leased"] for each in details),
+            records=sum(partition["backlog_records"] for partition in details),
+            size_bytes=sum(partition["backlog_bytes"] for partition in details),
+            leased=sum(partition["leased"] for partition in details),
         )
 
     async def purge(self, *, leased: bool = False) -> int:

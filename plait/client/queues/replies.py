@@ -75,7 +75,8 @@ class Replies:
         if namespace:
             message.headers = (*header_pairs(message.headers, {}), (NAMESPACE_HEADER, namespace.encode()))
         prefix = "" if namespace else namespace_prefix(queue.name)
-        if (replies := self._queues.get(prefix)) is None:
+        replies = self._queues.get(prefix)
+        if replies is None:
             replies = self._queues[prefix] = _ReplyQueue(self._connection, self._open_queue, prefix)
         future = replies.waiting[correlation_id] = Future()
         try:
@@ -179,7 +180,8 @@ class _ReplyQueue:
         future = self.waiting.get(reply.correlation_id)
         if future is None:  # late or duplicate
             return
-        if (error := reply.headers.get(ERROR_HEADER)) is None:
+        error = reply.headers.get(ERROR_HEADER)
+        if error is None:
             future.resolve(Received(reply._record, reply.partition, self._connection.namespace))
         else:
             text = error.decode(errors="replace")

@@ -56,9 +56,11 @@ class Chunk:
         Raises BatchInvalid.
         """
         last = (1 << 63) - 1 if stop_at is None else stop_at - 1
-        start = at = 0
+        start = 0
+        at = 0
         while at < len(self.batches):
-            at += LENGTH_END + int.from_bytes(self.batches[at + LENGTH_END - 4 : at + LENGTH_END], "big")
+            length_end = at + LENGTH_END  # a batch's 4-byte length field counts the bytes after it
+            at = length_end + int.from_bytes(self.batches[length_end - 4 : length_end], "big")
             if at - start >= SLICE_BYTES or at >= len(self.batches):
                 yield self._messages(self.batches[start:at], last)
                 start = at
@@ -70,7 +72,8 @@ class Chunk:
         return map(Received, records, repeat(self.partition), repeat(self.namespace))
 
     def _records(self, batch: memoryview, last: int) -> Iterable[Record]:
-        first, header = self.first, read_header(batch)
+        first = self.first
+        header = read_header(batch)
         if header.base_offset >= first and header.last_offset <= last:
             return iterate(batch)
         return (record for record in iterate(batch) if first <= record.offset <= last)
@@ -111,7 +114,7 @@ class Fetcher:
     ) -> None:
         self.partition = partition
         self._pending = start if start < 0 else None
-        """A pending start that LOCATE has yet to resolve."""
+        """A negative `start` encodes a position, such as a time, that LOCATE has yet to resolve to an offset."""
         self.position = max(start, 0)
         """Offset of the next record to fetch."""
         self.stop_at = stop_at
@@ -137,19 +140,16 @@ class Fetcher:
 
     def pump(self) -> None:
         """Send a FETCH if none is in flight and the buffer has room."""
-        if (
-            not self._in_flight
-            and not self.closed
-            and not self.done
-            and self.error is None
-            and self._ahead_bytes < FETCH_AHEAD_BYTES
-            and self._connection.ready
-        ):
-            self._in_flight = True
-            self._request_id += 1
-            request_id = self._request_id
-            self._request = self._fetch()
-            self._connection.post(self._request, lambda reply: self._on_response(reply, request_id))
+        if self._in_flight:
+            return
+        has_ended = self.closed or self.done or self.error is not None
+        if has_ended or self._ahead_bytes >= FETCH_AHEAD_BYTES or not self._connection.ready:
+            return
+        self._in_flight = True
+        self._request_id += 1
+        request_id = self._request_id
+        self._request = self._fetch()
+        self._connection.post(self._request, lambda reply: self._on_response(reply, request_id))
 
     def close(self) -> None:
         self.closed = True
@@ -160,7 +160,8 @@ class Fetcher:
             return Locate(0, self._topic.wire_name, self.partition, self._pending)
         nearest = self._reader.nearest and self._connection.supports(FEATURE_NEAREST)
         arguments = self._topic.wire_name, self.partition, self.position, FETCH_BYTES, FETCH_WAIT_MS, nearest
-        if (record_filter := self._reader.filter) is not None:
+        record_filter = self._reader.filter
+        if record_filter is not None:
             return FetchMatching(0, *arguments, record_filter.plain())
         return Fetch(0, *arguments)
 
@@ -181,7 +182,8 @@ class Fetcher:
         self._chunks.clear()
         self._ahead_bytes = 0
         self.position = offset
-        self.error = self._pending = None
+        self.error = None
+        self._pending = None
         self.pump()
 
     def _on_response(self, reply: Reply, request_id: int) -> None:
@@ -204,7 +206,10 @@ class Fetcher:
             self._reader.on_chunk(self)
 
     def _gives_up(self, error: PlaitError) -> bool:
-        """Warn of an unreadable archive. Only a reader with an end stops waiting for it."""
+        """Return whether to stop retrying, because the broker cannot read old records from tiered storage.
+
+        The first such error is logged. Only a reader with a stop offset gives up, at the client's deadline.
+        """
         if error.reason != "archive":
             return False
         if not self._archive_deadline_s:
@@ -213,7 +218,8 @@ class Fetcher:
         return self.stop_at is not None and anyio.current_time() > self._archive_deadline_s
 
     def _located(self, offset: int) -> None:
-        self.position, self._pending = offset, None
+        self.position = offset
+        self._pending = None
         # The empty chunk gives a subscription its first offset to commit.
         self._chunks.append(Chunk(self.partition, self.position, self.position, memoryview(b"")))
         self._reader.on_chunk(self)

@@ -69,7 +69,10 @@ class FetcherSet:
         fetcher.pump()
 
     def partitions_seen(self, count: int) -> None:
-        if self.on_partitions is not None and (callback := self.on_partitions()) is not None:
+        if self.on_partitions is None:
+            return
+        callback = self.on_partitions()  # None once the reader is garbage-collected
+        if callback is not None:
             callback(count)
 
     def on_out_of_range(self, fetcher: Fetcher, error: OffsetOutOfRange) -> int | None:
@@ -209,7 +212,8 @@ class Reader:
         self._stop_fetching()
 
     def _stop_fetching(self) -> None:
-        self._current, self._slices = iter(()), iter(())
+        self._current = iter(())
+        self._slices = iter(())
         if self._fetching is not None:
             self._fetching.close()
 
@@ -229,6 +233,7 @@ class Reader:
         return self
 
     async def __anext__(self) -> Received:
+        # A `for` that returns at once takes the next item, if any, and is faster than calling `next`.
         if not self._stopped and not self._connection.closed:
             for message in self._current:
                 return message
@@ -294,18 +299,27 @@ class Reader:
             position = self._from.get(partition, "beginning") if isinstance(self._from, dict) else self._from
             if self._to_end:
                 located = await locate(self._connection, self._topic, partition, position)
-                starts[partition], self._stop_at[partition] = located.offset, located.end
-            elif isinstance(found := await self._locate_start(partition, position), Located):
-                starts[partition] = found.offset
+                starts[partition] = located.offset
+                self._stop_at[partition] = located.end
             else:
-                starts[partition] = position if isinstance(position, int) else found
+                resolved = await self._locate_start(partition, position)
+                if isinstance(resolved, Located):
+                    starts[partition] = resolved.offset
+                elif isinstance(position, int):  # an offset needs no resolving
+                    starts[partition] = position
+                else:
+                    starts[partition] = resolved
         return starts
 
     async def _locate_start(self, partition: int, position: Position) -> Located | int:
-        """Resolve a start position, or return a pending start if the partition is unavailable."""
+        """Resolve a start position.
+
+        If the partition is unavailable, return a "pending start" instead: a negative number that encodes the
+        position, which the fetcher resolves once the partition is back.
+        """
         start, at_ms = encode_position(position)
         began_ms = 1_000 * anyio.current_time()
-        for limit_s in (LOCATE_RECHECK_S, None):
+        for limit_s in (LOCATE_RECHECK_S, None):  # a short attempt, and then one without a limit
             if partition in self._topic.unavailable:
                 break
             with anyio.move_on_after(limit_s):

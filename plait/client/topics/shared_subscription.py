@@ -152,12 +152,13 @@ class SubscriptionAdmin:
 
     async def subscriptions(self) -> Sequence[dict[str, Any]]:
         """List the topic's subscriptions with their lag or backlog, without the partitions in `unavailable`."""
-        supports = self._connection.supports
-        found = await self._connection.request(
-            lambda: (SubscriptionsAvailable if supports(FEATURE_AVAILABLE) else Subscriptions)(0, self.name),
-            Listed,
-        )
-        return found.items
+
+        def build_request() -> Subscriptions | SubscriptionsAvailable:
+            if self._connection.supports(FEATURE_AVAILABLE):
+                return SubscriptionsAvailable(0, self.name)
+            return Subscriptions(0, self.name)
+
+        return (await self._connection.request(build_request, Listed)).items
 
     async def delete_subscription(self, name: str, *, kind: SubscriptionKind | None = None) -> None:
         """Delete a subscription, its offsets and any dead letters not yet moved. Its consumers are notified.
@@ -190,17 +191,17 @@ class SubscriptionAdmin:
     async def _kind_of(self, name: str, kind: SubscriptionKind | None) -> str:
         if kind not in (None, "stream", "shared"):
             raise BadRequest(f"kind must be stream or shared, got {kind!r}.")
-        kinds = [str(each["kind"]) for each in await self.subscriptions() if each["subscription"] == name]
-        found = [each for each in kinds if kind in (None, each) and each != "redis"]
-        if not found:
+        kinds = [str(listed["kind"]) for listed in await self.subscriptions() if listed["subscription"] == name]
+        matching = [existing for existing in kinds if kind in (None, existing) and existing != "redis"]
+        if not matching:
             which = f"{kind} subscription" if kind else "subscription"
             raise NotFound(f"Topic {self.name!r} has no {which} {name!r}; nothing was done.")
-        if len(found) > 1:
+        if len(matching) > 1:
             raise AlreadyExists(
                 f"Topic {self.name!r} has a stream and a shared subscription {name!r}; nothing was done. "
                 "Choose one with `kind`."
             )
-        return found[0]
+        return matching[0]
 
 
 async def _subscribe(connection: Connection, request: Subscribe | ChangeSubscription) -> dict[str, Any]:
@@ -217,4 +218,7 @@ def _settings(from_: Position, options: SharedOptions) -> dict[str, Any]:
     if record_filter is not None:
         settings["filter"] = Filter.plain(record_filter)
     at, at_ms = encode_position(from_)
-    return {**settings, "start": at, **({"start_ms": at_ms} if at_ms >= 0 else {})}
+    settings["start"] = at
+    if at_ms >= 0:
+        settings["start_ms"] = at_ms
+    return settings

@@ -2,6 +2,8 @@
 
 As with Kafka's log cleaner, the base offset and last offset delta are kept, so the batch covers the same offset
 range with a lower record count.
+
+A batch that is large when decompressed is read in several "sections", so that it is never in memory at once.
 """
 
 from __future__ import annotations
@@ -54,8 +56,8 @@ def offset_deltas(body: Buffer, header: BatchHeader, starts: Sequence[int]) -> S
     data = as_bytes(body)
     deltas = []
     for start in starts[:-1]:
-        _, at = read_varint(data, start)
-        _, at = read_varint(data, at + 1)  # skip the attributes byte
+        _, at = read_varint(data, start)  # skip the length
+        _, at = read_varint(data, at + 1)  # skip the attributes byte and the timestamp delta
         delta, _ = read_varint(data, at)
         deltas.append(delta)
     return deltas
@@ -83,7 +85,7 @@ def retain_records(
 
     parts = sections(buffer, header, max_bytes)
     body, section = next(parts)
-    if section is header:
+    if section is header:  # the batch has only this section
         count, data = _retain(body, header, kept)
         return None if count == header.count else _with_header(header, compress(header.compression, data), count)
     parts = chain([(body, section)], parts)
@@ -103,6 +105,7 @@ def with_offsets(buffer: Buffer, offsets: Sequence[int]) -> bytes:
     for body, _ in sections(buffer, header, DECOMPRESSED_BYTES_MAX):
         data = as_bytes(body)
         for start, end in pairwise(positions(data)):
+            # A record starts with its length, an attributes byte, its timestamp delta and its offset delta.
             _, attributes_at = read_varint(data, start)
             _, delta_at = read_varint(data, attributes_at + 1)
             _, key_at = read_varint(data, delta_at)
@@ -117,14 +120,18 @@ def _retain(body: Buffer, header: BatchHeader, kept: Sequence[tuple[int, int]]) 
     """Return the number and the bytes of a section's records in `kept`."""
     starts = positions(body)
     deltas = offset_deltas(body, header, starts)
+    if not deltas:
+        return 0, b""
     chunks: list[memoryview] = []
     count = 0
     base = header.base_offset
-    for at in range(bisect_left(kept, base + deltas[0], key=_last), len(kept)) if deltas else ():
+    first_overlapping = bisect_left(kept, base + deltas[0], key=_last)
+    for at in range(first_overlapping, len(kept)):
         first, last = kept[at]
         if first > base + deltas[-1]:
             break
-        low, high = bisect_left(deltas, first - base), bisect_right(deltas, last - base)
+        low = bisect_left(deltas, first - base)
+        high = bisect_right(deltas, last - base)
         if low < high:
             chunks.append(memoryview(body)[starts[low] : starts[high]])
             count += high - low
@@ -153,14 +160,29 @@ def _last(kept: tuple[int, int]) -> int:
 
 
 def batches_of_runs(runs: Sequence[RecordRun], leader_epoch: int) -> list[bytes]:
-    """Encode runs, sorted by offset, as uncompressed batches without a producer. Runs of one batch share one."""
+    """Encode runs of consecutive records, sorted by offset, as uncompressed batches without a producer.
+
+    Runs that come from the same stored batch go into the same new batch.
+    """
     batches = []
     for _, same_batch in groupby(runs, attrgetter("base_offset")):
         parts = list(same_batch)
         last = parts[-1]
-        fields = TIMESTAMP_APPEND if last.append_time else 0, last.last_offset - last.base_offset
-        times = last.base_timestamp_ms, last.base_timestamp_ms
-        header = BatchHeader(last.base_offset, 0, leader_epoch, MAGIC, 0, *fields, *times, -1, -1, -1, 0)
-        records = b"".join([each.body for each in parts])
-        batches.append(_with_header(header, records, sum([each.count for each in parts])))
+        header = BatchHeader(  # `_with_header` fills in the length, the CRC and the count
+            base_offset=last.base_offset,
+            length=0,
+            leader_epoch=leader_epoch,
+            magic=MAGIC,
+            crc=0,
+            attributes=TIMESTAMP_APPEND if last.append_time else 0,
+            last_offset_delta=last.last_offset - last.base_offset,
+            base_timestamp_ms=last.base_timestamp_ms,
+            max_timestamp_ms=last.base_timestamp_ms,
+            producer_id=-1,
+            producer_epoch=-1,
+            base_sequence=-1,
+            count=0,
+        )
+        records = b"".join([run.body for run in parts])
+        batches.append(_with_header(header, records, sum([run.count for run in parts])))
     return batches

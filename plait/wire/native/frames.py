@@ -35,6 +35,7 @@ _SHORT_LIST = 10
 _BIGNUM = re.compile(rb"[\xc2\xc3][\x49-\x5b]")
 """The start of an integer beyond 64 bits. Other values can contain these bytes too."""
 _END = b"\x48 the end"
+"""A CBOR byte string: the byte that announces eight bytes, and those bytes."""
 
 
 def encode_frame(head: Sequence[Any], payload_parts: Sequence[Buffer] = ()) -> list[Buffer]:
@@ -77,7 +78,7 @@ def _has_bignum(value: Any) -> bool:
 def decode_plain(data: bytes) -> Any:
     """Decode exactly one CBOR item made of scalars, lists and string-keyed maps. Raises BadRequest."""
     try:
-        # A sentinel after the item detects trailing bytes.
+        # Decode an array of two (0x82): the item and a sentinel. Trailing bytes would displace the sentinel.
         value, end = cbor2.loads(
             b"\x82" + data + _END,
             max_depth=HEAD_DEPTH_MAX + 1,
@@ -100,12 +101,16 @@ def is_plain(value: Any) -> bool:
     kind = type(value)
     if kind is list or kind is tuple:
         if len(value) > _SHORT_LIST:
+            # For speed, a long list is checked with `map` and `chain`, which loop in C.
             kinds = set(map(type, value))
             if kinds <= _LISTS:  # check many short lists in one pass
                 return is_plain(list(chain.from_iterable(value)))
             if kinds == {dict}:
                 key_kinds = set(map(type, chain.from_iterable(value)))
-                return key_kinds <= {str} and is_plain(list(chain.from_iterable(map(dict.values, value))))
+                if not key_kinds <= {str}:
+                    return False
+                all_values = chain.from_iterable(map(dict.values, value))
+                return is_plain(list(all_values))
             if kinds <= _SCALARS:
                 return True
         for item in value:  # noqa: SIM110  # a generator is several times slower
@@ -178,16 +183,16 @@ class FrameReader:
         data = self._data
         start = self._at + _LENGTHS.size
         end = self._at + self._needed
-        middle = start + int.from_bytes(data[start - 2 : start], "big")
-        if middle > end:
+        head_end = start + int.from_bytes(data[start - 2 : start], "big")
+        if head_end > end:
             raise _malformed("its head is longer than the frame")
-        head = decode_plain(data[start:middle])
+        head = decode_plain(data[start:head_end])
         if type(head) is not list:
             raise _malformed("its head is not a list")
         self._at = end
         self._buffered -= self._needed
         self._needed = _LENGTH.size
-        return head, memoryview(data)[middle:end]
+        return head, memoryview(data)[head_end:end]
 
     def _refill(self) -> None:
         rest = self._data[self._at :]

@@ -30,10 +30,10 @@ from plait.wire.native.requests import (  # noqa: F401 - importing a module regi
 def parse_request(head: Sequence[Any]) -> Request:
     """Parse a frame's [kind, correlation id, *fields] as a request. Raises BadRequest naming an invalid field."""
     kind = head[0] if head else None
-    each = REQUESTS.get(kind) if type(kind) is int else None
-    if each is None:
+    layout = REQUESTS.get(kind) if type(kind) is int else None
+    if layout is None:
         raise BadRequest(f"there is no request of kind {kind!r:.40}; nothing was done")
-    request: Request = each.read(head[1:])
+    request: Request = layout.read(head[1:])
     return request
 
 

@@ -54,7 +54,10 @@ _DELIVERED = "lease_id base_offset base_timestamp_ms first_delta count deliverie
 SLOW_HOST = "slow"
 """The field of a heartbeat that asks the client to use another host. Older clients ignore it."""
 NEARER_HOST = "nearer"
-"""The key in WELCOME's limits, and the field of a heartbeat, before the address of a host in the client's rack."""
+"""Marks the address of a host in the client's rack.
+
+In WELCOME's limits, it is that address's key. In a heartbeat, it is the field before the address.
+"""
 
 
 @dataclass(slots=True)
@@ -162,7 +165,7 @@ def ok(correlation: int, *fields: Any, payload: Sequence[Buffer] = ()) -> list[B
 
 
 def ok_list(correlation: int, items: Sequence[bytes]) -> list[Buffer]:
-    """Like `ok` with one field, a list of which `encode_plain` has encoded each item."""
+    """Like `ok` with a list as its one field, for items that `encode_plain` has already encoded."""
     fields = _array_header(1) + _array_header(len(items)) + b"".join(items)
     if len(fields) <= HEAD_BYTES_MAX:
         return ok(correlation, *cbor2.loads(fields))
@@ -191,7 +194,9 @@ def consumer_gone(tag: int, error: PlaitError) -> list[Buffer]:
 
 def deliver(tag: int, partition: int, runs: Sequence[Leased]) -> list[Buffer]:
     """Encode a DELIVER frame from at most DELIVER_RUNS_MAX ranges of leased records, without copying them."""
-    return encode_frame([DELIVER, 0, tag, partition, list(map(run_row, runs))], [each.run.body for each in runs])
+    return encode_frame(
+        [DELIVER, 0, tag, partition, list(map(run_row, runs))], [leased.run.body for leased in runs]
+    )
 
 
 def run_row(leased: Leased) -> list[int]:
@@ -252,7 +257,7 @@ def _read_ok(head: Sequence[Any], payload: memoryview) -> Ok:
     return Ok(head[1], values, memoryview(b""))
 
 
-_read_rows = tuples(_DELIVERED, DELIVER_RUNS_MAX, low=~I63_MAX)  # a timestamp may be negative
+_read_rows = tuples(_DELIVERED, DELIVER_RUNS_MAX, low=-I63_MAX - 1)  # a timestamp may be negative
 
 
 def read_runs(rows: Any, payload: memoryview) -> list[Delivered]:
@@ -381,8 +386,8 @@ class Assigned:
 
 
 _RESULTS: dict[type[Any], Layout[Any]] = {
-    each.kind: each
-    for each in (
+    result_layout.kind: result_layout
+    for result_layout in (
         layout("the response", Empty),
         layout("the description", Described, mapping(I31_MAX)),
         layout("the list", Listed, maps),

@@ -10,7 +10,7 @@ DOCUMENT_BYTES_MAX = 32 << 20
 
 @request(220, "IMPORT_DEFINITIONS", has_payload=True)
 class ImportDefinitions(Request):
-    """The payload is the export, compressed with zlib. The response is the report of `plait import rabbitmq`."""
+    """Import RabbitMQ's definitions. The payload is its export, compressed with zlib; the response is a report."""
 
     dry_run: bool
     keep_existing: bool
@@ -18,12 +18,15 @@ class ImportDefinitions(Request):
 
 @request(221, "PREVIEW", read_only=True, has_payload=True)
 class PreviewRequest(Request):
-    """The payload is the head of another request, as CBOR. The response says what that one would do."""
+    """Ask what another request would do, without running it. The payload is that request's head, as CBOR."""
 
 
 @request(240, "APPLY_DEFINITIONS", has_payload=True)
 class ApplyDefinitions(Request):
-    """The payload is the parsed file and the response's is the report, as zlib-compressed MessagePack."""
+    """Make the cluster match a file of definitions, for `plait apply`.
+
+    The payload is the parsed file, and the response's payload is a report. Both are zlib-compressed MessagePack.
+    """
 
     dry_run: bool
     prune: bool
@@ -32,7 +35,10 @@ class ApplyDefinitions(Request):
 
 @request(241, "EXPORT_DEFINITIONS", read_only=True)
 class ExportDefinitions(Request):
-    """The response's payload is [file, warnings], encoded in the same way."""
+    """Get the cluster's definitions.
+
+    The response's payload is [file, warnings], as zlib-compressed MessagePack.
+    """
 
 
 @request(242, "NOTE_DECLARATION", read_only=True)

@@ -34,7 +34,7 @@ class RevokePermissions(GrantPermissions):
 
 @request(210, "CHANGE_RIGHTS")
 class ChangeRights(GrantPermissions):
-    """Like GRANT, or like REVOKE with `remove`, with all rights."""
+    """Like GRANT, or like REVOKE if `remove` is set, but also for the rights `view`, `group` and `create`."""
 
     view: Annotated[Sequence[str], _PATTERNS]
     group: Annotated[Sequence[str], _PATTERNS]
@@ -71,4 +71,4 @@ class DeleteNamespace(Request):
 
 @request(222, "FORCE_DELETE_NAMESPACE")
 class ForceDeleteNamespace(DeleteNamespace):
-    """Delete its queues and topics too."""
+    """Delete a namespace together with its queues and topics."""

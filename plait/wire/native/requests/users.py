@@ -104,14 +104,14 @@ class DisconnectUser(Request):
 
 @request(226, "RENEW_TOKEN")
 class RenewToken(Request):
-    """The response has the new `token_lifetime_ms`. After a refusal, the old token still counts."""
+    """Replace the connection's token, and get the new `token_lifetime_ms`. If refused, the old one stays valid."""
 
     token: Annotated[str, text(TOKEN_CHARACTERS_MAX)] = field(repr=False)
 
 
 @request(227, "PUT_ISSUER", has_payload=True)
 class PutIssuer(Request):
-    """The payload is a JSON Web Key Set, or empty if the cluster is to fetch it."""
+    """Add or replace a token issuer. The payload is its JSON Web Key Set, or empty for the cluster to fetch it."""
 
     fields: dict[str, Any]
 
