@@ -45,11 +45,17 @@ class BrokerProcess:
         program: Sequence[str] = PLAIT,
     ) -> None:
         """`flags` override the defaults. `program` is the command that precedes `serve`."""
-        self.folder, self.log, self.ready_file = folder, folder / "broker.log", folder / "ready.json"
-        self.flags, self.variables, self.program = list(flags), dict(variables or {}), program
+        self.folder = folder
+        self.log = folder / "broker.log"
+        self.ready_file = folder / "ready.json"
+        self.flags = list(flags)
+        self.variables = dict(variables or {})
+        self.program = program
         self.ready: dict[str, Any] = {}
-        self.address, self.http, self.node_id = "", "", 0
-        """From `ready`. `http` is empty if there is no HTTP listener."""
+        """The content of the ready file, from which the next three fields come."""
+        self.address = ""
+        self.http = ""  # stays empty if there is no HTTP listener
+        self.node_id = 0
         self._port = port
         """Fixed after the first start, so that clients can reconnect after a restart."""
         self._launched_s = 0.0
@@ -69,7 +75,8 @@ class BrokerProcess:
         self.ready_file.unlink(missing_ok=True)
         command = [*self.program, "serve", "--native", f"127.0.0.1:{self._port}"]
         command += ["--data", str(self.folder / "data"), "--ready-file", str(self.ready_file), *self.flags, *flags]
-        with self.log.open("ab") as log, _deferring_interrupts():  # or the process could never be killed
+        # An interrupt before `self.process` is set would leave a broker that nothing kills.
+        with self.log.open("ab") as log, _deferring_interrupts():
             self._launched_s = time.perf_counter()
             self.process = subprocess.Popen(
                 command,
@@ -86,14 +93,17 @@ class BrokerProcess:
         """Return the seconds from launch until the broker is ready. Raises BrokerFailed, with `advice` if late."""
         deadline_s = time.perf_counter() + timeout_s
         while not self.ready_file.exists():
-            if (code := self.process.poll()) is not None or time.perf_counter() > deadline_s:
+            code = self.process.poll()
+            if code is not None or time.perf_counter() > deadline_s:
                 self.kill()
                 cause = f"within {timeout_s:g} s{advice}" if code is None else f"(code {code})"
                 raise BrokerFailed(f"the broker did not start {cause}; log:\n{self.log_tail()}")
             time.sleep(POLL_S)
         seconds = time.perf_counter() - self._launched_s
         self.ready = json.loads(self.ready_file.read_bytes())
-        self.address, self.http, self.node_id = self.ready["native"], self.ready["http"], self.ready["node_id"]
+        self.address = self.ready["native"]
+        self.http = self.ready["http"]
+        self.node_id = self.ready["node_id"]
         self._port = int(self.address.rpartition(":")[2])
         return seconds
 
@@ -125,7 +135,8 @@ class BrokerProcess:
     def check_log(self) -> None:
         """Raise BrokerFailed if any run has logged a traceback."""
         log = self.log.read_text(errors="replace") if self.log.exists() else ""
-        if (at := log.find("Traceback")) >= 0:
+        at = log.find("Traceback")
+        if at >= 0:
             raise BrokerFailed(f"the broker logged a traceback:\n{log[max(0, at - 500) : at + 8000]}")
 
     def log_tail(self) -> str:
@@ -148,16 +159,21 @@ class BrokerProcess:
 
 @contextmanager
 def _deferring_interrupts() -> Iterator[None]:
-    """Run the handlers of SIGINT and SIGTERM after the block. A child would inherit a signal mask."""
-    is_main = threading.current_thread() is threading.main_thread()
-    numbers = [each for each in (signal.SIGINT, signal.SIGTERM) if is_main and callable(signal.getsignal(each))]
+    """Postpone the handlers of SIGINT and SIGTERM until after the block.
+
+    Blocking the signals would not do, because a child process inherits the signal mask.
+    """
     received: list[int] = []
-    handlers = {each: signal.signal(each, lambda number, _: received.append(number)) for each in numbers}
+    handlers = {}
+    if threading.current_thread() is threading.main_thread():  # only that thread may set handlers
+        for deferred in (signal.SIGINT, signal.SIGTERM):
+            if callable(signal.getsignal(deferred)):
+                handlers[deferred] = signal.signal(deferred, lambda number, _: received.append(number))
     try:
         yield
     finally:
-        for each, handler in handlers.items():
-            signal.signal(each, handler)
+        for deferred, handler in handlers.items():
+            signal.signal(deferred, handler)
         for number in received:
             signal.raise_signal(number)
 
@@ -170,5 +186,7 @@ def environment(overrides: Mapping[str, str]) -> dict[str, str]:
     dropped = ("PLAIT_", "PYTHONDONTWRITEBYTECODE")
     kept = {name: value for name, value in os.environ.items() if not name.startswith(dropped)}
     root = str(Path(__file__).resolve().parents[1])  # lets the child import an uninstalled checkout
-    paths = [root, *filter(None, [kept.get("PYTHONPATH")])]
+    paths = [root]
+    if kept.get("PYTHONPATH"):
+        paths.append(kept["PYTHONPATH"])
     return kept | {"PYTHONPATH": os.pathsep.join(paths)} | dict(overrides)

@@ -18,8 +18,10 @@ class Progress:
     def __init__(self, label: str, total: int | None, unit: str = "records", quiet: bool = False) -> None:
         self._bar: Any = None
         self._task: Any = None
-        self._label, self._total, self._done = label, total, 0.0
-        self.advance(0)
+        self._label = label
+        self._total = total
+        self._done = 0.0
+        self.advance(0)  # tells the listener that this step has begun
         if quiet or Progress.listener or not sys.stderr.isatty():
             return
         from rich.console import Console

@@ -27,14 +27,18 @@ MARKED_FAULTS = {"duplicate": 1.0, "disconnect": 0.1}
 """The marker's default rates."""
 DROPPING = ("disconnect", "lose_confirmation")
 MARKED_DROPS_MAX = 20
-"""Clients pause before they reconnect, so more would make a large test take minutes."""
+"""The most connections that each of the marker's faults drops.
+
+Clients pause before they reconnect, so more would make a large test take minutes.
+"""
 CLIENT_VARIABLES = ("USER", "PASSWORD", "PASSWORD_FILE", "TLS_CA", "TLS_CLIENT_CERT", "TLS_CLIENT_KEY")
 _CONTROLS = pytest.StashKey[list[Controls]]()
 """A test's broker, cluster or both."""
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    group, timeout = parser.getgroup("plait"), "seconds to wait for a Plait broker to start"
+    group = parser.getgroup("plait")
+    timeout = "seconds to wait for a Plait broker to start"
     group.addoption("--plait-seed", type=int, metavar="N", help="seed of Plait's injected faults; default: random")
     group.addoption("--plait-start-timeout", type=float, metavar="S", help=timeout)
     parser.addini("plait_start_timeout", timeout, default="60")
@@ -63,7 +67,8 @@ def plait_broker_process(pytestconfig: pytest.Config) -> Iterator[BrokerProcess]
 @pytest.fixture
 def plait_broker(plait_broker_process: BrokerProcess, request: pytest.FixtureRequest) -> Iterator[PlaitBroker]:
     """A running broker with an empty namespace for this test."""
-    process, seed = plait_broker_process, _seed(request)
+    process = plait_broker_process
+    seed = _seed(request)
     process.assert_runs()
     gateways = process.amqp_address, process.kafka_address, process.sqs_address, process.redis_address
     broker = PlaitBroker(process.address, f"test-{os.urandom(6).hex()}", *gateways, process=process, seed=seed)
@@ -94,19 +99,23 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None]:
     """Inject the marker's faults once the test's fixtures are set up, and check all faults' names afterwards."""
     __tracebackhide__ = True
     used = item.stash.setdefault(_CONTROLS, [])
-    if (marker := item.get_closest_marker(MARKER)) is not None:
+    marker = item.get_closest_marker(MARKER)
+    if marker is not None:
         if not used:
             pytest.fail(f"the marker {MARKER} needs the fixture plait_broker or plait_cluster", pytrace=False)
         rates: dict[Any, float] = {**MARKED_FAULTS, **marker.kwargs}
         for kind in sorted(rates.keys() - {"seed"}):
-            for each in used:
-                each.inject(kind, rate=rates[kind], times=MARKED_DROPS_MAX if kind in DROPPING else None)
+            for controls in used:
+                controls.inject(kind, rate=rates[kind], times=MARKED_DROPS_MAX if kind in DROPPING else None)
     try:
         yield
     except KeyboardInterrupt:  # there will be no report
         _clear_faults(used)
         raise
-    if errors := [error for each in used for error in misnamed_faults(each)]:
+    errors = []
+    for controls in used:
+        errors += misnamed_faults(controls)
+    if errors:
         pytest.fail("\n".join(errors), pytrace=False)
 
 
@@ -115,9 +124,10 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
     report = yield
     if report.when == "call":
         used = item.stash.get(_CONTROLS, [])
-        for each in used if report.failed else ():
-            with _unless_down():
-                report.sections.append(("Plait broker", "\n".join(report_lines(each))))
+        if report.failed:
+            for controls in used:
+                with _unless_down():
+                    report.sections.append(("Plait broker", "\n".join(report_lines(controls))))
         _clear_faults(used)
     elif report.when == "teardown":
         item.stash.get(_CONTROLS, []).clear()  # a plugin may run the test again
@@ -126,13 +136,16 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
 
 def _clear_faults(used: list[Controls]) -> None:
     """Keep the faults out of the teardown of the test's fixtures."""
-    for each in used:
+    for controls in used:
         with _unless_down():
-            each.clear_faults()
+            controls.clear_faults()
 
 
 def _unless_down() -> suppress:
-    """The fixture reports a broker that has ended, and a test may leave its cluster without a majority."""
+    """Ignore the errors of a broker that cannot answer.
+
+    The fixture itself reports a broker that has exited, and a test may leave its cluster without a majority.
+    """
     from plait.wire.errors import PlaitError
 
     return suppress(OSError, PlaitError, RuntimeError)
@@ -140,8 +153,10 @@ def _unless_down() -> suppress:
 
 def _seed(request: pytest.FixtureRequest) -> int:
     marker = request.node.get_closest_marker(MARKER)
-    seeds = request.config.getoption("plait_seed"), marker and marker.kwargs.get("seed")
-    return next((each for each in seeds if each is not None), int.from_bytes(os.urandom(3)))
+    seed: int | None = request.config.getoption("plait_seed")
+    if seed is None and marker is not None:
+        seed = marker.kwargs.get("seed")
+    return int.from_bytes(os.urandom(3)) if seed is None else seed
 
 
 def _start_timeout_s(config: pytest.Config) -> float:
@@ -150,19 +165,25 @@ def _start_timeout_s(config: pytest.Config) -> float:
 
 @contextmanager
 def _janitor(fixture: str) -> Iterator[tuple[Path, int]]:
-    """Yield a folder and a process group for brokers. Signals to pytest's group, such as Ctrl-C, miss it."""
+    """Yield a folder and a process group for brokers. A helper process removes both, even if pytest is killed.
+
+    Signals to pytest's own group, such as Ctrl-C, do not reach the brokers.
+    """
     from plait.config.platforms import unsupported_platform
     from plait.testing import janitor
 
     if problem := unsupported_platform():
         pytest.fail(f"the {fixture} fixture needs a local broker, but {problem}", pytrace=False)
-    parent, pipe = tempfile.gettempdir(), subprocess.PIPE
+    parent = tempfile.gettempdir()
+    pipe = subprocess.PIPE
     command = [sys.executable, "-IS", janitor.__file__, str(os.getpid()), parent]
     process = subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=pipe, text=True, process_group=0)
     try:
         assert process.stdout is not None, "the process was opened with pipes"
         if created := process.stdout.readline().split():
-            yield Path(parent, created[1]), int(created[0])
+            group_id = int(created[0])
+            folder = Path(parent, created[1])
+            yield folder, group_id
     finally:
         _, errors = process.communicate("done")
     if not created:

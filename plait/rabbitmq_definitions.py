@@ -11,8 +11,9 @@ from msgspec import UNSET, Struct, UnsetType, field
 
 Table = dict[str, Any]
 EXPORT_HINT = "create one with `rabbitmqctl export_definitions FILE`"
-OPERATOR_POLICY, VHOST_LIMITS = "operator_policy", "vhost-limits"
-"""The components of the parameters that Plait has."""
+# The kinds ("components") of RabbitMQ's runtime parameters that Plait supports.
+OPERATOR_POLICY = "operator_policy"
+VHOST_LIMITS = "vhost-limits"
 FILE_BYTES_MAX = 64 << 20
 VALUES_MAX = 3_000_000
 """Maximum JSON values in a file, which bounds the memory that parsing takes. A queue has about eight."""
@@ -34,18 +35,27 @@ class VirtualHost(Struct):
     metadata: Table | None = None
 
     def fields(self) -> Table:
-        """Return what a request sets. As in RabbitMQ, only tracing and the protection are kept if left out."""
+        """Return the fields to store for this virtual host.
+
+        As in RabbitMQ, an omitted field is reset, except for `tracing` and `protected_from_deletion`.
+        """
         own = {name: value for name, value in msgspec.structs.asdict(self).items() if value is not None}
-        get = ((self.metadata or {}) | own).get
-        tags, queue_type = get("tags") or [], get("default_queue_type") or get("defaultqueuetype")
-        return {
+        given = (self.metadata or {}) | own
+        tags = given.get("tags") or []
+        if isinstance(tags, str):
+            tags = [tag.strip() for tag in tags.split(",") if tag.strip()]
+        queue_type = given.get("default_queue_type") or given.get("defaultqueuetype")
+        fields: Table = {
             "state": "open",
-            "description": get("description") or "",
-            "tags": [each.strip() for each in tags.split(",") if each.strip()] if isinstance(tags, str) else tags,
+            "description": given.get("description") or "",
+            "tags": tags,
             "default_queue_type": "classic" if queue_type in (None, "", "undefined") else queue_type,
-            **({} if self.tracing is None else {"tracing": self.tracing}),
-            **({"protected_from_deletion": True} if get("protected_from_deletion") else {}),
         }
+        if self.tracing is not None:
+            fields["tracing"] = self.tracing
+        if given.get("protected_from_deletion"):
+            fields["protected_from_deletion"] = True
+        return fields
 
 
 class User(Struct):
@@ -133,9 +143,22 @@ _MAY_BE_NULL = ("arguments", "metadata", "vhost", "routing_key", "durable", "aut
 """Fields that get their default if they are null."""
 
 
+def _estimate_values(data: bytes) -> int:
+    """Count a JSON text's values without parsing it: each follows an opening bracket or a comma."""
+    return data.count(b"{") + data.count(b"[") + data.count(b",")
+
+
+def _remove_nulls(item: object) -> None:
+    if not isinstance(item, dict):
+        return
+    for name in _MAY_BE_NULL:
+        if name in item and item[name] in ([], None):  # Erlang's empty table is []
+            del item[name]
+
+
 def parse_definitions(data: bytes, default_host: str = "/") -> Definitions:
     """Parse an export in UTF-8, UTF-16 or UTF-32. Raises ValueError."""
-    if len(data) > FILE_BYTES_MAX or sum(map(data.count, b"{[,")) > VALUES_MAX:
+    if len(data) > FILE_BYTES_MAX or _estimate_values(data) > VALUES_MAX:
         raise ValueError(f"it has over {FILE_BYTES_MAX >> 20} MiB or {VALUES_MAX:,} values; import it in parts")
     try:
         parsed = json.loads(data)
@@ -144,17 +167,16 @@ def parse_definitions(data: bytes, default_host: str = "/") -> Definitions:
     if not isinstance(parsed, dict) or parsed.keys().isdisjoint(_SECTIONS):
         raise ValueError(f"it is not a RabbitMQ definitions export; {EXPORT_HINT}")
     for section in parsed.values():
-        for item in section if isinstance(section, list) else ():
-            for name in _MAY_BE_NULL if isinstance(item, dict) else ():
-                if item.get(name, {}) in ([], None):  # Erlang's empty table is []
-                    del item[name]
+        if isinstance(section, list):
+            for item in section:
+                _remove_nulls(item)
     try:
-        found = msgspec.convert(
+        definitions = msgspec.convert(
             {name: value for name, value in parsed.items() if value is not None}, Definitions, strict=False
         )
-        msgspec.json.encode(found)  # which refuses text that is not valid Unicode
+        msgspec.json.encode(definitions)  # which refuses text that is not valid Unicode
     except (msgspec.ValidationError, UnicodeError, RecursionError) as error:
         raise ValueError(f"it is not a valid definitions export: {error}") from None
-    for each in found.in_hosts():
-        each.vhost = each.vhost or default_host
-    return found
+    for definition in definitions.in_hosts():
+        definition.vhost = definition.vhost or default_host
+    return definitions

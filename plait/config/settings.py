@@ -497,17 +497,22 @@ def fields(struct: type[Struct] = Settings, path: tuple[str, ...] = ()) -> Itera
         extra = meta.extra or {}
         choices = "|".join(_choices(hint))
         shape = extra.get("shape", choices or "N")
-        unit, secret = extra.get("unit", ""), extra.get("secret", False)
+        unit = extra.get("unit", "")
+        secret = extra.get("secret", False)
         otherwise = extra.get("default", "")
         yield Field(field_path, hint, info.default, meta.description or "", unit, shape, secret, otherwise)
 
 
 def _choices(hint: Any) -> tuple[str, ...]:
+    """Return the values of a `Literal` or `Literal | None` type, and nothing for any other type."""
     inner = get_args(hint)[0] if get_origin(hint) is Annotated else hint
-    if any(get_origin(each) is Annotated for each in get_args(inner)):  # a number or a word
-        return ()
-    literals = (each for each in (inner, *get_args(inner)) if get_origin(each) is Literal)  # may be optional
-    return get_args(next(literals, None))
+    alternatives = get_args(inner)
+    if any(get_origin(alternative) is Annotated for alternative in alternatives):
+        return ()  # it also takes a number, as --shards does
+    for candidate in (inner, *alternatives):
+        if get_origin(candidate) is Literal:
+            return get_args(candidate)
+    return ()
 
 
 def load(arguments: Sequence[str], variables: Mapping[str, str]) -> Settings:
@@ -517,11 +522,11 @@ def load(arguments: Sequence[str], variables: Mapping[str, str]) -> Settings:
     """
     known = list(fields())
     flags, config = _from_flags(arguments, known)
-    found = _from_file(config or variables.get(VARIABLE_PREFIX + "CONFIG", ""), known)
-    found |= _from_variables(variables, known)
-    found |= flags
+    supplied = _from_file(config or variables.get(VARIABLE_PREFIX + "CONFIG", ""), known)
+    supplied |= _from_variables(variables, known)
+    supplied |= flags
     tree: dict[str, Any] = {}
-    for field, (value, source) in found.items():
+    for field, (value, source) in supplied.items():
         table = tree
         for name in field.path[:-1]:
             table = table.setdefault(name, {})
@@ -535,7 +540,7 @@ Found = dict[Field, tuple[Any, str]]
 
 def _from_flags(arguments: Sequence[str], known: Sequence[Field]) -> tuple[Found, str]:
     by_flag = {field.flag: field for field in known}
-    found: Found = {}
+    supplied: Found = {}
     config = ""
     rest = iter(arguments)
     for argument in rest:
@@ -554,15 +559,17 @@ def _from_flags(arguments: Sequence[str], known: Sequence[Field]) -> tuple[Found
         if flag == "--config":
             config = value
         else:
-            found[by_flag[flag]] = (value, f"flag {flag}")
-    return found, config
+            supplied[by_flag[flag]] = (value, f"flag {flag}")
+    return supplied, config
 
 
 def _from_variables(variables: Mapping[str, str], known: Sequence[Field]) -> Found:
-    # Compose files and shells use an empty value for "not set".
-    return {
-        field: (value, f"variable {field.variable}") for field in known if (value := variables.get(field.variable))
-    }
+    supplied: Found = {}
+    for field in known:
+        value = variables.get(field.variable)
+        if value:  # Compose files and shells use an empty value for "not set"
+            supplied[field] = (value, f"variable {field.variable}")
+    return supplied
 
 
 def unknown_variables(variables: Mapping[str, str]) -> dict[str, str]:
@@ -574,7 +581,7 @@ def unknown_variables(variables: Mapping[str, str]) -> dict[str, str]:
             # The shared prefix would make all names look similar.
             close = _closest(
                 name.removeprefix(VARIABLE_PREFIX).upper(),
-                [each.removeprefix(VARIABLE_PREFIX) for each in known],
+                [variable.removeprefix(VARIABLE_PREFIX) for variable in known],
                 0.6,
             )
             hints[name] = f"did you mean {VARIABLE_PREFIX}{close}?" if close else "see plait serve --help"
@@ -602,21 +609,21 @@ def _from_file(path: str, known: Sequence[Field]) -> Found:
 def _from_table(
     file: str, table: Mapping[str, Any], path: tuple[str, ...], by_path: Mapping[tuple[str, ...], Field]
 ) -> Found:
-    found: Found = {}
+    supplied: Found = {}
     for name, value in table.items():
         field_path = (*path, name)
         key = ".".join(field_path)
         if field_path in by_path:
-            found[by_path[field_path]] = (value, f"{file}:{key}")
+            supplied[by_path[field_path]] = (value, f"{file}:{key}")
         elif any(known[: len(field_path)] == field_path for known in by_path):
             if not isinstance(value, dict):
                 raise SettingsError(f"{file}:{key} must be a table, as in [{key}]")
-            found |= _from_table(file, value, field_path, by_path)
+            supplied |= _from_table(file, value, field_path, by_path)
         else:
             raise SettingsError(
                 f"unknown key {file}:{key}{_suggestion(key, ['.'.join(known) for known in by_path])}"
             )
-    return found
+    return supplied
 
 
 def _convert(field: Field, value: Any, source: str) -> Any:
@@ -683,15 +690,15 @@ def http_address(http: str, native: tuple[str, int]) -> tuple[str, int] | None:
 
 def parse_nodes(text: str) -> list[tuple[str, int]]:
     """Parse a comma-separated list of HOST:PORT peer addresses. Raises SettingsError."""
-    found: list[tuple[str, int]] = []
+    addresses: list[tuple[str, int]] = []
     for part in text.split(","):
         address = parse_address(part.strip())
         if address[1] == 0:
             raise SettingsError(f"{part.strip()!r} has port 0; use the node's peer port")
-        if address in found:
+        if address in addresses:
             raise SettingsError(f"{part.strip()} is listed twice")
-        found.append(address)
-    return found
+        addresses.append(address)
+    return addresses
 
 
 def help_text() -> str:
@@ -729,4 +736,5 @@ def _suggestion(name: str, known: Sequence[str]) -> str:
 def _closest(name: str, known: Sequence[str], similarity: float) -> str:
     import difflib  # imported lazily to keep startup fast
 
-    return "".join(difflib.get_close_matches(name, known, 1, similarity))
+    matches = difflib.get_close_matches(name, known, n=1, cutoff=similarity)
+    return matches[0] if matches else ""

@@ -21,6 +21,7 @@ from plait import AuthenticationFailed, PlaitError, TimedOut, TlsFailed, __versi
 from plait.wire.addresses import STALE_ADDRESS_MS
 
 Status = dict[str, Any]
+"""The result of `Client.cluster_status`, or one of its `nodes`. A node is `heard` if it is reachable."""
 POLL_S = 1
 ASK_S = 15
 HEALTHY_WAIT_S = 120
@@ -30,7 +31,8 @@ SURPLUS_PODS_MAX = 16
 
 class Hooks:
     def __init__(self, service: str, server: str) -> None:
-        self._service, self._server = service, server
+        self._service = service
+        self._server = server
         self._name = service.partition(".")[0].removesuffix("-nodes")
 
     async def before_upgrade(self, replicas: str) -> None:
@@ -49,13 +51,15 @@ class Hooks:
             return
         if surplus := self._surplus(status, count):
             async with connect(self._server) as client:
-                for each in sorted(surplus, key=lambda each: each["heard"]):
-                    await client.change_node(each["node"], "leaving")
+                for node in sorted(surplus, key=lambda node: node["heard"]):  # unreachable nodes first
+                    await client.change_node(node["node"], "leaving")
             await self._wait(lambda now: _names("still has replicas", self._surplus(now, count)))
         elif not status["has_majority"]:
             return
         # Kubernetes restarts the last pod first, whether or not the others are ready.
-        if cause := await self._wait(lambda now: why_needed(now, f"{self._name}-{count - 1}"), HEALTHY_WAIT_S):
+        last_pod = f"{self._name}-{count - 1}"
+        cause = await self._wait(lambda now: why_needed(now, last_pod), HEALTHY_WAIT_S)
+        if cause:
             sys.exit(f"a restart could stop partitions: {cause}. Repair that first, or upgrade with --no-hooks")
 
     async def before_stop(self, limit_s: str) -> None:
@@ -69,12 +73,12 @@ class Hooks:
     async def apply(self, replicas: str, *arguments: str) -> None:
         """Run `plait apply` once all nodes have this version."""
         await self._wait(lambda now: self._incomplete(now, int(replicas)))
-        await trio.sleep(POLL_S)  # the feature level follows
+        await trio.sleep(POLL_S)  # time for the cluster to turn on the new version's features
         command = [sys.executable, "-m", "plait", "apply", *arguments]
         version = os.environ.get("DEFINITIONS_VERSION")
         was_forced = version is not None and version == os.environ.get("LAST_FORCED_VERSION")
         if was_forced and "--force" in command:
-            # A value that stays in a file must not delete what clients have created since.
+            # Force only once. If the option stays in the Helm values, it must not delete what was created since.
             command.remove("--force")
         done = await trio.run_process(command, stderr=STDOUT, check=False)
         if done.returncode:
@@ -85,11 +89,15 @@ class Hooks:
         if cause := await self._wait(lambda now: self._incomplete(now, int(replicas)), HEALTHY_WAIT_S):
             sys.exit(cause)
         scheme, separator, _ = self._server.rpartition("://")
-        for node in (each for each in (await self._status())["nodes"] if each["heard"]):
+        status = await self._status()
+        for node in status["nodes"]:
+            if not node["heard"]:
+                continue
             async with connect(scheme + separator + node["native"]) as client:
                 queue = await client.queue(f"helm-test-{uuid4().hex}", exclusive=True)
                 await queue.publish(b"test")
-                if not (messages := await queue.receive(wait_s=ASK_S)):
+                messages = await queue.receive(wait_s=ASK_S)
+                if not messages:
                     raise TimedOut(f"{node['name']} did not deliver a message")
                 await messages[0].ack()
             print(f"{node['name']} stored and delivered a message")
@@ -103,12 +111,19 @@ class Hooks:
         return advice
 
     def _surplus(self, status: Status, count: int) -> list[Status]:
-        ordinals = ((each, each["name"].removeprefix(f"{self._name}-")) for each in status["nodes"])
-        return [each for each, ordinal in ordinals if ordinal.isdecimal() and int(ordinal) >= count]
+        """Return the nodes whose pods go away if only `count` remain."""
+        surplus = []
+        for node in status["nodes"]:
+            ordinal = node["name"].removeprefix(f"{self._name}-")
+            if ordinal.isdecimal() and int(ordinal) >= count:
+                surplus.append(node)
+        return surplus
 
     def _incomplete(self, status: Status, count: int) -> str:
-        ready = {each["name"] for each in status["nodes"] if _is_ready(each) and each["version"] == __version__}
-        waiting = [{"name": name} for n in range(count) if (name := f"{self._name}-{n}") not in ready]
+        """Describe the pods that are not ready with this version, or return "" if all `count` are."""
+        ready = {node["name"] for node in status["nodes"] if _is_ready(node) and node["version"] == __version__}
+        pods = [f"{self._name}-{ordinal}" for ordinal in range(count)]
+        waiting = [{"name": pod} for pod in pods if pod not in ready]
         return _names(f"is not ready with version {__version__}", waiting)
 
     async def _status(self) -> Status:
@@ -130,12 +145,13 @@ class Hooks:
             await trio.sleep(POLL_S)
 
     async def _wait(self, obstacle: Callable[[Status], str], limit_s: float = math.inf) -> str:
-        """Return the obstacle that remains after the limit, or ""."""
+        """Poll the status until `obstacle` returns "". Return "" then, or its last text if the time runs out."""
         shown = ""
         with trio.move_on_after(limit_s):
             while True:
                 try:
-                    if not (cause := obstacle(await self._status())):
+                    cause = obstacle(await self._status())
+                    if not cause:
                         return ""
                 except AuthenticationFailed:
                     raise
@@ -149,10 +165,14 @@ class Hooks:
 
 
 def may_stop(status: Status, pod: str) -> bool:
-    """Of a partition's two other replicas, one must be at an address that Kafka clients have learned."""
-    if not status["has_majority"]:
+    """Return whether a pod can stop without making a partition unavailable.
+
+    A restarted pod has a new IP address, which Kafka clients take a while to learn. Of a partition's two other
+    replicas, at most one may be in that state.
+    """
+    if not status["has_majority"]:  # waiting would protect nothing
         return True
-    restarted = [each for each in status["nodes"] if each["name"] != pod and _has_just_restarted(each)]
+    restarted = [node for node in status["nodes"] if node["name"] != pod and _has_just_restarted(node)]
     return len(restarted) < 2 and not why_needed(status, pod)
 
 
@@ -163,8 +183,8 @@ def _has_just_restarted(node: Status) -> bool:
 def why_needed(status: Status, pod: str) -> str:
     """Return why stopping a pod could take a majority away, or "". A dead node counts until it is replaced."""
     is_degraded = status["under_replicated"] or status["leaderless"]
-    others = [each for each in status["nodes"] if each["name"] != pod and (each["heard"] or is_degraded)]
-    return _names("is down or catching up", [each for each in others if not _is_ready(each)])
+    others = [node for node in status["nodes"] if node["name"] != pod and (node["heard"] or is_degraded)]
+    return _names("is down or catching up", [node for node in others if not _is_ready(node)])
 
 
 def _is_ready(node: Status) -> bool:
@@ -172,11 +192,11 @@ def _is_ready(node: Status) -> bool:
 
 
 def _names(state: str, nodes: list[Status]) -> str:
-    return "; ".join(f"{each['name']} {state}" for each in nodes)
+    return "; ".join(f"{node['name']} {state}" for node in nodes)
 
 
 def _resolves(host: str) -> bool:
-    """A failure of DNS does not prove that a pod is absent."""
+    """Return False only if DNS says that the name does not exist. Other failures do not prove a pod absent."""
     try:
         socket.getaddrinfo(host, None)
     except socket.gaierror as error:
@@ -186,9 +206,14 @@ def _resolves(host: str) -> bool:
 
 def main(hook: str, service: str, *arguments: str) -> None:
     hooks = Hooks(service, os.environ.get("PLAIT_SERVER", "127.0.0.1:4150"))
-    known: list[Any] = [hooks.before_upgrade, hooks.before_stop, hooks.apply, hooks.test]
+    known: dict[str, Any] = {
+        "before_upgrade": hooks.before_upgrade,
+        "before_stop": hooks.before_stop,
+        "apply": hooks.apply,
+        "test": hooks.test,
+    }
     try:
-        trio.run({each.__name__: each for each in known}[hook], *arguments)
+        trio.run(known[hook], *arguments)
     except PlaitError as error:
         sys.exit(str(error))
 

@@ -20,13 +20,16 @@ API_TIMEOUT_S = 30
 def prepare(data: Path, config: Path, variables: Mapping[str, str]) -> None:
     if empty_if_removed(data):
         print("emptied the volume of a node that was removed; this pod joins as a new node")
-    settings, pod = {}, variables["POD_NAME"]
+    settings = {}
+    pod = variables["POD_NAME"]
     if addresses := variables.get("KAFKA_ADDRESSES", "").split():
-        if (ordinal := int(pod.rpartition("-")[2])) >= len(addresses):
+        ordinal = int(pod.rpartition("-")[2])
+        if ordinal >= len(addresses):
             sys.exit(f"kafkaExternal.addresses has no address for {pod}; add one")
         settings["advertise_kafka"] = addresses[ordinal]
     if label := variables.get("ZONE_LABEL"):
-        if not (zone := _node_labels(variables).get(label)):
+        zone = _node_labels(variables).get(label)
+        if not zone:
             sys.exit(f"node {variables['NODE_NAME']} has no label {label}; add it, or change zones.label")
         settings["rack"] = zone
     config.write_text("".join(f"{name} = {json.dumps(value)}\n" for name, value in settings.items()))

@@ -1,4 +1,8 @@
-"""Builds the HTTP services from the settings, and gives the console what server code may not get by itself."""
+"""Builds the web console's routes and RabbitMQ's management API from the settings.
+
+The server's core is deterministic, so it may not read files or the system's randomness. This module passes in the
+console's static files and its secrets.
+"""
 
 from __future__ import annotations
 
@@ -57,10 +61,14 @@ def rabbitmq_api(
 
 
 def warn_if_open(settings: Settings, listening: dict[str, str], login_required: bool) -> None:
-    """`listening` has the bound HOST:PORT of each listener."""
+    """Warn of each HTTP listener that anyone may use. `listening` has the bound HOST:PORT of each listener."""
     for name, policy_of in (("http", _console_policy), ("rabbitmq_api", _rabbitmq_api_policy)):
-        host = (address := listening.get(name, "")).rpartition(":")[0].strip("[]")
-        if address and (why := policy_of(settings, host).exposure(login_required)):
+        address = listening.get(name, "")
+        if not address:
+            continue
+        host = address.rpartition(":")[0].strip("[]")
+        why = policy_of(settings, host).exposure(login_required)
+        if why:
             fix = "give --admin-password-file" + ("" if settings.console == "view" else ", or --console view")
             _logger.warning("open to everyone", port=name, address=address, why=why, fix=fix)
 
@@ -73,9 +81,14 @@ def _console_policy(settings: Settings, host: str, tls: bool = False) -> Console
 
 
 def _rabbitmq_api_policy(settings: Settings, host: str) -> ConsolePolicy:
-    """Its address is checked at startup like that of a client protocol."""
+    """Return the management API's policy.
+
+    It always accepts passwords, because startup refuses to expose its port without TLS or --insecure.
+    """
     mode = "view" if settings.console == "view" else "on"
-    return ConsolePolicy(mode, is_loopback(host, resolve_host), True, http_hosts(settings, host))
+    return ConsolePolicy(
+        mode, is_loopback(host, resolve_host), passwords_allowed=True, hosts=http_hosts(settings, host)
+    )
 
 
 def http_hosts(settings: Settings, listen_host: str) -> frozenset[str]:

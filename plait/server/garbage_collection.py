@@ -13,12 +13,12 @@ from collections.abc import Awaitable, Callable
 YOUNG_THRESHOLD_OBJECTS = 50_000
 """Net allocations between garbage collections. Closed connections and deleted queues are cycles."""
 SMALL_HEAP_BLOCKS = 700_000
-"""Allocated after startup."""
+"""The heap counts as small until it has grown by this many blocks since startup."""
 NEVER = (1 << 31) - 1
 """A threshold that is not reached."""
 COLLECTIONS_BETWEEN_FULL = 1_000
 GROWTH_BETWEEN_FULL = 1.25
-"""As in the interpreter's own rule."""
+"""The factor by which the heap must grow before the next full collection. The interpreter uses the same."""
 CHECK_S = 10.0
 ANNOUNCE_S = 0.1
 """Time for the announcement to leave this node."""
@@ -32,7 +32,8 @@ def enable() -> None:
     def pace(phase: str, _: object) -> None:
         if phase == "stop":
             is_small = sys.getallocatedblocks() < small_blocks
-            gc.set_threshold(YOUNG_THRESHOLD_OBJECTS, 1, 0 if is_small else NEVER)
+            full_threshold = 0 if is_small else NEVER
+            gc.set_threshold(YOUNG_THRESHOLD_OBJECTS, 1, full_threshold)
 
     pace("stop", None)
     gc.callbacks.append(pace)
@@ -52,8 +53,10 @@ async def collect_large_heap(sleep: Callable[[float], Awaitable[None]], announce
 
 
 def _is_full_collection_due(kept_blocks: int) -> bool:
-    if gc.get_threshold()[2] != NEVER:  # a small heap, or an interpreter that collects in increments
+    _, _, full_threshold = gc.get_threshold()
+    if full_threshold != NEVER:  # a small heap, or an interpreter that collects in increments
         return False
-    if gc.get_count()[2] < COLLECTIONS_BETWEEN_FULL:
+    _, _, collections_since_full = gc.get_count()
+    if collections_since_full < COLLECTIONS_BETWEEN_FULL:
         return False
     return sys.getallocatedblocks() > kept_blocks * GROWTH_BETWEEN_FULL

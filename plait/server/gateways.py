@@ -33,7 +33,10 @@ class Gateways:
     def __init__(
         self, settings: Settings, plan: StartupPlan, tls: BrokerTls, broker: Broker, metrics: MetricsCollector
     ) -> None:
-        self._settings, self._plan, self._tls, self._broker = settings, plan, tls, broker
+        self._settings = settings
+        self._plan = plan
+        self._tls = tls
+        self._broker = broker
         self._sources = metrics.sources
         self._limits = GatewayLimits(
             connections_max=_connection_limit(settings, plan.descriptors),
@@ -48,41 +51,45 @@ class Gateways:
             "sqs": self._sqs,
             "redis": self._redis,
         }
-        self.listeners = [
-            build(tls.for_clients(protocol), name, address)
-            for protocol, build in builders.items()
-            for name, address in plan.addresses.clients.items()
-            if name.removesuffix("_internal") == protocol
-        ]
+        self.listeners: list[Listener] = []
+        for protocol, build in builders.items():
+            for name, address in plan.addresses.clients.items():
+                if name.removesuffix("_internal") == protocol:  # Kafka may have a second listener
+                    self.listeners.append(build(tls.for_clients(protocol), name, address))
 
     async def start(self, nursery: trio.Nursery, health: Health) -> dict[str, str]:
         """Bind and run the listeners, and return their addresses by name. Raises OSError."""
-        settings, broker, listeners = self._settings, self._broker, self.listeners
-        listening = {each.protocol: await _listen(each) for each in listeners}
-        if (address := self._plan.addresses.rabbitmq_api) is not None:
+        settings = self._settings
+        broker = self._broker
+        listeners = self.listeners
+        listening = {listener.protocol: await _listen(listener) for listener in listeners}
+        address = self._plan.addresses.rabbitmq_api
+        if address is not None:
             api = rabbitmq_api(self._tls, settings, address, broker, health, self._limits, listeners)
             listening[api.protocol] = await _listen_if_free(api, required=bool(settings.rabbitmq_api))
-            listeners += [api] if listening[api.protocol] else []
+            if listening[api.protocol]:
+                listeners.append(api)
         broker.topology.listeners_opened()
-        for each in listeners:
-            each.siblings, each.on_limit = listeners, broker.access.limits_reached.refused
-            broker.overview.gateways[each.protocol] = each
-            nursery.start_soon(each.run, name=f"{each.protocol} gateway")
+        for listener in listeners:
+            listener.siblings = listeners
+            listener.on_limit = broker.access.limits_reached.refused
+            broker.overview.gateways[listener.protocol] = listener
+            nursery.start_soon(listener.run, name=f"{listener.protocol} gateway")
         self._sources.append(partial(client_metrics.put, listeners=listeners))
         nursery.start_soon(self._move_clients_while_slow, health)
         return listening
 
     async def send_consumers_away(self) -> None:
-        for each in self.listeners:
-            if isinstance(each, NativeGateway):
-                await each.send_consumers_away()
+        for listener in self.listeners:
+            if isinstance(listener, NativeGateway):
+                await listener.send_consumers_away()
 
     async def _move_clients_while_slow(self, health: Health) -> None:
         while True:
             await trio.sleep(SUGGEST_INTERVAL_S)
             if health.reasons_to_avoid():
-                for each in self.listeners:
-                    each.suggest_other_hosts()
+                for listener in self.listeners:
+                    listener.suggest_other_hosts()
 
     def _native(self, environment: Environment, _: str, address: Address) -> Listener:
         gateway = NativeGateway(environment, self._broker, *address, self._limits)
@@ -98,8 +105,10 @@ class Gateways:
         from gateways.kafka.options import KafkaOptions
         from gateways.kafka.server import KafkaGateway
 
-        settings, advertised = self._settings, self._plan.addresses.kafka[name][1]
-        creates, partitions = settings.kafka_auto_create_topics, settings.kafka_default_partitions
+        settings = self._settings
+        _, advertised = self._plan.addresses.kafka[name]
+        creates = settings.kafka_auto_create_topics
+        partitions = settings.kafka_default_partitions
         options = KafkaOptions(name, *advertised, creates, partitions, os.path.abspath(settings.data))
         gateway = KafkaGateway(environment, self._broker, *address, self._limits, options)
         self._sources.append(gateway.put_metrics)
@@ -135,6 +144,7 @@ async def _listen(gateway: Listener) -> str:
         return join_address(*await gateway.start())
     except OSError as error:
         endpoint = join_address(*gateway.address)
+        # `filename` carries the listener's name and `filename2` its address, for the error message.
         raise OSError(error.errno, error.strerror, gateway.protocol, None, endpoint) from error
 
 

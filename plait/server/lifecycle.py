@@ -2,6 +2,9 @@
 
 Startup starts HTTP, opens the node, starts the gateways and writes the ready file. Shutdown transfers leaderships,
 then stops the gateways, the node and HTTP.
+
+With --shards, a host runs several such processes. Each then has a `link` to their supervisor, which writes the
+ready file.
 """
 
 from __future__ import annotations
@@ -57,10 +60,12 @@ _logger = structlog.get_logger("plait.serve")
 
 async def serve_node(settings: Settings, plan: StartupPlan, link: SupervisorLink | None) -> None:
     """Serve until a signal arrives or the node is removed. Raises AlreadyExists if it was replaced."""
-    health, (archive, objects) = Health(is_listening=False), _set_up_archive(settings)
+    health = Health(is_listening=False)
+    archive, objects = _set_up_archive(settings)
     if link is None:
         remove_ready_file(settings)
-    with trio.open_signal_receiver(signal.SIGTERM, *([] if link else [signal.SIGINT])) as signals:
+    stop_signals = [signal.SIGTERM] if link else [signal.SIGTERM, signal.SIGINT]  # a supervisor handles Ctrl-C
+    with trio.open_signal_receiver(*stop_signals) as signals:
         async with trio.open_nursery() as nursery:
             environment = real_environment(
                 settings.data, nursery, dedicated=True, reserved=link.reserved if link else None
@@ -79,12 +84,14 @@ async def serve_node(settings: Settings, plan: StartupPlan, link: SupervisorLink
             routes = http_routes(environment, settings, http_host, has_tls, metrics)
             http = await _open_http(tls.for_clients("http"), settings, plan, routes)
             peer_environment = tls.for_peers(settings.peer_tls_mode or "require")
-            waiting = partial(explain_wait, tls.for_clients("native"), health, *plan.addresses.native)
-            own = node_settings(settings, plan)
-            own = replace(own, shard=link.shard) if link else own
+            while_waiting = partial(explain_wait, tls.for_clients("native"), health, *plan.addresses.native)
+            node_config = node_settings(settings, plan)
+            if link is not None:
+                node_config = replace(node_config, shard=link.shard)
             if testing is not None:
-                peer_environment, own = testing.for_peers(peer_environment), replace(own, tap=testing.controls)
-            node = await _open_node(peer_environment, own, health, signals, waiting)
+                peer_environment = testing.for_peers(peer_environment)
+                node_config = replace(node_config, tap=testing.controls)
+            node = await _open_node(peer_environment, node_config, health, signals, while_waiting)
             if node is None:
                 nursery.cancel_scope.cancel()
                 return
@@ -95,14 +102,13 @@ async def serve_node(settings: Settings, plan: StartupPlan, link: SupervisorLink
             check_authentication(settings, plan, node.broker.auth.required)
             gateways = Gateways(settings, plan, tls, node.broker, metrics)
             listening = await gateways.start(nursery, health)
-            metrics.node = node
-            metrics.cluster_source = partial(put_backlogs, overviews=node.broker.overview)
-            metrics.sources.append(partial(put_login_failures, failures=node.broker.auth.failures))
+            _add_node_metrics(metrics, node)
             garbage_collection.enable()
             nursery.start_soon(garbage_collection.collect_large_heap, trio.sleep, node.peers.announce_busy)
             warn_if_open(settings, listening | {"http": http}, node.broker.auth.required)
             routes.broker = node.broker
-            console = http and routes.console_url("https" if has_tls else "http", http)
+            scheme = "https" if has_tls else "http"
+            console = routes.console_url(scheme, http) if http else ""
             ready = Ready(node.broker.cluster_id, node.node_id, listening | {"http": http}, console)
             if testing is not None:
                 testing.serve(routes, gateways.listeners, ready)
@@ -116,9 +122,21 @@ async def serve_node(settings: Settings, plan: StartupPlan, link: SupervisorLink
             nursery.start_soon(_force_exit_on_sigint, signals)
             await _shut_down(settings, node, routes, gateways, link)
             nursery.cancel_scope.cancel()
-    if node is not None and node.replaced:
+    if node is not None:
+        _report_departure(settings, node)
+
+
+def _add_node_metrics(metrics: MetricsCollector, node: Node) -> None:
+    metrics.node = node
+    metrics.cluster_source = partial(put_backlogs, overviews=node.broker.overview)
+    metrics.sources.append(partial(put_login_failures, failures=node.broker.auth.failures))
+
+
+def _report_departure(settings: Settings, node: Node) -> None:
+    """Raise AlreadyExists if the stopped node was replaced. Mark its data directory if it was removed."""
+    if node.replaced:
         raise AlreadyExists(node.replaced)
-    if node is not None and node.removed.is_set():
+    if node.removed.is_set():
         mark_removed(Path(settings.data))
 
 
@@ -133,8 +151,8 @@ async def _shut_down(
         await gateways.send_consumers_away()
     routes.broker = None
     async with trio.open_nursery() as stopping:
-        for each in gateways.listeners:
-            stopping.start_soon(each.stop)
+        for listener in gateways.listeners:
+            stopping.start_soon(listener.stop)
     if link is not None:
         await link.wait_for_siblings(is_removed=node.removed.is_set())
     await node.close()
@@ -143,6 +161,7 @@ async def _shut_down(
 def _set_up_archive(
     settings: Settings,
 ) -> tuple[Callable[[Node, MetricsCollector], Awaitable[None]], ObjectStore | None]:
+    """Return the task that runs the continuous backup, and its store. Without --archive, the task only waits."""
     if not settings.archive:
         return (lambda node, metrics: node.removed.wait()), None
     from plait.archive.reader import StoredBlobs
@@ -163,14 +182,16 @@ def _set_up_testing(settings: Settings, environment: Environment, health: Health
 def _join_host(
     link: SupervisorLink, ready: Ready, node: Node, metrics: MetricsCollector, environment: Environment
 ) -> None:
-    """Report this shard's start. The first shard then reports on all of them."""
+    """Tell the supervisor that this shard has started. Shard 0 also serves all shards' metrics and health."""
     from node.monitoring.hosts import HostMonitor
     from plait.server.shards.link import Started
 
     monitor = HostMonitor(metrics, node.broker.siblings, environment.tasks)
     if link.shard.number == 0:
-        metrics.add_shards, node.health.of_shards = monitor.add_shards, monitor.failures
-        link.report_removed(node.metadata, link.shard.siblings)  # before their failed starts end the host
+        metrics.add_shards = monitor.add_shards
+        node.health.of_shards = monitor.failures
+        # A removed shard fails to start. The supervisor must learn why first, or it would stop the whole host.
+        link.report_removed(node.metadata, link.shard.siblings)
         environment.tasks.spawn("removed shards", link.watch_removals, node.metadata)
     link.send(Started(ready))
 
@@ -273,4 +294,5 @@ def node_settings(settings: Settings, plan: StartupPlan) -> NodeSettings:
 
 
 def _with_fixed_port(address: Address | None) -> Address | None:
+    """Return the address, or None if its port is 0 and so not yet known."""
     return address if address is not None and address[1] else None

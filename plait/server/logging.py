@@ -20,30 +20,40 @@ REPEAT_WINDOW_S = 10
 EVENTS_MAX = 1_000
 """Maximum distinct log messages that the rate limiter tracks, which bounds its memory."""
 _AUDIT_LOGGER = "plait.audit"
-"""It logs at every level."""
+"""This logger's lines are written whatever the configured level."""
 _NEVER_LIMITED = ("administrative request", "administrative outcome")
 
 Event = MutableMapping[str, Any]
+
+
+class _Window(msgspec.Struct):
+    """One event's lines since `began_s`, and those suppressed since its last line."""
+
+    began_s: float
+    written: int = 0
+    suppressed: int = 0
 
 
 class RateLimiter:
     """Suppresses log events that repeat too often."""
 
     def __init__(self) -> None:
-        self._counts: dict[str, list[float]] = {}  # event -> [window start, lines written, lines suppressed]
+        self._counts: dict[str, _Window] = {}  # by event
 
     def admits(self, event: str, now_s: float) -> tuple[bool, int]:
         """Return whether to write this event, and how many suppressed occurrences to report with it."""
         if event not in self._counts and len(self._counts) >= EVENTS_MAX:
             self._counts.clear()
-        count = self._counts.setdefault(event, [now_s, 0, 0])
-        if now_s - count[0] >= REPEAT_WINDOW_S:
-            count[0], count[1] = now_s, 0
-        if count[1] >= REPEATS_MAX:
-            count[2] += 1
+        window = self._counts.setdefault(event, _Window(now_s))
+        if now_s - window.began_s >= REPEAT_WINDOW_S:
+            window.began_s = now_s
+            window.written = 0
+        if window.written >= REPEATS_MAX:
+            window.suppressed += 1
             return False, 0
-        suppressed, count[2] = int(count[2]), 0
-        count[1] += 1
+        suppressed = window.suppressed
+        window.suppressed = 0
+        window.written += 1
         return True, suppressed
 
 

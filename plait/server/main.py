@@ -43,7 +43,8 @@ def serve(settings: Settings) -> int:
     raise_descriptor_limit()
     use_server_packages()
     try:
-        plan, count = plan_startup(settings), shard_count(settings)
+        plan = plan_startup(settings)
+        count = shard_count(settings)
         check_testing(settings)
     except OSError as error:
         exit_codes.print_error(_format_error(error, settings))
@@ -96,7 +97,8 @@ def _run(settings: Settings, plan: StartupPlan, link: SupervisorLink | None = No
     profile = os.environ.get(PROFILE_VARIABLE, "")
     if link is not None:
         logging.configure(settings.log.format, settings.log.level, link.shard.number)
-        profile = profile and f"{profile}.{link.shard.number}"
+        if profile:
+            profile = f"{profile}.{link.shard.number}"
 
     def run() -> None:
         from plait.server.lifecycle import serve_node
@@ -153,13 +155,16 @@ def _format_error(error: BaseException, settings: Settings) -> str:
     """Format a fatal error as one line, with the fix if one is known."""
     if not isinstance(error, OSError):
         return f"{os.path.abspath(settings.data)}: {error}"
-    endpoint, flag = settings.native, "--native"
-    if error.filename2:
-        endpoint, flag = error.filename2, f"--{error.filename}" if error.filename in LISTENERS else "--peer"
-        flag = flag.replace("_", "-")
+    endpoint = settings.native
+    flag = "--native"
+    if error.filename2:  # a failed bind: `filename` is the listener's setting, and `filename2` its address
+        endpoint = error.filename2
+        setting = error.filename if error.filename in LISTENERS else "peer"
+        flag = "--" + setting.replace("_", "-")
+    is_about_file = error.filename and not error.filename2
     if error.errno == errno.EADDRINUSE:
         return f"{endpoint} is in use by another program; choose another address with {flag}"
-    if error.errno in (errno.EADDRNOTAVAIL, errno.EACCES) and (error.filename2 or not error.filename):
+    if error.errno in (errno.EADDRNOTAVAIL, errno.EACCES) and not is_about_file:
         return f"cannot listen on {endpoint}: {error.strerror}; choose another address with {flag}"
     if error.errno in (errno.EACCES, errno.EPERM, errno.EROFS, errno.ENOTDIR, errno.EEXIST, errno.ENOENT):
         if settings.ready_file and str(error.filename).startswith(f"{settings.ready_file}."):

@@ -13,7 +13,6 @@ import shutil
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, ExitStack
 from dataclasses import dataclass
-from itertools import count
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -70,18 +69,21 @@ def recover(
     from replication.machine.interface import NewerVersion
     from replication.storage.damage import StorageFailed
 
-    data, *merged = hosts = [Path(expand_home(str(each))) for each in (data, *merged)]
+    hosts = [Path(expand_home(str(folder))) for folder in (data, *merged)]
+    data = hosts[0]
     for number, folder in enumerate(hosts):
-        if folder.resolve() in (each.resolve() for each in hosts[:number]):
+        if folder.resolve() in (earlier.resolve() for earlier in hosts[:number]):
             raise RecoveryFailed(f"{folder} was given twice; --merge takes the directories of other survivors")
         if folder.resolve().parent.name == SHARDS and (folder.resolve().parents[1] / "wal").exists():
             raise RecoveryFailed(f"{folder} belongs to one shard; pass the host's directory, which includes it")
     try:
         with ExitStack() as locks:
-            shards = [Path(shard_folder(str(each), n)) for each in hosts for n in stored_shards(str(each))]
-            shards = [folder for folder in shards if (folder / "wal").exists()]
-            disk, *_ = [_lock(folder, locks) for folder in (*hosts, *shards)]
-            if (archive := _interrupted(data)) is not None:
+            shards = _shard_folders(hosts)
+            disk = _lock(data, locks)
+            for folder in (*hosts[1:], *shards):
+                _lock(folder, locks)
+            archive = _interrupted(data)
+            if archive is not None:
                 if dry_run:
                     raise RecoveryFailed(f"a recovery of {data} was interrupted; finish it without --dry-run")
                 _exchange(disk, archive)
@@ -92,6 +94,14 @@ def recover(
         if isinstance(cause, OSError | PlaitError | StorageFailed | NewerVersion):
             raise RecoveryFailed(f"cannot recover {data}: {cause}") from None
         raise cause from None
+
+
+def _shard_folders(hosts: Sequence[Path]) -> list[Path]:
+    """Return the directories of the hosts' further shards that hold data."""
+    folders = []
+    for host in hosts:
+        folders += [Path(shard_folder(str(host), number)) for number in stored_shards(str(host))]
+    return [folder for folder in folders if (folder / "wal").exists()]
 
 
 def _lock(folder: Path, locks: ExitStack) -> RealDisk:
@@ -164,11 +174,14 @@ def _check_stopped(running_nodes: Sequence[str]) -> None:
 
 def _check_writable(disk: RealDisk, needed_bytes: int) -> None:
     root = Path(disk.root)
-    owner = next(root / name for name in (*EXCHANGED[::-1], "") if (root / name).exists()).stat().st_uid
+    existing = [root / name for name in EXCHANGED if (root / name).exists()]
+    sample = existing[-1] if existing else root  # the broker's own files tell which user it runs as
+    owner = sample.stat().st_uid
     if os.geteuid() == 0 and owner != 0:
         raise RecoveryFailed(f"the broker could not open files that root creates; run this as user {owner}")
     left_over = sum(file.stat().st_size for file in (root / STAGING).rglob("*"))
-    if (free_bytes := disk.free_bytes() + left_over) < needed_bytes:
+    free_bytes = disk.free_bytes() + left_over
+    if free_bytes < needed_bytes:
         raise RecoveryFailed(
             f"the recovery needs {needed_bytes:,} free bytes in {root}, but there are {free_bytes:,}; "
             "free some space, or copy the directory to a larger disk"
@@ -179,7 +192,10 @@ def _commit(disk: RealDisk) -> str:
     """Create the marker, which names a new directory for the old files. Return that name."""
     from replication.storage.preflight import RECOVERY_MARKER
 
-    archive = next(name for name in map(ARCHIVE.format, count(1)) if not Path(disk.root, name).exists())
+    number = 1
+    while Path(disk.root, ARCHIVE.format(number)).exists():
+        number += 1
+    archive = ARCHIVE.format(number)
     marker = f"{STAGING}/{RECOVERY_MARKER}"
     file = disk.create(marker)
     try:

@@ -1,4 +1,7 @@
-"""Sets up `plait serve --testing`, and gives its controls what server code may not do by itself."""
+"""Sets up `plait serve --testing`, whose HTTP controls move time, inject faults and restart the broker.
+
+The server's core is deterministic, so this module does the controls' file access and the restart itself.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +36,11 @@ RESPONSE_S = 0.02
 
 
 class FileLog:
-    """Implements `EventLog`. Appends are atomic, so there is no lock that a paused node could hold."""
+    """A file of JSON events, which a test cluster's nodes may share. Implements `EventLog`.
+
+    `read` and `append` return the events that this process has not seen yet. Appends are atomic, so there is no
+    lock that a paused node could hold.
+    """
 
     def __init__(self, path: Path, is_shared: bool) -> None:
         self.is_shared = is_shared
@@ -65,11 +72,12 @@ class FileLog:
 
 class Testing:
     def __init__(self, settings: Settings, environment: Environment, health: Health) -> None:
-        """Raises SettingsError."""
+        """Create the controls. Raises SettingsError."""
         self._settings = settings
         self._tasks = environment.tasks
         self._health = health
         self._marker = Path(settings.data, MARKER)
+        # The marker file is empty, unless `_replace_process` has left the journal there for this process.
         kept = self._marker.read_bytes()
         self._marker.write_bytes(b"")
         self.is_restart = bool(kept)
@@ -92,10 +100,12 @@ class Testing:
 
     def serve(self, routes: HttpRoutes, listeners: list[Listener], ready: Ready) -> None:
         routes.testing = TestingApi(self.controls, listeners).routes()
-        self._routes, self._addresses = routes, ready.addresses
+        self._routes = routes
+        self._addresses = ready.addresses
 
     def _restart(self) -> None:
-        self._health.stage, self._routes.broker = STOPPING, None
+        self._health.stage = STOPPING
+        self._routes.broker = None
         remove_ready_file(self._settings)
         self._tasks.spawn("restart", self._replace_process)
 
@@ -103,7 +113,8 @@ class Testing:
         """Start again on the same ports, without a shutdown, as after a crash."""
         await trio.sleep(RESPONSE_S)
         flags = [f"--{name.replace('_', '-')}={address}" for name, address in self._addresses.items() if address]
-        if self._settings.native.endswith(":0") and not self._settings.peer:  # it would be the next port
+        if self._settings.native.endswith(":0") and not self._settings.peer:
+            # The native port is now fixed, so the peer port would default to the next one, which may be taken.
             flags.append(f"--peer={self._settings.native}")
         self._marker.write_bytes(msgspec.msgpack.encode(self.controls.journal))
         os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:], *flags])
@@ -111,6 +122,7 @@ class Testing:
 
 def _read_definitions(file: str) -> Definitions:
     try:
-        return msgspec.convert(tomllib.loads(Path(file).read_text("utf-8-sig")) if file else {}, Definitions)
+        document = tomllib.loads(Path(file).read_text("utf-8-sig")) if file else {}
+        return msgspec.convert(document, Definitions)
     except (OSError, ValueError, msgspec.ValidationError) as error:
         raise SettingsError(f"--testing-definitions {file}: {getattr(error, 'strerror', error)}") from None

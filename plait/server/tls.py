@@ -33,8 +33,9 @@ class BrokerTls:
     ) -> None:
         self._user_names = partial(user_names, client_user) if client_user else None
         self._environment = environment
-        self._client, self._peer = client, peer
-        self._certificates = [each for each in (client, peer) if each is not None]
+        self._client = client
+        self._peer = peer
+        self._certificates = [certificate for certificate in (client, peer) if certificate is not None]
         self._networks: list[TlsNetwork] = []
 
     def for_clients(self, port_name: str) -> Environment:

@@ -36,7 +36,10 @@ class PublishedMessage:
 
 
 class PlaitBroker(Controls):
-    """A broker with an empty namespace. A name in a control means that name there and in the default namespace."""
+    """A broker with an empty namespace for one test.
+
+    A queue or topic name that is given to a control applies both in that namespace and in the default one.
+    """
 
     def __init__(
         self,
@@ -62,7 +65,9 @@ class PlaitBroker(Controls):
         self.http_url = f"http://{process.http_address}/" if process else ""
         """The console and the HTTP API."""
         self.used_namespaces = {namespace}
-        self._kafka_address, self._sqs_address, self._redis_address = kafka, sqs, redis
+        self._kafka_address = kafka
+        self._sqs_address = sqs
+        self._redis_address = redis
 
     @property
     def kafka_address(self) -> str:
@@ -101,10 +106,12 @@ class PlaitBroker(Controls):
 
     def published(self, name: str) -> list[PublishedMessage]:
         """Return what this test has stored in a queue or topic, consumed or not. Raises NotFound."""
-        found = self._call("GET", "published", name)
-        if found["forgotten"]:
-            warnings.warn(f"{name} has forgotten its first {plural(found['forgotten'], 'message')}", stacklevel=2)
-        return [_message(**each) for each in found["messages"]]
+        journal = self._call("GET", "published", name)
+        if journal["forgotten"]:
+            warnings.warn(
+                f"{name} has forgotten its first {plural(journal['forgotten'], 'message')}", stacklevel=2
+            )
+        return [_message(**fields) for fields in journal["messages"]]
 
     def _in_namespace(self, options: dict[str, Any]) -> dict[str, Any]:
         self.used_namespaces.add(options.setdefault("namespace", self.namespace))
@@ -112,8 +119,13 @@ class PlaitBroker(Controls):
 
 
 def _message(body: Any, key: Any, headers: Any, properties: Any, **place: int) -> PublishedMessage:
-    fields = ({name: _decode(value) for name, value in each.items()} for each in (headers, properties))
-    return PublishedMessage(_decode(body), _decode(key), next(fields), next(fields), **place)
+    return PublishedMessage(
+        body=_decode(body),
+        key=_decode(key),
+        headers={name: _decode(value) for name, value in headers.items()},
+        properties={name: _decode(value) for name, value in properties.items()},
+        **place,
+    )
 
 
 def _decode(value: str | dict[str, str] | None) -> str | bytes | None:

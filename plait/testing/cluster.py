@@ -74,23 +74,24 @@ class PlaitCluster(Controls):
                 shared=folder,
             )
             self.nodes.append(ClusterNode(self, process))
-        super().__init__([each.process for each in self.nodes], "", seed)
-        self.address = ",".join(each.address for each in self.nodes)
-        self.kafka_address = ",".join(each.kafka_address for each in self.nodes)
+        super().__init__([node.process for node in self.nodes], "", seed)
+        self.address = ",".join(node.address for node in self.nodes)
+        self.kafka_address = ",".join(node.kafka_address for node in self.nodes)
         self._timeout_s = timeout_s
         if sys.platform != "linux":  # elsewhere, a node cannot listen on a reserved port
             self._release_ports()
 
     def _reserve(self) -> str:
         """Bind a port that a node can listen on, but that no other program gets while the node is down."""
-        self._reservations.append(reservation := socket.socket())
+        reservation = socket.socket()
+        self._reservations.append(reservation)
         reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         reservation.bind(("127.0.0.1", 0))
         return f"127.0.0.1:{reservation.getsockname()[1]}"
 
     def _release_ports(self) -> None:
-        for each in self._reservations:
-            each.close()
+        for reservation in self._reservations:
+            reservation.close()
 
     def restart(self) -> None:
         """Crash all nodes, and return when they are back on the same ports."""
@@ -120,9 +121,9 @@ class PlaitCluster(Controls):
     def reachable(self) -> list[ClusterNode]:
         """Return the nodes that are not killed, paused or isolated."""
         return [
-            each
-            for each in self.nodes
-            if each.process.is_running and not (each.is_isolated or each.process.is_paused)
+            node
+            for node in self.nodes
+            if node.process.is_running and not (node.is_isolated or node.process.is_paused)
         ]
 
     def leader(self, name: str, partition: int = 0) -> ClusterNode:
@@ -143,8 +144,10 @@ class PlaitCluster(Controls):
         raise plait.TimedOut(f"partition {partition} of {name} got no leader within {self._timeout_s:g} s")
 
     def _asked(self) -> BrokerProcess:
-        if 2 * len(nodes := self.reachable()) < NODES:
+        """Return a node of the majority, to send a control request to."""
+        nodes = self.reachable()
+        if 2 * len(nodes) < NODES:
             raise RuntimeError("the cluster has no majority; restart or reconnect a node first")
-        for node in nodes:  # the time must not move while one compares clocks at its start
+        for node in nodes:  # a starting node compares clocks with its peers, so time must not move meanwhile
             node.process.wait_until_ready()
         return nodes[0].process

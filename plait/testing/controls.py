@@ -15,7 +15,7 @@ FaultKind = Literal["duplicate", "lose_confirmation", "refuse", "throttle", "dis
 
 
 class Controls:
-    """One node's clock and faults are those of all, so most requests go to only one."""
+    """Moves time and injects faults. The nodes share their clock and faults, so most requests go to only one."""
 
     def __init__(self, processes: list[BrokerProcess], namespace: str, seed: int) -> None:
         self.seed = seed
@@ -71,13 +71,14 @@ class Controls:
             raise pytest.fail.Exception(error.message) from None
 
     def _asked(self) -> BrokerProcess:
+        """Return the node to send a control request to."""
         if not self._processes:
             raise RuntimeError("only the broker of the plait_broker fixture has test controls")
         return self._processes[0]
 
     def _serving(self) -> list[BrokerProcess]:
         """Return the nodes for a request that needs no majority."""
-        return [each for each in self._processes if each.is_serving] or [self._asked()]
+        return [process for process in self._processes if process.is_serving] or [self._asked()]
 
     def _call(self, method: str, *path: str, **body: object) -> Any:
         return self._asked().call(method, "testing", *path, namespace=self._namespace, **body)
@@ -85,12 +86,16 @@ class Controls:
 
 def misnamed_faults(controls: Controls) -> list[str]:
     """Return an error message for each name that has had a fault, but has never existed."""
-    return [
-        f"a fault was injected for {name!r}, but no queue, topic or stream had that name during the test; "
-        "for an exchange or SNS topic, name a queue that is bound to it; a Redis channel cannot be named"
-        for name in sorted(controls._fault_names - {""})
-        if not any(map(controls._processes[0].has_had, (name, f"{controls._namespace}.{name}")))
-    ]
+    errors = []
+    for name in sorted(controls._fault_names - {""}):
+        process = controls._processes[0]
+        if process.has_had(name) or process.has_had(f"{controls._namespace}.{name}"):
+            continue
+        errors.append(
+            f"a fault was injected for {name!r}, but no queue, topic or stream had that name during the test; "
+            "for an exchange or SNS topic, name a queue that is bound to it; a Redis channel cannot be named"
+        )
+    return errors
 
 
 def report_lines(controls: Controls) -> list[str]:

@@ -27,14 +27,17 @@ def main(pytest_pid: int, parent: str) -> None:
     folder = tempfile.mkdtemp(prefix="plait-tests-", dir=parent)
     try:
         print(group.pid, os.path.basename(folder), flush=True)
-        while os.getppid() == pytest_pid and not select.select([sys.stdin], [], [], POLL_S)[0]:
-            pass  # a fork of pytest may keep stdin open
+        # Wait until pytest writes to stdin or exits. Stdin may not close then, if a fork of pytest has it open.
+        while os.getppid() == pytest_pid:
+            readable, _, _ = select.select([sys.stdin], [], [], POLL_S)
+            if readable:
+                break
     finally:
         with suppress(ProcessLookupError, PermissionError):  # macOS refuses to signal zombies
             os.killpg(group.pid, signal.SIGKILL)
             group.wait()
             for _ in range(EXIT_POLLS):
-                os.killpg(group.pid, 0)
+                os.killpg(group.pid, 0)  # raises ProcessLookupError once the group is empty
                 time.sleep(POLL_S)
         shutil.rmtree(folder, ignore_errors=True)
 

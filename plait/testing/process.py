@@ -56,7 +56,7 @@ class BrokerProcess:
         process_group: int | None = None,
         shared: Path | None = None,
     ) -> None:
-        """`addresses` are by listener. The others get free ports. A cluster's nodes have a `shared` folder."""
+        """Listeners that are not in `addresses` get free ports. A cluster's nodes have one `shared` folder."""
         self._process_group = process_group
         self._names_file = (shared or folder / "data") / "testing-names"
         self.timeout_s = timeout_s
@@ -118,7 +118,7 @@ class BrokerProcess:
 
         from plait.wire.errors import from_wire
 
-        target = f"/api/v1/{'/'.join(quote(each, safe='') for each in path)}?namespace={namespace}"
+        target = f"/api/v1/{'/'.join(quote(segment, safe='') for segment in path)}?namespace={namespace}"
         connection = HTTPConnection(self.http_address)
         try:
             data = json.dumps(body) if method == "POST" else None

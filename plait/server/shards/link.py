@@ -53,7 +53,7 @@ class SupervisorLink:
     connection: socket.socket
 
     def send(self, message: Message) -> None:
-        with suppress(OSError):  # the supervisor was killed, and so is this process
+        with suppress(OSError):  # the supervisor is dead, so the kernel is about to kill this process too
             self.connection.send(msgspec.json.encode(message))
 
     async def send_heartbeats(self) -> None:
@@ -63,17 +63,21 @@ class SupervisorLink:
             await trio.sleep(HEARTBEAT_S)
 
     async def wait_for_siblings(self, *, is_removed: bool) -> None:
+        """Report that this shard has no clients left, and wait until the supervisor lets it close."""
         self.send(Stopping(is_removed))
         with trio.move_on_after(SIBLINGS_S):
             await trio.lowlevel.wait_readable(self.connection)
 
     def report_removed(self, metadata: Metadata, members: Iterable[int]) -> None:
         """Name the shards that have left the cluster, so that the supervisor deletes their directories."""
-        if removed := sorted(filter(metadata.catalogue.node_was_removed, members)):
+        removed = sorted(node_id for node_id in members if metadata.catalogue.node_was_removed(node_id))
+        if removed:
             self.send(Removed(removed))
 
     async def watch_removals(self, metadata: Metadata) -> None:
-        catalogue, members = metadata.catalogue, self.shard.siblings
+        """After each change of the cluster's metadata, report those of the host's shards that it has removed."""
+        catalogue = metadata.catalogue
+        members = self.shard.siblings
         while True:
             self.report_removed(metadata, members)
             members = tuple(node.node_id for node in catalogue.shards_of(metadata.node_id))

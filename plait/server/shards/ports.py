@@ -21,9 +21,13 @@ LOOPBACK = {"0.0.0.0": "127.0.0.1", "::": "::1"}
 
 class Ports:
     def __init__(self, configured: Addresses, offset: int, count: int, numbers: Iterable[int]) -> None:
-        """`numbers` includes the shards from `count` on, which are leaving. Raises OSError or SettingsError."""
+        """Bind all ports. Raises OSError or SettingsError.
+
+        `offset` is --shard-port-offset. `numbers` are the shards to run. Those from `count` on are left over from
+        a higher --shards, and run only until their replicas have moved.
+        """
         self.reserved: dict[Address, list[socket.socket]] = {}
-        """The sockets on whose addresses a listener accepts, by its own address."""
+        """The bound sockets of each listen address. A shard's own client address also has the shared sockets."""
         self._configured = configured
         self._offset = offset
         self._owners: dict[int, str] = {}
@@ -31,11 +35,15 @@ class Ports:
         self.shared = {name: self._reserve(name, address) for name, address in configured.clients.items()}
         """The address of each client protocol."""
         self._peer = self._reserve_peer()
-        self._http, self._api = configured.http, configured.rabbitmq_api
-        with suppress(OSError):  # the first shard reports it, and may run without HTTP
-            self._http = self._http and self._reserve("http", self._http)
-        with suppress(OSError):
-            self._api = self._api and self._reserve(RABBITMQ_API, self._api)
+        self._http = configured.http
+        self._api = configured.rabbitmq_api
+        # If these ports are taken, the first shard reports that, and may run without them.
+        if self._http is not None:
+            with suppress(OSError):
+                self._http = self._reserve("http", self._http)
+        if self._api is not None:
+            with suppress(OSError):
+                self._api = self._reserve(RABBITMQ_API, self._api)
         self.addresses = {number: self._of_shard(number, count) for number in numbers}
 
     def _reserve_peer(self) -> Address:
@@ -44,40 +52,72 @@ class Ports:
         except (OSError, SettingsError):
             if not self._configured.peer_optional:
                 raise
-        self._configured = replace(self._configured, peer=(self._configured.peer[0], 0))
+        host, _ = self._configured.peer
+        self._configured = replace(self._configured, peer=(host, 0))  # any free port
         return self._reserve("peer", self._configured.peer)
 
     def _of_shard(self, number: int, count: int) -> Addresses:
-        configured, shared = self._configured, self.shared
-        found = replace(configured, amqp=shared.get("amqp"), sqs=shared.get("sqs"), redis=shared.get("redis"))
-        if number >= count:  # it only hands over its replicas
-            found = replace(found, native=("127.0.0.1", 0), native_advertised=None, kafka={})
-            found = replace(found, amqp=None, sqs=None, redis=None)
-        else:
-            step = self._offset + number if count > 1 else None
-            native, advertised = self._for_clients("native", configured.native_advertised, step)
-            kafka = {name: self._for_clients(name, at, step) for name, (_, at) in configured.kafka.items()}
-            found = replace(found, native=native, native_advertised=advertised, kafka=kafka)  # type: ignore[arg-type]  # Kafka always advertises
-        host = configured.peer[0]
-        first = _advertised(configured.peer_advertised, configured.peer, self._peer, 0)
+        configured = self._configured
+        addresses = self._with_client_ports(number, count)
+        first_shard = _advertised(configured.peer_advertised, configured.peer, self._peer, 0)
         if number == 0:
-            return replace(found, peer=self._peer, peer_advertised=first, http=self._http, rabbitmq_api=self._api)
-        step = 2 * self._offset + number
+            return replace(
+                addresses, peer=self._peer, peer_advertised=first_shard, http=self._http, rabbitmq_api=self._api
+            )
+        host, first_port = self._peer
         local = LOOPBACK.get(host, host)
+        step = 2 * self._offset + number
         peer, advertised = self._own("peer", configured.peer, configured.peer_advertised or (local, 0), step)
-        found = replace(
-            found, peer=peer, peer_advertised=advertised, peer_optional=False, http=None, rabbitmq_api=None
-        )
-        # A certificate names the advertised host, and rarely the loopback address.
+        # It joins through the first shard. The advertised address comes first, since TLS certificates name that.
+        join = [(local, first_port)]
+        if first_shard is not None:
+            join.insert(0, first_shard)
         return replace(
-            found, standalone=False, initial=None, join=[*filter(None, [first]), (local, self._peer[1])]
+            addresses,
+            peer=peer,
+            peer_advertised=advertised,
+            peer_optional=False,
+            http=None,
+            rabbitmq_api=None,
+            standalone=False,
+            initial=None,
+            join=join,
+        )
+
+    def _with_client_ports(self, number: int, count: int) -> Addresses:
+        """Return the configured addresses, with one shard's listeners for clients."""
+        configured = self._configured
+        if number >= count:  # a leaving shard serves no clients
+            return replace(
+                configured,
+                native=("127.0.0.1", 0),
+                native_advertised=None,
+                kafka={},
+                amqp=None,
+                sqs=None,
+                redis=None,
+            )
+        step = self._offset + number if count > 1 else None
+        native, native_advertised = self._for_clients("native", configured.native_advertised, step)
+        kafka = {
+            name: self._for_clients(name, advertised, step) for name, (_, advertised) in configured.kafka.items()
+        }
+        return replace(
+            configured,
+            native=native,
+            native_advertised=native_advertised,
+            kafka=kafka,  # type: ignore[arg-type]  # Kafka always advertises
+            amqp=self.shared.get("amqp"),
+            sqs=self.shared.get("sqs"),
+            redis=self.shared.get("redis"),
         )
 
     def _for_clients(
         self, name: str, advertised: Address | None, step: int | None
     ) -> tuple[Address, Address | None]:
         """Return a shard's listen and advertised address. Without `step`, it has only the shared one."""
-        configured, shared = self._configured.clients[name], self.shared[name]
+        configured = self._configured.clients[name]
+        shared = self.shared[name]
         if step is None:
             return shared, _advertised(advertised, configured, shared, 0)
         own, advertised = self._own(name, configured, advertised, step)
@@ -87,21 +127,28 @@ class Ports:
     def _own(
         self, name: str, configured: Address, advertised: Address | None, step: int
     ) -> tuple[Address, Address | None]:
+        """Reserve a port for one shard alone, and return its listen and advertised address.
+
+        The port is `step` above the configured one, or any free port if that or the offset is 0.
+        """
         host, port = configured
         if self._offset and port:
             own = self._reserve(OFFSET_SETTING, _shifted(configured, step), f"{_flag(name)} plus ")
             return own, _advertised(advertised, configured, own, step)
         own = self._reserve(OFFSET_SETTING, (host, 0))
-        return own, advertised and (advertised[0], own[1])
+        if advertised is None:
+            return own, None
+        return own, _with_port_of(advertised, own)
 
     def _reserve(self, setting: str, address: Address, base: str = "") -> Address:
         """Bind every IP address of the host, and return the address with its port chosen."""
-        (host, port), sockets, owner = address, [], base + _flag(setting)
+        host, port = address
+        sockets = []
+        owner = base + _flag(setting)
         try:
-            for family, *_, found in socket.getaddrinfo(
-                host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
-            ):
-                if bound := _bind(family, (found[0], port, *found[2:])):
+            resolved = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+            for family, _, _, _, (ip, _, *ipv6_fields) in resolved:
+                if bound := _bind(family, (ip, port, *ipv6_fields)):
                     sockets.append(bound)
                     port = bound.getsockname()[1]
             if not sockets:
@@ -111,7 +158,8 @@ class Ports:
                 flags = f"{self._owners[port]} and {owner}"
                 raise SettingsError(f"{flags} both use port {port}; change one of them") from None
             raise OSError(error.errno, error.strerror, setting, None, join_address(*address)) from error
-        self.reserved[host, port], self._owners[port] = sockets, owner
+        self.reserved[host, port] = sockets
+        self._owners[port] = owner
         return host, port
 
 
@@ -123,15 +171,26 @@ def _advertised(advertised: Address | None, configured: Address, bound: Address,
     """Shift an advertised port as the listener's was, so that port mappings are predictable."""
     if advertised is None:
         return None
-    return (advertised[0], bound[1]) if advertised[1] in (0, configured[1]) else _shifted(advertised, step)
+    _, advertised_port = advertised
+    _, configured_port = configured
+    if advertised_port in (0, configured_port):
+        return _with_port_of(advertised, bound)
+    return _shifted(advertised, step)
+
+
+def _with_port_of(address: Address, other: Address) -> Address:
+    host, _ = address
+    _, port = other
+    return host, port
 
 
 def _shifted(address: Address, step: int) -> Address:
-    if address[1] + step > PORT_MAX:
+    host, port = address
+    if port + step > PORT_MAX:
         raise SettingsError(
-            f"setting {OFFSET_SETTING}: port {address[1]} + {step} is above {PORT_MAX}; lower one of them"
+            f"setting {OFFSET_SETTING}: port {port} + {step} is above {PORT_MAX}; lower one of them"
         )
-    return address[0], address[1] + step
+    return host, port + step
 
 
 def _bind(family: int, address: tuple[object, ...]) -> socket.socket | None:
@@ -147,9 +206,10 @@ def _bind(family: int, address: tuple[object, ...]) -> socket.socket | None:
         raise
     if family == socket.AF_INET6:
         bound.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-    bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, bool(address[1]))  # for connections in TIME_WAIT
+    has_fixed_port = address[1] != 0
+    bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, has_fixed_port)  # for connections in TIME_WAIT
     bound.bind(address)
-    if address[1]:  # Linux remembers SO_REUSEADDR for the port until a socket listens on it
+    if has_fixed_port:  # undo SO_REUSEADDR, which Linux remembers for the port until a socket listens on it
         bound.listen()
         bound.shutdown(socket.SHUT_RD)
         bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 0)

@@ -53,7 +53,9 @@ class ShardProcess:
         finally:
             signal.pthread_sigmask(signal.SIG_UNBLOCK, SIGNALS)
             theirs.close()
-        self.pid, self.connection, self._started_s = pid, ours, time.monotonic()
+        self.pid = pid
+        self.connection = ours
+        self._started_s = time.monotonic()
         self.missed_heartbeats = 0
 
     def receive(self) -> Message | None:
@@ -74,7 +76,10 @@ class ShardProcess:
         assert self.connection is not None, "it runs"
         _, status = os.waitpid(self.pid, 0)
         self.connection.close()
-        self.pid, self.connection, self.ready, self.is_stopping = 0, None, None, False
+        self.pid = 0
+        self.connection = None
+        self.ready = None
+        self.is_stopping = False
         return os.waitstatus_to_exitcode(status)
 
     def back_off(self) -> float:
@@ -97,9 +102,9 @@ def _run_child(parent: int, run: Callable[[], int], unused: Iterable[socket.sock
         signal.signal(signal.SIGINT, signal.SIG_IGN)  # a terminal sends Ctrl-C to the supervisor too
         signal.signal(signal.SIGHUP, signal.SIG_IGN)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, SIGNALS)
-        for each in unused:
-            each.close()
-        if os.getppid() == parent:
+        for inherited in unused:
+            inherited.close()
+        if os.getppid() == parent:  # otherwise the supervisor died before `prctl` took effect
             code = run()
     except BaseException:  # the supervisor's code must not go on in this process
         traceback.print_exc()

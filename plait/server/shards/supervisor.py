@@ -2,6 +2,9 @@
 
 The supervisor has no thread and no event loop, so that it can fork. It has imported the server, which the shards
 therefore share, and which is the same version after a restart.
+
+The rule for deleting: a shard's directory goes only after the first shard has reported that the cluster removed
+the node whose identity is stored there. The first shard's directory is the host's, and is never deleted.
 """
 
 from __future__ import annotations
@@ -69,18 +72,21 @@ class Supervisor:
         self._wakeup.setblocking(False)
         signal.set_wakeup_fd(self._wakeup.fileno())
         for number in SIGNALS:
-            signal.signal(number, lambda *_: None)
+            signal.signal(number, lambda *_: None)  # the signal's number arrives on `_signals`
         checked_s = time.monotonic()
         while self._exit_code is None or self._running():
             if time.monotonic() - checked_s >= HEARTBEAT_S:
                 checked_s = time.monotonic()
                 self._kill_hung()
-            timeout_s = min(self._start_due() if self._exit_code is None else HEARTBEAT_S, HEARTBEAT_S)
+            timeout_s = HEARTBEAT_S
+            if self._exit_code is None:
+                timeout_s = min(self._start_due(), HEARTBEAT_S)
             shards = {shard.connection: shard for shard in self._running() if shard.connection}
-            for readable in select.select([self._signals, *shards], [], [], timeout_s)[0]:
+            readables, _, _ = select.select([self._signals, *shards], [], [], timeout_s)
+            for readable in readables:
                 if readable is self._signals:
                     self._on_signal(readable.recv(1)[0])
-                elif shards[readable].connection is readable:
+                elif shards[readable].connection is readable:  # unless an earlier message has dropped the shard
                     self._on_message(shards[readable], shards[readable].receive())
             self._stop_if_start_failed()
             self._release_stopping()
@@ -107,31 +113,48 @@ class Supervisor:
         return max(0, min(waits, default=HEARTBEAT_S))
 
     def _start(self, process: ShardProcess) -> None:
-        number, count, host = process.number, self._count, self._settings
+        number = process.number
+        count = self._count
+        host = self._settings
         settings = msgspec.structs.replace(
             host,
             data=shard_folder(host.data, number),
-            reset_admin_password=host.reset_admin_password and not number and not self._has_started,
+            reset_admin_password=host.reset_admin_password and number == 0 and not self._has_started,
         )
         plan = replace(self._plan, addresses=self._ports.addresses[number])
-        siblings = tuple(each.node_id for other, each in self._identities().items() if other != number)
-        advertised = self._plan.addresses.native_advertised
-        native = advertised and join_address(advertised[0], advertised[1] or self._ports.shared["native"][1])
-        shard = Shard(number, count, siblings, native if native and count > 1 else "")
-        others = [self._signals, self._wakeup, *(each.connection for each in self._running() if each.connection)]
+        siblings = tuple(identity.node_id for other, identity in self._identities().items() if other != number)
+        shard = Shard(number, count, siblings, self._shared_native_address())
+        others = [
+            self._signals,
+            self._wakeup,
+            *(running.connection for running in self._running() if running.connection),
+        ]
         process.start(
             lambda link: self._run_shard(settings, plan, SupervisorLink(shard, self._ports.reserved, link)), others
         )
 
+    def _shared_native_address(self) -> str:
+        """Return the advertised native address that all shards accept on, or "" if there is no such sharing."""
+        advertised = self._plan.addresses.native_advertised
+        if advertised is None or self._count == 1:
+            return ""
+        host, port = advertised
+        _, bound_port = self._ports.shared["native"]
+        return join_address(host, port or bound_port)
+
     def _identities(self) -> dict[int, NodeIdentity]:
         """Return the identity of each shard that is in the first one's cluster. A shard reports its own damage."""
-        found: dict[int, NodeIdentity] = {}
+        stored: dict[int, NodeIdentity] = {}
         data = self._settings.data
         for number in self._shards:
             with suppress(OSError, StorageDamaged):
-                if has_joined(data, number) and (identity := read_identity(RealDisk(shard_folder(data, number)))):
-                    found[number] = identity
-        return {number: each for number, each in found.items() if 0 in found and each.cluster == found[0].cluster}
+                if has_joined(data, number):
+                    identity = read_identity(RealDisk(shard_folder(data, number)))
+                    if identity:
+                        stored[number] = identity
+        if 0 not in stored:
+            return {}
+        return {number: identity for number, identity in stored.items() if identity.cluster == stored[0].cluster}
 
     def _announce(self) -> None:
         """Write the ready file when every shard has started, and again after one has restarted."""
@@ -141,11 +164,10 @@ class Supervisor:
         first = started[self._shards[0]]
         shared = {name: join_address(*address) for name, address in self._ports.shared.items()}
         ready = msgspec.structs.replace(first, addresses=first.addresses | shared)
-        rows = [
-            {"pid": shard.pid, "node_id": each.node_id}
-            | {name: at for name, at in each.addresses.items() if name.startswith(("native", "kafka"))}
-            for shard, each in started.items()
-        ]
+        rows = []
+        for shard, report in started.items():
+            own = {name: at for name, at in report.addresses.items() if name.startswith(("native", "kafka"))}
+            rows.append({"pid": shard.pid, "node_id": report.node_id, **own})
         try:
             write_ready_file(self._settings, ready, rows)
         except OSError as error:
@@ -159,9 +181,10 @@ class Supervisor:
     # Events
 
     def _kill_hung(self) -> None:
-        """A starting shard is spared, because recovery may block its event loop for long."""
+        """Kill the shards that stay silent. A starting one is spared, since recovery may block its event loop."""
         for shard in self._running():
-            shard.missed_heartbeats += shard.ready is not None or self._exit_code is not None
+            if shard.ready is not None or self._exit_code is not None:
+                shard.missed_heartbeats += 1
             if shard.missed_heartbeats == HUNG_HEARTBEATS:
                 _logger.error("shard is hung, and is killed", shard=shard.number)
                 shard.send_signal(signal.SIGKILL)
@@ -175,20 +198,22 @@ class Supervisor:
             self._announce()
         elif isinstance(message, Removed):
             for number, identity in self._identities().items():
-                if number and identity.node_id in message.node_ids:
+                if number != 0 and identity.node_id in message.node_ids:
                     self._drop(self._shards[number])
             self._announce()
         elif isinstance(message, Stopping):
             shard.is_stopping = True
-            if message.is_removed and not shard.number:
+            if message.is_removed and shard.number == 0:
                 self._stop(exit_codes.DONE)
 
     def _on_exit(self, shard: ShardProcess, code: int) -> None:
         if self._exit_code is not None:
-            if code not in (exit_codes.DONE, -signal.SIGTERM):
-                self._exit_code = self._exit_code or (code if code > 0 else exit_codes.FAILED)
+            is_clean = code in (exit_codes.DONE, -signal.SIGTERM)  # a negative code is the killing signal
+            if not is_clean and self._exit_code == exit_codes.DONE:
+                self._exit_code = code if code > 0 else exit_codes.FAILED
         elif code > 0 and not self._has_started:
-            shard.start_failure, shard.start_at_s = code, math.inf
+            shard.start_failure = code
+            shard.start_at_s = math.inf
         elif code == exit_codes.DONE:  # it was removed, or stopped by a signal
             _logger.info("shard stopped", shard=shard.number, restart_s=shard.back_off())
         else:
@@ -211,9 +236,12 @@ class Supervisor:
             self._signal_all(signal.SIGTERM)
 
     def _stop_if_start_failed(self) -> None:
-        """A further shard may have failed because it was removed, which the first one reports when it starts."""
+        """Stop the host if a shard's first start has failed.
+
+        For any shard but the first, wait until the first has started, which may report that the other was removed.
+        """
         for shard in self._shards.values():
-            if shard.start_failure and (not shard.number or self._shards[0].ready is not None):
+            if shard.start_failure and (shard.number == 0 or self._shards[0].ready is not None):
                 self._stop(shard.start_failure)
 
     def _signal_all(self, number: int) -> None:
@@ -231,6 +259,7 @@ class Supervisor:
 
     def _drop(self, shard: ShardProcess) -> None:
         """Delete a shard that the cluster has removed. If the host still needs it, it joins as a new node."""
+        assert shard.number != 0, "the first shard's directory is the host's"
         if shard.pid:
             shard.send_signal(signal.SIGKILL)
             shard.reap()
@@ -242,6 +271,7 @@ class Supervisor:
         except OSError as error:
             _logger.error("cannot delete the directory of a removed shard", shard=shard.number, why=str(error))
         _logger.info("shard removed", shard=shard.number)
-        shard.start_failure, shard.start_at_s = 0, 0.0
+        shard.start_failure = 0
+        shard.start_at_s = 0.0
         if shard.number >= self._count:
             del self._shards[shard.number]

@@ -58,11 +58,13 @@ class Certificate:
         versions = self._file_versions()
         if versions == self._versions and not force:
             return False
-        self._versions, self.reload_failed = versions, True
+        self._versions = versions
+        self.reload_failed = True  # stays set if the following raises
         contexts = self._load()
         if contexts.expired and not self.contexts.expired:
             raise SettingsError(f"the certificate in {self._files[0]} expired at {contexts.expires}")
-        self.contexts, self.reload_failed = contexts, False
+        self.contexts = contexts
+        self.reload_failed = False
         return True
 
     def _file_versions(self) -> list[tuple[int, int, int] | None]:
@@ -82,7 +84,10 @@ def client_certificate(settings: Settings) -> Certificate | None:
     needs_ca = settings.tls_client_auth or settings.tls_client_user
     if not (any(files) or needs_ca):
         return None
-    _require(settings, "tls_cert", "tls_key", *(["tls_client_ca"] if needs_ca else []))
+    required = ["tls_cert", "tls_key"]
+    if needs_ca:
+        required.append("tls_client_ca")
+    _require(settings, *required)
     return Certificate("client", files, partial(_load_for_clients, settings))
 
 
@@ -112,7 +117,8 @@ def _load_for_clients(settings: Settings) -> Contexts:
 
 def _load_for_peers(settings: Settings) -> Contexts:
     files = settings.peer_tls_cert, settings.peer_tls_key, settings.peer_tls_ca
-    accept, dial = _context(ssl.PROTOCOL_TLS_SERVER, *files), _context(ssl.PROTOCOL_TLS_CLIENT, *files)
+    accept = _context(ssl.PROTOCOL_TLS_SERVER, *files)
+    dial = _context(ssl.PROTOCOL_TLS_CLIENT, *files)
     _check_separate_cas(settings)
     return Contexts(accept, dial, _expiry_s(settings.peer_tls_cert))
 
@@ -145,13 +151,11 @@ def _trust(context: ssl.SSLContext, ca: str) -> ssl.SSLContext:
 
 
 def _check_separate_cas(settings: Settings) -> None:
-    """Refuse a client CA that the nodes' CA is or has signed, because a client could then pass as a node."""
+    """Refuse a client CA that is the nodes' CA or is signed by it, because a client could then pass as a node."""
     if not (settings.tls_client_ca and settings.peer_tls_ca):
         return
-    of_clients, of_nodes = (
-        _trust(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), file).get_ca_certs()
-        for file in (settings.tls_client_ca, settings.peer_tls_ca)
-    )
+    of_clients = _trust(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), settings.tls_client_ca).get_ca_certs()
+    of_nodes = _trust(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), settings.peer_tls_ca).get_ca_certs()
     names = [ca["subject"] for ca in of_nodes]
     if any(ca["subject"] in names or ca["issuer"] in names for ca in of_clients):
         raise SettingsError(
@@ -167,7 +171,9 @@ def _expiry_s(file: str) -> float:
             der = ssl.PEM_cert_to_DER_cert(_PEM.findall(opened.read())[0])
         _, not_after = validity_of(der).children()
         text = not_after.content
-        century = "" if not_after.tag != _DER_UTC_TIME else "20" if text < b"50" else "19"
+        century = ""
+        if not_after.tag == _DER_UTC_TIME:  # a two-digit year, from 1950 to 2049
+            century = "20" if text < b"50" else "19"
         return datetime.strptime(century + text.decode(), "%Y%m%d%H%M%S%z").timestamp()
     except (OSError, ValueError, IndexError):
         raise SettingsError(f"cannot read the expiry time of the certificate in {file}; use PEM format") from None

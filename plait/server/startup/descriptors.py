@@ -45,7 +45,8 @@ def raise_descriptor_limit() -> None:
     import resource
 
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    for limit in (hard, *(limit for limit in FALLBACK_LIMITS if limit > soft)):
+    fallbacks = [limit for limit in FALLBACK_LIMITS if limit > soft]
+    for limit in (hard, *fallbacks):
         with contextlib.suppress(OSError, ValueError):
             resource.setrlimit(resource.RLIMIT_NOFILE, (limit, hard))
             return

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 
 from plait.config.settings import SettingsError
+from plait.wire.addresses import join_address
 
 Address = tuple[str, int]
 Resolve = Callable[[str], Iterable[str]]
@@ -68,8 +69,7 @@ def check_exposure(listeners: Iterable[Listener], insecure: bool, resolve: Resol
     for listener in listeners:
         if listener.authenticated or is_loopback(listener.address[0], resolve):
             continue
-        host, port = listener.address
-        endpoint = f"{f'[{host}]' if ':' in host else host}:{port}"
+        endpoint = join_address(*listener.address)
         if insecure:
             warnings.append(
                 f"{endpoint} is open to {listener.open_to}: anyone who can connect may {listener.allowed_action}"
@@ -87,13 +87,14 @@ def is_loopback(host: str, resolve: Resolve) -> bool:
     """Return whether a host is localhost or resolves only to loopback addresses (127.0.0.0/8, ::1)."""
     if host == "localhost":
         return True
-    if (numeric := _parse_ip(host)) is not None:
+    numeric = _parse_ip(host)
+    if numeric is not None:
         return _is_loopback_ip(numeric)
     try:
-        found = [_parse_ip(address) for address in resolve(host)]
+        addresses = [_parse_ip(address) for address in resolve(host)]
     except OSError:  # the name could resolve to a public address by the time it is bound
         return False
-    return bool(found) and all(address is not None and _is_loopback_ip(address) for address in found)
+    return bool(addresses) and all(address is not None and _is_loopback_ip(address) for address in addresses)
 
 
 def resolve_host(name: str) -> Iterator[str]:

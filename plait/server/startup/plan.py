@@ -106,9 +106,11 @@ class StartupPlan:
 
 def plan_startup(settings: Settings) -> StartupPlan:
     """Validate the settings before anything starts. Raises SettingsError."""
-    addresses, secret = find_addresses(settings), cluster_secret(settings)
+    addresses = find_addresses(settings)
+    secret = cluster_secret(settings)
     _check_distinct(addresses)
-    client, peer = client_certificate(settings), peer_certificate(settings)
+    client = client_certificate(settings)
+    peer = peer_certificate(settings)
     peers_verified = peer is not None and settings.peer_tls_mode in (None, "require")
     tls = client is not None
     # With TLS, `check_authentication` decides, because only the cluster knows whether it has users.
@@ -126,8 +128,8 @@ def plan_startup(settings: Settings) -> StartupPlan:
         client,
         peer,
         admin_password_hash(settings),
-        len(addresses.clients) > 1,
-        previous_cluster_secret(settings),
+        has_gateway=len(addresses.clients) > 1,
+        previous_secret=previous_cluster_secret(settings),
     )
 
 
@@ -135,8 +137,11 @@ def _check_distinct(addresses: Addresses) -> None:
     """Raise SettingsError if two client listeners, or one and the HTTP listener, have the same address."""
     owners: dict[Address, str] = {}
     for name, address in {**addresses.guarded, HTTP: addresses.http}.items():
-        if address is not None and address[1] and (other := owners.setdefault(address, name)) != name:
-            flags = " and ".join(f"--{each.replace('_', '-')}" for each in (other, name))
+        if address is None or address[1] == 0:  # port 0 picks a free port
+            continue
+        other = owners.setdefault(address, name)
+        if other != name:
+            flags = " and ".join(f"--{setting.replace('_', '-')}" for setting in (other, name))
             raise SettingsError(f"{flags} both use {join_address(*address)}; give one of them another address")
 
 
@@ -166,28 +171,36 @@ def find_addresses(settings: Settings) -> Addresses:
         )
     if (initial or join) and (peer_advertised is None or peer_advertised[1] == 0):
         raise SettingsError("setting advertise_peer: required; give the HOST:PORT that other nodes can connect to")
-    if initial and peer_advertised not in initial:
-        initial, join = [], initial
+    node_id = 1
+    if peer_advertised in initial:
+        node_id = initial.index(peer_advertised) + 1
+    elif initial:  # a node that is not among the initial ones joins them
+        join = initial
+        initial = []
+    standalone = not initial and not join
+    has_peers = not standalone or bool(settings.advertise_peer)
+    native_host, _ = native
+
+    def listen_address(setting: str, text: str, usual_port: int) -> Address | None:
+        default = (native_host, usual_port) if settings.all_protocols else None
+        return _protocol_address(setting, text, default)
+
     return Addresses(
-        native,
-        native_advertised,
-        peer,
-        peer_advertised,
-        _http(settings.http, native),
-        not initial and not join,
-        dict(enumerate(initial, start=1)) if initial else None,
-        initial.index(peer_advertised) + 1 if initial and peer_advertised is not None else 1,
-        join,
-        _protocol_address("amqp", settings.amqp, (native[0], AMQP_PORT) if settings.all_protocols else None),
-        _kafka_addresses(
-            settings, native[0], peer_advertised if initial or join or settings.advertise_peer else None
-        ),
-        _protocol_address("sqs", settings.sqs, (native[0], SQS_PORT) if settings.all_protocols else None),
-        _protocol_address("redis", settings.redis, (native[0], REDIS_PORT) if settings.all_protocols else None),
-        not initial and not join and not settings.peer,
-        _protocol_address(
-            RABBITMQ_API, settings.rabbitmq_api, (native[0], RABBITMQ_API_PORT) if settings.all_protocols else None
-        ),
+        native=native,
+        native_advertised=native_advertised,
+        peer=peer,
+        peer_advertised=peer_advertised,
+        http=_http(settings.http, native),
+        standalone=standalone,
+        initial=dict(enumerate(initial, start=1)) if initial else None,
+        node_id=node_id,
+        join=join,
+        amqp=listen_address("amqp", settings.amqp, AMQP_PORT),
+        kafka=_kafka_addresses(settings, native_host, peer_advertised if has_peers else None),
+        sqs=listen_address("sqs", settings.sqs, SQS_PORT),
+        redis=listen_address("redis", settings.redis, REDIS_PORT),
+        peer_optional=standalone and not settings.peer,
+        rabbitmq_api=listen_address(RABBITMQ_API, settings.rabbitmq_api, RABBITMQ_API_PORT),
     )
 
 
@@ -196,15 +209,18 @@ def _kafka_addresses(
 ) -> dict[str, tuple[Address, Address]]:
     """Parse the Kafka listeners. One on a wildcard host advertises the host of `peer`, or the machine's name."""
     usual = (native_host, KAFKA_PORT) if settings.all_protocols else None
-    found = {}
+    listeners = {}
     for name, text, default, advertise in (
         ("kafka", settings.kafka, usual, settings.advertise_kafka),
         ("kafka_internal", settings.kafka_internal, None, ""),
     ):
         if listen := _protocol_address(name, text, default):
             advertised = _advertised_address("advertise_kafka", advertise, listen)
-            found[name] = (listen, advertised or (peer[0] if peer else os.uname().nodename, 0))
-    return found
+            if advertised is None:
+                host = peer[0] if peer else os.uname().nodename
+                advertised = (host, 0)
+            listeners[name] = (listen, advertised)
+    return listeners
 
 
 def _protocol_address(setting: str, text: str, default: Address | None) -> Address | None:

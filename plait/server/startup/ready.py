@@ -55,8 +55,10 @@ def print_banner(settings: Settings, ready: Ready, shards: int = 1) -> None:
         )
         return
     lines = "".join(f"  {name:7} {address or 'none'}\n" for name, address in ready.addresses.items())
-    lines += f"  console {ready.console}\n" if ready.console else ""
-    lines += f"  shards  {shards}\n" if shards > 1 else ""
+    if ready.console:
+        lines += f"  console {ready.console}\n"
+    if shards > 1:
+        lines += f"  shards  {shards}\n"
     print(
         f"Plait {__version__} is ready: node {ready.node_id} of cluster {ready.cluster_id}\n"
         f"{lines}  data    {os.path.abspath(settings.data)}\n  build   {_build()}\n"

@@ -1,4 +1,9 @@
-"""Marks the data directory of a node that has left its cluster, so that a new pod can reuse the volume."""
+"""Marks the data directory of a node that has left its cluster, so that a new pod can reuse the volume.
+
+The rule for deleting: a directory is emptied only if its marker holds the hash of its current identity files
+(`node.*`). A removed node had no replicas left, so nothing is lost. A directory that was restored or recovered
+since has another identity, and is kept.
+"""
 
 from __future__ import annotations
 
@@ -16,16 +21,20 @@ def mark_removed(data: Path) -> None:
 
 
 def empty_if_removed(data: Path) -> bool:
-    """The node had no replicas left. A directory that was since restored or recovered has another identity."""
-    marker, identity = data / MARKER, list(data.glob("node.*"))
+    """Empty the directory if it belongs to a removed node, and return whether it did."""
+    marker = data / MARKER
+    identity_files = list(data.glob("node.*"))
     if not marker.exists() or marker.read_text() != _identity(data):
         return False
-    for each in {*data.iterdir()} - {marker, *identity, data / "lost+found"}:
-        shutil.rmtree(each) if each.is_dir() else each.unlink()
-    for each in (*identity, marker):
-        each.unlink()
+    for path in set(data.iterdir()) - {marker, *identity_files, data / "lost+found"}:
+        if path.is_dir():
+            shutil.rmtree(path)
+        else:
+            path.unlink()
+    for path in (*identity_files, marker):  # last, so that an interrupted run is repeated
+        path.unlink()
     return True
 
 
 def _identity(data: Path) -> str:
-    return sha256(b"".join(each.read_bytes() for each in sorted(data.glob("node.*")))).hexdigest()
+    return sha256(b"".join(file.read_bytes() for file in sorted(data.glob("node.*")))).hexdigest()

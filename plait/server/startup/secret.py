@@ -25,7 +25,8 @@ def cluster_secret(settings: Settings) -> bytes:
 
 def previous_cluster_secret(settings: Settings) -> bytes:
     """Like `cluster_secret`, for the one that a rotation replaces."""
-    if not (path := settings.previous_cluster_secret_file):
+    path = settings.previous_cluster_secret_file
+    if not path:
         return b""
     if not (settings.cluster_secret or settings.cluster_secret_file):
         raise SettingsError("setting previous_cluster_secret_file: give the new one with --cluster-secret-file")
