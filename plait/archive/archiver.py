@@ -1,4 +1,8 @@
-"""Writes a checkpoint at each interval, retries after failures, and reports both to the cluster."""
+"""Writes a checkpoint at each interval, retries after failures, and reports both to the cluster.
+
+A *checkpoint* is one numbered, incremental backup. The *upkeep* after each one deletes expired objects from the
+archive, and looks for damaged ones.
+"""
 
 from __future__ import annotations
 
@@ -70,7 +74,7 @@ class Archiver:
             await trio.sleep_until(due_s)
 
     async def write_single(self) -> None:
-        """Write one checkpoint, and start again if another archiver's comes first."""
+        """Write one checkpoint. Retry if another archiver stores one with the same number first."""
         for _ in range(SINGLE_ATTEMPTS - 1):
             with suppress(Fenced):
                 await self.write()
@@ -87,7 +91,7 @@ class Archiver:
         try:
             checkpoint = await writer.write(merges_tiers=upkeep.is_merge_due)
         except (Damaged, WrongHistory):
-            self._opened = None
+            self._opened = None  # the writer is now unusable, so the next call opens a new one
             raise
 
         problems = writer.warnings + upkeep.describe_damage()
@@ -113,7 +117,10 @@ class Archiver:
 
 
 async def report(cluster: Cluster, status: ReportArchive, error: str, checkpoint: Checkpoint | None) -> None:
-    """A report that fails only makes the checkpoint look older."""
+    """Send `status` to the cluster, with the latest error and checkpoint.
+
+    A failure to send is ignored: the cluster then only shows an older checkpoint than there is.
+    """
     status.error = error[:ERROR_CHARACTERS_MAX]
     if checkpoint is not None:
         status.checkpoint = checkpoint.number
@@ -124,6 +131,6 @@ async def report(cluster: Cluster, status: ReportArchive, error: str, checkpoint
 
 def is_final(error: PlaitError) -> bool:
     """Return whether a retry cannot mend an error."""
-    if isinstance(error, Damaged):
+    if isinstance(error, Damaged):  # a subclass of BackupInvalid, but the next attempt may do without the object
         return False
     return isinstance(error, BackupInvalid | AuthenticationFailed | PermissionDenied | Closed)

@@ -30,12 +30,15 @@ class _Broker:
         self._pipe = pipe
         self._numbers = count(1)
         self._waiting: dict[int, trio.MemorySendChannel[Frame]] = {}
+        """For each request number, the channel on which its caller waits for the response."""
 
     async def call(self, operation: bytes) -> bytearray:
         number = next(self._numbers)
-        self._waiting[number], answers = trio.open_memory_channel[Frame](1)
-        with trio.CancelScope(shield=True), suppress(trio.BrokenResourceError):  # never half a frame
-            await self._pipe.send(number, False, operation)
+        sender, answers = trio.open_memory_channel[Frame](1)
+        self._waiting[number] = sender
+        # Shielded, because a cancellation could leave half a frame in the pipe.
+        with trio.CancelScope(shield=True), suppress(trio.BrokenResourceError):
+            await self._pipe.send(number, is_error=False, payload=operation)
         response = await answers.receive()
         if response.is_error:
             code, message = msgpack.decode(response.payload)
@@ -43,15 +46,19 @@ class _Broker:
         return response.payload
 
     async def receive(self) -> NoReturn:
+        """Pass each response to its caller. End the process when the broker closes the pipe."""
         with suppress(trio.BrokenResourceError):
             while True:
                 response = await self._pipe.receive()
                 self._waiting.pop(response.number).send_nowait(response)
-        os._exit(0)  # a thread may be in a long upload
+        os._exit(0)  # does not wait for threads, one of which may be in a long upload
 
 
 async def run_child(work: Callable[[Cluster, Pipe, bytearray], Awaitable[None]]) -> None:
-    """Run `work` with the broker's first frame, and send its error, or an empty one, as the last frame."""
+    """Run `work` with the arguments in the broker's first frame.
+
+    The last frame that the child sends is always marked as an error. Its text is empty if `work` succeeded.
+    """
     pipe = Pipe(trio.SocketStream(trio.socket.from_stdlib_socket(socket.socket(fileno=0))))
     with suppress(trio.BrokenResourceError):
         arguments = (await pipe.receive()).payload
@@ -64,13 +71,13 @@ async def run_child(work: Callable[[Cluster, Pipe, bytearray], Awaitable[None]])
             except PlaitError as error:
                 failure = error.message
             with suppress(trio.BrokenResourceError):
-                await pipe.send(NO_REQUEST, True, failure.encode(errors="replace"))
+                await pipe.send(NO_REQUEST, is_error=True, payload=failure.encode(errors="replace"))
 
 
 async def _archive(cluster: Cluster, pipe: Pipe, arguments: bytearray) -> None:
     async def report_busy(is_busy: bool) -> None:
         with suppress(trio.BrokenResourceError):
-            await pipe.send(NO_REQUEST, False, msgpack.encode(is_busy))
+            await pipe.send(NO_REQUEST, is_error=False, payload=msgpack.encode(is_busy))
 
     settings = msgpack.decode(arguments, type=ArchiveSettings)
     archiver = Archiver(cluster, Store(settings.url), settings, Random())

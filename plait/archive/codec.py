@@ -1,4 +1,10 @@
-"""Compresses, encrypts and verifies an archive's blobs and checkpoints."""
+"""Compresses, encrypts and verifies an archive's blobs and checkpoints.
+
+A *checkpoint* is one numbered, incremental backup in an archive. A *pack* is a stored object that holds many
+compressed *blobs*.
+
+A stored checkpoint consists of MAGIC, a format byte, the key's id, the encoded body, and a digest of all that.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +40,10 @@ def checksum_of(data: bytes | memoryview) -> bytes:
 
 
 class Codec:
-    """Encrypts only with a key. Decoding is thread-safe, and raises ValueError for changed data."""
+    """Compresses data, and also encrypts it if `key` is not empty.
+
+    Decoding is thread-safe, and raises ValueError for corrupt data.
+    """
 
     def __init__(self, key: bytes) -> None:
         self._key = key
@@ -53,6 +62,7 @@ class Codec:
 
     def decode_blob(self, blob: Blob, stored: memoryview) -> bytes:
         data = self._decode(blob.pack, stored, blob.size_bytes)
+        # A blob does not record which of the two hashes its writer chose.
         if blob.digest != checksum_of(data) and blob.digest != digest_of(data):
             raise ValueError("wrong digest")
         return data
@@ -102,9 +112,9 @@ class Codec:
             if size_bytes is not None and size_bytes != zstandard.frame_content_size(data):
                 raise ValueError("wrong size")
             return zstandard.decompress(data)
-        except Exception as error:  # each library has its own class
+        except Exception as error:  # each library has its own exception class
             raise ValueError from error
 
     def _key_of(self, name: str) -> bytes:
-        """Each object has its own key, so that random nonces stay safe and objects cannot be swapped."""
+        """Derive an object's own key, so that random nonces stay safe and objects cannot be swapped."""
         return hmac.digest(self._key, name.encode(), "sha256")

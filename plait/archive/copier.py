@@ -1,7 +1,12 @@
-"""Copies what has changed in the cluster to packs, and keeps the index of the next checkpoint.
+"""Copies what has changed in the cluster to the archive, and builds the index of the next checkpoint.
 
-Within one history, an offset's record never changes. The copier therefore reads only the live offsets that no
-extent covers. To replace a damaged or mostly dead pack, it forgets that pack's blobs, and so copies them again.
+The record at an offset never changes, so the copier reads only the *live* offsets (not yet consumed or deleted)
+that no extent covers. To replace a damaged or mostly unused pack, it forgets that pack's blobs, and so copies them
+again.
+
+A *cut* is a consistent snapshot of the whole cluster, with one *part* per Raft group. A *pack* is a stored object
+that holds many compressed *blobs*. An *extent* is a blob with the messages of one range of offsets. A checkpoint's
+*index* says which blobs hold each Raft group.
 """
 
 from __future__ import annotations
@@ -23,7 +28,7 @@ from plait.backup_protocol.tiers import Extent
 
 PARTS_IN_FLIGHT = 4
 SPARSE_FACTOR = 6
-"""A pack or extent is rewritten once this many times its live share fits in it. That adds at most a fifth."""
+"""A pack or extent is rewritten once less than a sixth of it is live, which adds at most a fifth to uploads."""
 SMALL_EXTENTS_MAX = 64
 """A run of this many small extents is copied again in full pages, which bounds the index of a slow partition."""
 NO_VERSION = -1
@@ -45,7 +50,7 @@ class Copier:
 
     @property
     def definitions_version(self) -> int:
-        """The version of the definitions that need not be read again."""
+        """The version of the cluster's definitions that `index` has in full, or NO_VERSION."""
         if DEFINITIONS_GROUP in self._incomplete or DEFINITIONS_GROUP not in self.index:
             return NO_VERSION
         return self.index[DEFINITIONS_GROUP].part.version
@@ -69,9 +74,10 @@ class Copier:
                 self._incomplete.add(group)
 
     async def copy(self, cut: Cut, previous: Index, serves_nodes: bool) -> None:
-        """Make `index` that of the cut. An omitted partition keeps its part from the `previous` checkpoint.
+        """Update `index` to match the cut. An unavailable partition keeps its entry in the `previous` index.
 
-        An archive that `serves_nodes` has their tiered records already. Any other gets a copy of those too.
+        `serves_nodes` says that the nodes use this archive for tiered storage, so it already has the records that
+        they have offloaded (each partition's *tier*). Any other archive gets a copy of those records too.
         """
         parts = cut.parts
         if not serves_nodes:
@@ -95,12 +101,17 @@ class Copier:
         return not part.has_same_state(saved.part) or part.local_retention != saved.part.local_retention
 
     async def _copy_part(self, cut: Cut, part: Part, serves_nodes: bool) -> None:
-        before = self.index.get(part.group) or SavedPart(part, 0, 0, [], [])
+        """Copy a Raft group's new state chunks and messages, and update its entry in the index."""
+        before = self.index.get(part.group) or SavedPart(part, count=0, end=0, state=[], extents=[])
         stored = {blob.digest: blob for blob in before.state}
         state = []
         async for chunk in state_chunks(self._cluster, cut, part):
-            state.append(stored.get(digest_of(chunk.data)) or await self._packs.add(chunk.data))
+            blob = stored.get(digest_of(chunk.data))
+            if blob is None:
+                blob = await self._packs.add(chunk.data)
+            state.append(blob)
 
+        # There is at least one chunk, and each has the offsets and the tier of the whole partition.
         start = chunk.start
         if serves_nodes:
             start = max(start, chunk.tier.end)
@@ -116,6 +127,7 @@ class Copier:
             extents.sort(key=lambda extent: extent.first)
             self.index[part.group] = replace(before, state=state, extents=extents)
 
+        # Keep a pending offer to offload records for as long as the partition can accept it.
         offer = before.offer
         if offer is not None and offer.version != chunk.tier.version:
             offer = None  # the partition has accepted it, or can no longer do so
@@ -129,11 +141,12 @@ class Copier:
     ) -> list[Extent]:
         """Return the extents that are still needed, and not worth copying again."""
         extents = [extent for extent in extents if extent.end > start]
-        if part.local_retention:
+        if part.local_retention:  # a tiered topic, whose records must be in packs meant for tiered storage
             extents = [extent for extent in extents if is_tier_pack(extent.blob.pack)]
         small = small_tail(extents)
         if len(small) >= SMALL_EXTENTS_MAX:
-            extents = extents[: len(extents) - len(worth_merging(small))]
+            kept_count = len(extents) - len(worth_merging(small))
+            extents = extents[:kept_count]
         live_counts = await self._count_live(cut, part, chunk, [(extent.first, extent.end) for extent in extents])
         return [
             extent
@@ -142,9 +155,9 @@ class Copier:
         ]
 
     async def _copy_range(self, cut: Cut, part: Part, offsets: OffsetRange, extents: list[Extent]) -> None:
-        """Append an extent for each page."""
+        """Copy a range of offsets page by page, and append an extent for each page to `extents`."""
         first, end = offsets
-        is_busy = False
+        is_busy = False  # whether the partition has enough new data to get packs of its own
         async for page in batch_pages(self._cluster, cut, part, first, end):
             batches = count_batches(page.data)
             if page.end < end and len(page.data) > PAGE_BYTES // 2:
@@ -156,7 +169,8 @@ class Copier:
             else:
                 kind = shared_packs(len(page.data), batches)
             blob = await self._packs.add(page.data, kind)
-            extents.append(Extent(first, page.end, page.records, blob, *page.latest, batches=batches))
+            stored_ms, timestamp_ms, last_id = page.latest
+            extents.append(Extent(first, page.end, page.records, blob, stored_ms, timestamp_ms, last_id, batches))
             first = page.end
         self._packs.close(own_packs(part.group))
 
@@ -167,8 +181,10 @@ class Copier:
             return [max(0, end - max(first, chunk.start)) for first, end in ranges]
         counts = []
         for position in range(0, len(ranges), RANGES_MAX):
-            some = await self._cluster.run(CountRecords(cut.id, part, ranges[position : position + RANGES_MAX]))
-            counts += some
+            batch_counts = await self._cluster.run(
+                CountRecords(cut.id, part, ranges[position : position + RANGES_MAX])
+            )
+            counts += batch_counts
         return counts
 
 

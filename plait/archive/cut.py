@@ -1,4 +1,4 @@
-"""Takes a consistent cut of a cluster, and reads its parts."""
+"""Takes a *cut*, a consistent snapshot of a whole cluster, and reads its *parts*, one per Raft group."""
 
 from __future__ import annotations
 
@@ -24,21 +24,25 @@ from plait.backup_protocol.operations import (
 )
 from plait.wire.errors import PlaitError, Unavailable
 
-KEEP_S = CUT_IDLE_MS / 4_000
+KEEP_S = CUT_IDLE_MS / 1_000 / 4
+"""The interval of the heartbeats that keep a cut: a quarter of its idle timeout."""
 RELEASE_S = 2
 OFFSETS_TOPIC = "plait.subscriptions"
 
 
 @asynccontextmanager
 async def open_cut(cluster: Cluster, skip_unavailable: bool, known_version: int = -1) -> AsyncIterator[Cut]:
-    """The nodes keep the cut's messages on disk until the block ends."""
+    """Take a cut, whose messages the nodes keep on disk until the block ends.
+
+    `known_version` is the version of the cluster's definitions that the caller already has, or -1.
+    """
     cut = await cluster.run(TakeCut(known_version))
 
     async def keep() -> None:
         while True:
             await trio.sleep(KEEP_S)
-            with suppress(PlaitError):  # a read reports a lost cut
-                await cluster.run(KeepCut(cut.id, True))
+            with suppress(PlaitError):  # if the cut is lost, the next read fails
+                await cluster.run(KeepCut(cut.id, keeps=True))
 
     try:
         check_omitted(cut.omitted, skip_unavailable)
@@ -48,7 +52,7 @@ async def open_cut(cluster: Cluster, skip_unavailable: bool, known_version: int 
             nursery.cancel_scope.cancel()
     finally:
         with trio.move_on_after(RELEASE_S, shield=True), suppress(PlaitError):
-            await cluster.run(KeepCut(cut.id, False))
+            await cluster.run(KeepCut(cut.id, keeps=False))
 
 
 def check_omitted(omitted: list[Omitted], skip_unavailable: bool) -> None:
@@ -63,7 +67,7 @@ def check_omitted(omitted: list[Omitted], skip_unavailable: bool) -> None:
 
 
 async def state_chunks(cluster: Cluster, cut: Cut, part: Part) -> AsyncIterator[StateChunk]:
-    """Yield at least one chunk."""
+    """Yield a part's state in chunks. Even an empty state has one."""
     position = 0
     while True:
         chunk = await cluster.run(ReadState(cut.id, part, position))

@@ -1,4 +1,8 @@
-"""What the archiver has learned about the stored objects. The upkeep adds to it, and the writer acts on it."""
+"""What the archiver has learned about the stored objects.
+
+The background checks (`upkeep`) add to it, and the writer of the next checkpoint acts on it. A *pack* is a stored
+object with many blobs of data. A *tier pack* holds records of topics with tiered storage.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +17,7 @@ class Findings(Struct):
     pack_bytes: dict[str, int] = {}
     """The sizes of the untiered packs in use, as far as they are known."""
     sparse_tier_packs: set[str] = set()
-    """Shared tier packs that are still needed, but mostly dead."""
+    """Tier packs that several partitions share, and of which less than half is still needed."""
     scrubbed: str = ""
     """The last object whose contents were checked."""
     oldest_kept: int = 0

@@ -1,4 +1,10 @@
-"""The records and object names of an archive: backup formats 2 and 3 (docs/reference/backup-format.md)."""
+"""The records and object names of an archive: backup formats 2 and 3 (docs/reference/backup-format.md).
+
+A *checkpoint* is one numbered, incremental backup in an archive. A *pack* is a stored object that holds many
+compressed *blobs*. An *extent* is a blob with the messages of one range of offsets. A partition's *tier* is its
+old records, which only the archive has. It is divided into *spans*, and each span has a stored *list* of its
+extents. An *offer* proposes new or replacement spans to a partition.
+"""
 
 from __future__ import annotations
 
@@ -21,18 +27,20 @@ HOLDS = "holds"
 NUMBER_DIGITS = 10
 DEFINITIONS_GROUP = 0
 TIER_MARK = "-g"
-"""In the name of a pack that may have the only copy of a tiered record. The owner's Raft group follows it."""
+"""Marks the name of a *tier pack*, which may have the only copy of a record. A Raft group's id follows it."""
 SHARED_TIER_SUFFIX = f"{TIER_MARK}0"
 """Ends the name of a tier pack that several partitions share."""
 _PACK_NAME = re.compile(rf"([0-9]{{{NUMBER_DIGITS}}})-[0-9a-f]{{16}}")
 
 
 class SavedPart(Struct, array_like=True, frozen=True, gc=False):
-    """Where a checkpoint has one Raft group."""
+    """The blobs that hold one Raft group's state and messages in a checkpoint."""
 
     part: Part
     count: int
+    """The number of the group's messages, committed offsets or Redis strings."""
     end: int
+    """The offset after its last message."""
     state: list[Blob]
     extents: list[Extent]
     tier: Tier = NO_TIER
@@ -40,7 +48,7 @@ class SavedPart(Struct, array_like=True, frozen=True, gc=False):
     has_tier_copy: bool = False
     """Whether `extents` cover the tier too, because the nodes use another archive."""
     offer: Offer | None = None
-    """Every checkpoint keeps it while the partition could accept it, so that its packs are not deleted."""
+    """A pending offer. Checkpoints repeat it while the partition could accept it, which protects its packs."""
 
     @property
     def spans(self) -> tuple[Span, ...]:
@@ -52,14 +60,14 @@ class SavedPart(Struct, array_like=True, frozen=True, gc=False):
         return self.offer.spans if self.offer else ()
 
     def blobs(self) -> Iterator[Blob]:
-        """Yield the blobs that it names directly. Those of spans are in the spans' lists."""
+        """Yield the blobs of the state and of `extents`, but not those of the tier."""
         yield from self.state
         for extent in self.extents:
             yield extent.blob
 
 
 Index = dict[int, SavedPart]
-"""By Raft group."""
+"""A checkpoint's table of contents, by Raft group."""
 
 
 def blobs_of(index: Index) -> Iterator[Blob]:
@@ -71,8 +79,9 @@ class Delta(Struct, array_like=True):
     """A change of an index."""
 
     removed: list[int]
+    """The Raft groups that are gone."""
     changed: list[tuple[SavedPart, list[int]]]
-    """Each part with only its new extents, and the `first` of each extent that it has lost."""
+    """For each changed group: its entry with only the new extents, and the first offsets of those removed."""
 
     @classmethod
     def between(cls, old: Index, new: Index) -> Delta:
@@ -81,9 +90,9 @@ class Delta(Struct, array_like=True):
             before = old.get(group)
             if before is saved:
                 continue
-            had = set(before.extents if before else ())
-            added = [extent for extent in saved.extents if extent not in had]
-            lost = sorted(extent.first for extent in had.difference(saved.extents))
+            old_extents = set(before.extents if before else ())
+            added = [extent for extent in saved.extents if extent not in old_extents]
+            lost = sorted(extent.first for extent in old_extents.difference(saved.extents))
             changed.append((replace(saved, extents=added), lost))
         return cls(sorted(old.keys() - new.keys()), changed)
 
@@ -92,9 +101,9 @@ class Delta(Struct, array_like=True):
             del index[group]
         for saved, lost_firsts in self.changed:
             group = saved.part.group
-            had = index[group].extents if group in index else []
+            old_extents = index[group].extents if group in index else []
             lost = set(lost_firsts)
-            extents = [extent for extent in had if extent.first not in lost] + saved.extents
+            extents = [extent for extent in old_extents if extent.first not in lost] + saved.extents
             extents.sort(key=lambda extent: extent.first)
             index[group] = replace(saved, extents=extents)
 
@@ -112,22 +121,22 @@ class Checkpoint(Struct, frozen=True):
     cluster_id: str
     plait_version: str
     series: int
-    """The last checkpoint that reused nothing. Offsets and ids are comparable only within a series."""
+    """The number of the latest full copy. Offsets and ids are comparable only if this is equal."""
     reported: int
-    """See `Cut.checkpoints`."""
+    """How many checkpoints had been reported to the cluster. A lower count later reveals rolled-back disks."""
     interval_ms: int
     pause_ms: float
     messages: int
     stored_bytes: int
-    """Of all blobs that it needs."""
+    """The stored size of all blobs that this checkpoint needs."""
     uploaded_bytes: int
     omitted: list[Omitted]
     deltas: list[Blob]
     """Applied in order, they give its index."""
     lent: dict[int, int] = {}
-    """Part of version 0.3's deletion rule. Format 2 passes it on, for a rollback."""
+    """Only version 0.3 reads this, to decide on deletions. Format 2 copies it, to allow a downgrade."""
     archive_id: str = ""
-    """Random, and the same in all checkpoints of a history. The three ids are empty in format 2."""
+    """A random id that changes only with `--take-over`. This and the next two ids are empty in format 2."""
     id: str = ""
     parent_id: str = ""
     """The id of the previous checkpoint."""
@@ -138,7 +147,7 @@ class Checkpoint(Struct, frozen=True):
     anchors: list[int] = []
     """The checkpoints that may use old packs which the previous one did not use (upkeep/deletion.py)."""
     packs: list[UploadedPack] = []
-    """The packs with its number."""
+    """The packs that were uploaded for this checkpoint."""
     damage: dict[str, str] = {}
     """Some objects that were known to be damaged, each with its problem."""
     scrubbed: str = ""
@@ -164,7 +173,7 @@ def is_checkpoint_name(name: str) -> bool:
 
 
 def is_pack_name(name: str) -> bool:
-    """Also true for what a killed upload has left of a pack."""
+    """Return whether a name is that of a pack, or of the temporary file of a pack's interrupted upload."""
     return _PACK_NAME.match(name) is not None
 
 

@@ -4,6 +4,13 @@ A copy of a cluster's disks has the same cluster id and the same offsets, and so
 to an empty mount point, or to an old copy of the archive. So each checkpoint gets a random id, which the writer
 *claims* in the catalogue after the cut and before it stores the checkpoint. A catalogue that knows the id belongs
 to a cluster that once had exactly that checkpoint's state. cluster/catalogue/archive_histories.py has the rules.
+
+A checkpoint's *parent* is the one before it. With a *take-over*, the operator lets this cluster begin a new
+history in the archive.
+
+A *cut* is a consistent snapshot of the whole cluster, with one *part* per Raft group. The *catalogue* is the
+cluster's replicated metadata. A partition's *tier* is its old records, which only the archive has. It is divided
+into *spans*, and each span has a stored *list* of its extents.
 """
 
 from __future__ import annotations
@@ -73,9 +80,17 @@ class History:
         return None
 
     def may_reuse_parent(self, cut: Cut) -> bool:
-        """Return False if the parent has no id, and the cluster never heard of it either."""
+        """Return whether the next checkpoint may build on the parent's data.
+
+        `admit` checks a parent that has an id. One from version 0.3 has none, and must have been reported to this
+        cluster.
+        """
         parent = self.parent
-        if parent is None or parent.id or self._is_admitted or cut.archives is None:
+        if parent is None or self._is_admitted:
+            return True
+        if parent.id:
+            return True
+        if cut.archives is None:  # a node of version 0.3 sends no reports
             return True
         reported = [(report.checkpoint, report.time_ms) for report in cut.archives.reports]
         return (parent.number, parent.time_ms) in reported
@@ -103,7 +118,8 @@ class History:
             claim = self._new_claim(cut)
             await self._ask(ClaimCheckpoint(claim))
             self.claim = claim
-        if is_first and self._settings.is_node:  # only now, so that an empty mount point stays empty
+        # A node's archiver tests the store last, so that a refused one writes nothing into an empty mount point.
+        if is_first and self._settings.is_node:
             await self._probe(ask_node=False)
         self._is_admitted = True
 
@@ -115,14 +131,14 @@ class History:
         if data is None:
             raise await self._refusal(lacks_checkpoint(self._settings.url, self._last_number))
         with suppress(ValueError):  # the upkeep reports damage
-            found = self._archive.codec.decode_checkpoint(self._archive.url, self._last_number, data)
-            if self.parent is not None and found != self.parent:
+            stored = self._archive.codec.decode_checkpoint(self._archive.url, self._last_number, data)
+            if self.parent is not None and stored != self.parent:
                 raise await self._refusal(written_by_another(self._settings.url, self._last_number))
 
     async def append(self, checkpoint: Checkpoint, encoded: bytes, damaged_objects: int) -> None:
         """Store the next checkpoint, and make it the last one of the history. Safe to repeat."""
         assert checkpoint.number == self._last_number + 1
-        if self.claim is not None:  # again, because copying can take hours
+        if self.claim is not None:  # renew the claim, because copying can take hours
             await self._ask(ClaimCheckpoint(replace(self.claim, earlier_claim=self.claim.checkpoint_id)))
         await self.check_place()
         if not await self._archive.store.create(self._archive.path_of(numbered(checkpoint.number)), encoded):
@@ -158,11 +174,11 @@ class History:
         return f"{self._random.getrandbits(96):024x}"
 
     def _rollback_problem(self, cut: Cut, index: Index) -> str:
-        """Look for a sign that the cluster is older than the archive. This also works without ids."""
+        """Return an error message if the cluster is older than the archive, or "". This works without ids too."""
         if self.last is None:
             return ""
         if self.last.id:
-            is_older = not cut.has_histories
+            is_older = not cut.has_histories  # only a rollback takes a cluster back to before it had ids
         else:
             is_older = cut.checkpoints < self.last.reported
         for part in cut.parts:
@@ -172,7 +188,7 @@ class History:
         return written_by_another(self._settings.url, self.last.number) if is_older else ""
 
     def _report_problem(self, cut: Cut) -> str:
-        """For a place without ids, look for a report that the nodes have written a later checkpoint to it."""
+        """Return an error message if an archive without ids lacks a checkpoint that the nodes reported, or ""."""
         has_ids = self.last is not None and bool(self.last.id)
         if has_ids or not self.serves_nodes or cut.archives is None:
             return ""
@@ -200,13 +216,19 @@ class History:
             )
 
     async def _tier_problem(self, cut: Cut) -> str:
+        """Return an error message about the first topic whose latest tiered records are unreadable, or ""."""
         topics = await self._newest_lists(cut)
-        for blob, error in (await self._archive.verify(topics)).items():
-            return f"{self._settings.url} lacks the tiered records of {topics[blob]!r}: {error.finding}"
-        return ""
+        damage = await self._archive.verify(topics)
+        if not damage:
+            return ""
+        blob, error = next(iter(damage.items()))
+        return f"{self._settings.url} lacks the tiered records of {topics[blob]!r}: {error.finding}"
 
     async def _hold_tiers(self, cut: Cut) -> None:
-        """A list is written after the packs that it names, so the newest list bounds them all."""
+        """Store a hold, so that the cluster that owns the archive does not delete this one's tiered records.
+
+        A list is written after the objects that it names, so a hold up to the newest list covers them all.
+        """
         with suppress(PlaitError):  # the refusal matters more, and the next attempt repeats this
             numbers = [number_of(blob.pack) for blob in await self._newest_lists(cut)]
             if cut.omitted:  # the tier of an unavailable partition is unknown
@@ -227,6 +249,7 @@ class History:
         return topics
 
     def _is_known_to_serve_nodes(self, cut: Cut) -> bool:
+        """Return whether the catalogue shows that the nodes already use this archive at their current URL."""
         if self.last is None or cut.archives is None:
             return False
         reports = [
@@ -239,7 +262,11 @@ class History:
         return not cut.archives.nodes_archive_id and reports[0].time_ms == self.last.time_ms
 
     async def _probe(self, ask_node: bool) -> bool:
-        """Check the store with a new object. Return whether a node finds that object in its own archive."""
+        """Test the store's conditional writes with a temporary object.
+
+        Return True if `ask_node` is set and a node can read that object, which proves that it uses the same
+        archive.
+        """
         archive = self._archive
         name = new_pack_name(self._last_number + 1, self._random)
         stored = archive.codec.encode(name, PROBE)
@@ -247,11 +274,22 @@ class History:
             await archive.store.check_conditional_writes(archive.path_of(name), stored)
             if not ask_node:
                 return False
-            blob = Blob(name, 0, len(stored), len(PROBE), digest_of(PROBE))
-            span = Span(0, 0, archive.cluster_id, blob, 0, 0, 0, 0, b"")
+            blob = Blob(name, start=0, stored_bytes=len(stored), size_bytes=len(PROBE), digest=digest_of(PROBE))
+            # A node can only be asked to read a span, so wrap the blob in an empty one.
+            span = Span(
+                first=0,
+                end=0,
+                cluster_id=archive.cluster_id,
+                blob=blob,
+                stored_ms=0,
+                timestamp_ms=0,
+                stored_bytes=0,
+                largest_bytes=0,
+                last_id=b"",
+            )
             return not await self._cluster.run(FindUnreadable(span, on_all_nodes=False))
         finally:
-            with suppress(StoreFailed):  # it then expires like a pack
+            with suppress(StoreFailed):  # the upkeep deletes a leftover probe later
                 await archive.store.delete(archive.path_of(name))
 
     async def _ask(self, operation: Operation[None]) -> None:
@@ -261,7 +299,10 @@ class History:
             raise await self._refusal(error.message) from None
 
     async def _refusal(self, problem: str) -> WrongHistory | Fenced:
-        """A writer that was merely overtaken looks like one with an old copy of the archive."""
+        """Return the error to raise for a problem.
+
+        If the store has a later checkpoint, another writer has merely overtaken this one, and the error is Fenced.
+        """
         if self._names_another_history(problem):
             return WrongHistory(problem)
         if await self._archive.first_number(after=self._last_number):

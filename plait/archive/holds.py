@@ -1,8 +1,9 @@
-"""Lets a refused cluster keep its tiered records in an archive that another history continues.
+"""Holds: small objects that forbid the deletion of tiered records which another copy of the cluster still reads.
 
-Whichever of two copies of a cluster writes first owns the archive, and that may be the wrong one. It would merge
-or delete its topics, and in time the packs that the real cluster still reads. So a refused archiver stores a hold
-at each attempt. A hold lasts as long as the checkpoint that it names is kept.
+If a cluster's disks are copied, two clusters use one archive. The first to write owns it, and the other's archiver
+is refused. The owner may be the copy, which would in time delete the objects (*tier packs*) with the real
+cluster's offloaded records. So a refused archiver stores a hold at each attempt. A hold lasts as long as the
+checkpoint that it names is kept.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ CONTENTS = b"hold"
 
 class Hold(Struct, frozen=True):
     checkpoint: int
-    """The archive's last one when the hold was stored."""
+    """The number of the archive's last checkpoint when the hold was stored."""
     packs_up_to: int
     """No tier pack up to this number may be deleted."""
 
@@ -33,6 +34,7 @@ async def store_hold(archive: Archive, hold: Hold) -> None:
 async def prune_holds(archive: Archive, oldest_kept: int) -> list[Hold]:
     """Delete the holds that have expired or were renewed, and return the others."""
     holds = await _list_holds(archive)
+    # Of several holds on the same packs, the newest comes last and replaces the others.
     latest = {hold.packs_up_to: hold for hold in holds if hold.checkpoint >= oldest_kept}
     kept = list(latest.values())
     await archive.store.delete_many(hold.path_in(archive) for hold in holds if hold not in kept)

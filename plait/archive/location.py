@@ -24,7 +24,7 @@ ONE_WORD_VARIABLES = {
 
 
 def is_url(text: str) -> bool:
-    """A URL that lacks a slash counts too, or the backup would go to a local directory."""
+    """Return whether text is meant as a URL. A mistyped `s3:/bucket` must not become a local directory."""
     return "://" in text or any(text.lower().startswith(f"{scheme}:") for scheme in SCHEMES)
 
 
@@ -95,7 +95,11 @@ def read_key(path: str | None) -> bytes:
 
 
 def _secret_in(data: bytes) -> bytes:
-    """An editor may change a text's encoding and the white space around it. Other files count byte for byte."""
+    """Return the secret in a key file.
+
+    ASCII text is decoded and stripped, because an editor may change its encoding or add a newline. Any other file
+    is used byte for byte.
+    """
     is_utf_16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     try:
         text = data.decode("utf-16" if is_utf_16 else "utf-8-sig")

@@ -1,4 +1,8 @@
-"""Collects blobs into packs, and uploads them."""
+"""Collects blobs into packs, and uploads them.
+
+A *pack* is one stored object, and a *blob* is a compressed piece of it. An *extent* is a blob with the messages of
+one range of offsets. It is *tiered* if its topic uses tiered storage, so that the nodes will drop their copy.
+"""
 
 from __future__ import annotations
 
@@ -59,6 +63,7 @@ class PackWriter:
         self._lock = trio.Lock()
         self._open: dict[PackKind, _OpenPack] = {}
         self._closed: dict[str, bytes] = {}
+        """The contents of the finished packs that await their upload, by name."""
         self.number = number
         """The number of the checkpoint that is being written."""
         self.uploaded: list[UploadedPack] = []
@@ -71,6 +76,7 @@ class PackWriter:
         self.uploaded = []
 
     async def add(self, data: bytes, kind: PackKind = UNTIERED) -> Blob:
+        """Append data to the open pack of its kind, and return where it will be stored."""
         if sum(map(len, self._closed.values())) >= PACK_BYTES:
             await self._upload_closed()
         if kind not in self._open:
@@ -78,6 +84,7 @@ class PackWriter:
             self._open[kind] = _OpenPack(name, bytearray())
         pack = self._open[kind]
         stored = self._archive.codec.encode(pack.name, data)
+        # Tiered data is never deduplicated by its digest, so the faster hash is enough.
         digest = checksum_of(data) if is_tier_pack(pack.name) else digest_of(data)
         blob = Blob(pack.name, len(pack.data), len(stored), len(data), digest)
         pack.data += stored

@@ -10,8 +10,9 @@ import trio
 from plait.wire import Buffer
 
 NO_REQUEST = 0
-"""The number of the child's arguments, of its reports, and of its last frame."""
+"""The `number` of a frame that is neither request nor response: the child's arguments, reports and outcome."""
 _HEAD = Struct("<Q?I")
+"""A frame's number, its error flag and the size of its payload."""
 
 
 class Frame(NamedTuple):

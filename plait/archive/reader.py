@@ -1,4 +1,8 @@
-"""Finds and reads the checkpoints and blobs of one cluster in a store. Everything that is read is verified."""
+"""Finds and reads the checkpoints and blobs of one cluster in a store. Everything that is read is verified.
+
+A *checkpoint* is one numbered, incremental backup in an archive. A *pack* is a stored object that holds many
+compressed *blobs*.
+"""
 
 from __future__ import annotations
 
@@ -78,7 +82,7 @@ class Archive:
             cursor = max(names)
 
     async def numbers(self) -> list[int]:
-        """List every checkpoint, which no routine step may do."""
+        """List every checkpoint. The cost grows with the archive, so periodic work must not call this."""
         numbers, has_more = await self.number_page(0)
         while has_more:
             more, has_more = await self.number_page(numbers[-1])
@@ -91,7 +95,11 @@ class Archive:
         return numbers[0] if numbers else 0
 
     async def last_number(self, after: int = 0) -> int:
-        """Return the highest checkpoint number above `after`, or 0. Stores list only forward, so this bisects."""
+        """Return the highest checkpoint number above `after`, or 0.
+
+        Stores list only forward. So this jumps ahead in growing strides until a listing is empty, and then
+        bisects.
+        """
         highest_seen = 0
         upper_bound = None
         stride = PAGE_NAMES
@@ -101,7 +109,9 @@ class Archive:
                 highest_seen = numbers[-1]
                 if not has_more:
                     return highest_seen
-            elif highest_seen in (0, after):
+            elif highest_seen == 0:  # even the first listing is empty
+                return 0
+            elif highest_seen == after:  # the last full page ended with the last checkpoint
                 return highest_seen
             else:
                 upper_bound = after
@@ -135,6 +145,7 @@ class Archive:
         return await checkpoint_at(self, last, time_ms)
 
     async def index(self, checkpoint: Checkpoint) -> Index:
+        """Return a checkpoint's table of contents, which is stored as a series of changes."""
         index: Index = {}
         for data in await self.read_many(checkpoint.deltas):
             msgpack.decode(data, type=Delta).apply(index)
@@ -143,7 +154,7 @@ class Archive:
     # Blobs
 
     async def extents(self, span: Span, start: int) -> list[Extent]:
-        """Return a span's extents that end after the offset `start`."""
+        """Return the blobs of a range of tiered records, as far as they end after the offset `start`."""
         listed = decode_extents(await self.of_cluster(span.cluster_id).read(span.blob))
         return [extent for extent in listed if extent.end > start]
 
@@ -152,9 +163,18 @@ class Archive:
         return data
 
     async def read_many(self, blobs: Sequence[Blob]) -> list[bytes]:
-        outcomes: dict[Blob, ReadOutcome] = {}
-        await self.read_each(blobs, outcomes.__setitem__)
+        outcomes = await self.try_read_many(blobs)
         return [_undamaged(outcomes[blob]) for blob in blobs]
+
+    async def try_read_many(self, blobs: Iterable[Blob]) -> dict[Blob, ReadOutcome]:
+        """Return each blob's data, or the error that describes its damage."""
+        outcomes = {}
+
+        def collect(blob: Blob, outcome: ReadOutcome) -> None:
+            outcomes[blob] = outcome
+
+        await self.read_each(blobs, collect)
+        return outcomes
 
     async def read_run(self, blobs: Sequence[Blob]) -> list[bytes]:
         """Read ascending blobs of one pack with one request."""
@@ -206,15 +226,21 @@ class Archive:
     # Sizes
 
     async def pack_sizes(self, packs: Iterable[str], pages_max: float = LOOKUP_PAGES) -> dict[str, int | None]:
-        """Look up packs in the pages of the listing that have them, the oldest first. A missing one gets None."""
+        """Return the sizes of packs from the store's listing, with None for a missing pack.
+
+        This begins with the oldest pack, and leaves out those that `pages_max` requests do not reach.
+        """
         wanted = deque(sorted(set(packs)))
         sizes = {}
         pages = 0
         cursor = ""
         while wanted and pages < pages_max:
-            page = await self.store.page(self.packs, max(cursor, wanted[0][:-1]))
+            # A listing starts after the given name, and a name without its last character sorts just before it.
+            just_before_next = wanted[0][:-1]
+            page = await self.store.page(self.packs, max(cursor, just_before_next))
             pages += 1
-            cursor = max(page) if len(page) == PAGE_NAMES else wanted[-1]
+            is_last_page = len(page) != PAGE_NAMES
+            cursor = wanted[-1] if is_last_page else max(page)
             while wanted and wanted[0] <= cursor:
                 pack = wanted.popleft()
                 sizes[pack] = page.get(pack)
@@ -235,7 +261,7 @@ def size_problem(size_bytes: int | None, needed_bytes: int) -> str:
 
 
 def size_problems(blobs: Iterable[Blob], sizes: Mapping[str, int | None]) -> dict[str, str]:
-    """Judge the packs of the blobs, as far as `sizes` has them."""
+    """Return MISSING or TRUNCATED for each pack that `sizes` shows to lack one of the blobs."""
     problems = {}
     for blob in blobs:
         if blob.pack in sizes:
@@ -252,6 +278,7 @@ def _undamaged(outcome: ReadOutcome) -> bytes:
 
 
 def _runs(blobs: Iterable[Blob]) -> list[list[Blob]]:
+    """Group blobs into runs of neighbours in a pack, each of which one request can read."""
     runs: list[list[Blob]] = []
     decoded_bytes = 0
     for blob in sorted(set(blobs), key=lambda blob: (blob.pack, blob.start)):
@@ -270,7 +297,7 @@ def _continues(run: list[Blob], blob: Blob) -> bool:
 
 
 class StoredBlobs:
-    """The `ObjectStore` of a node's `Environment`."""
+    """Reads tiered records for a node. It implements the `ObjectStore` of the node's `Environment`."""
 
     def __init__(self, url: str, key: bytes, open_store: Callable[[str], Store] = Store) -> None:
         self.url = url
@@ -287,7 +314,7 @@ class StoredBlobs:
 
 
 async def archives_in(store: Store, key: bytes) -> list[Archive]:
-    """Return the archive of each cluster that has a checkpoint in a store, and at least one."""
+    """Return the archive of each cluster that has a checkpoint in a store. Raises BackupInvalid if none has."""
     folders = sorted(set(await store.folders()) - {"lost+found"})
     if CHECKPOINTS in folders:  # the URL ends with the cluster's id
         folders = [""]

@@ -1,7 +1,9 @@
 """Copies an archive to another place, for `plait backup --copy-to`.
 
-The copy only ever adds objects, and adds a checkpoint after its packs. An archiver refuses a place that lacks the
+The copy only ever adds objects, and adds a checkpoint after its data. An archiver refuses a place that lacks the
 cluster's last checkpoint, so it continues in the new place only when the copy is complete.
+
+A *checkpoint* is one numbered, incremental backup, and *packs* are the objects with its data.
 """
 
 from __future__ import annotations
@@ -22,21 +24,21 @@ COPIES_IN_FLIGHT = 8
 class Copied(Struct):
     cluster_id: str
     checkpoint: int
-    """The source's last one when the copy began."""
+    """The source's last checkpoint when the copy began."""
     objects: int = 0
     size_bytes: int = 0
 
 
 async def check_destination(source: Archive, destination: Archive) -> None:
     """Raise BackupInvalid unless the destination is empty, or has the same history."""
-    theirs = await destination.last_number()
-    if not theirs:
+    destination_last = await destination.last_number()
+    if not destination_last:
         return
-    ours = await source.last_number()
-    common = min(ours, theirs)
+    source_last = await source.last_number()
+    common = min(source_last, destination_last)
     if await source.has_expired(common) or await destination.has_expired(common):
-        newest = await source.checkpoint(ours)
-        is_same = newest.archive_id == (await destination.checkpoint(theirs)).archive_id
+        newest = await source.checkpoint(source_last)
+        is_same = newest.archive_id == (await destination.checkpoint(destination_last)).archive_id
     else:
         original = await source.checkpoint(common)
         copy = await destination.checkpoint(common)
@@ -57,9 +59,10 @@ async def copy_archive(source: Archive, destination: Archive) -> Copied:
     """Copy the objects that the destination lacks. Archivers may be running in either place."""
     copied = Copied(source.cluster_id, await source.last_number())
     last = numbered(copied.checkpoint)
-    first = numbered(await destination.first_number())  # earlier ones may have expired there
+    # A destination that has caught up may have expired its earlier checkpoints, which must not come back.
+    first = numbered(await destination.first_number())
     if await destination.last_number() < copied.checkpoint:
-        first = ""
+        first = ""  # it is still behind, so copy them all
 
     async def copy(name: str) -> None:
         data = await source.store.read(source.path_of(name))
@@ -74,7 +77,7 @@ async def copy_archive(source: Archive, destination: Archive) -> Copied:
         copied.size_bytes += len(data)
 
     def is_pack(name: str) -> bool:
-        return is_pack_name(name) and "." not in name
+        return is_pack_name(name) and "." not in name  # a dot marks the temporary file of an upload
 
     def is_earlier_checkpoint(name: str) -> bool:
         return is_checkpoint_name(name) and first <= name < last
@@ -85,23 +88,27 @@ async def copy_archive(source: Archive, destination: Archive) -> Copied:
         source.store, source.checkpoints, destination.store, destination.checkpoints, is_earlier_checkpoint
     ):
         await for_each(names, copy, COPIES_IN_FLIGHT)
+    # The last checkpoint comes last, because it lets an archiver continue. `has_expired` means absent here.
     if first <= last and await destination.has_expired(copied.checkpoint):
         await copy(last)
     return copied
 
 
 async def _lacking(
-    source: Store, folder: str, destination: Store, their_folder: str, is_wanted: Callable[[str], bool]
+    source: Store, folder: str, destination: Store, destination_folder: str, is_wanted: Callable[[str], bool]
 ) -> AsyncIterator[list[str]]:
     """Compare two listings page by page. Yield the names that the destination lacks, or has with another size."""
     cursor = ""
     while True:
-        ours = await source.page(folder, cursor)
-        theirs = await destination.page(their_folder, cursor)
-        ends_of_full_pages = [max(page) for page in (ours, theirs) if len(page) == PAGE_NAMES]
-        cursor = min(ends_of_full_pages, default=max(ours, default=""))
+        source_sizes = await source.page(folder, cursor)
+        destination_sizes = await destination.page(destination_folder, cursor)
+        # More names may follow a full page, so the listings are comparable only up to the earlier end of one.
+        ends_of_full_pages = [max(page) for page in (source_sizes, destination_sizes) if len(page) == PAGE_NAMES]
+        cursor = min(ends_of_full_pages) if ends_of_full_pages else max(source_sizes, default="")
         yield [
-            name for name, size in ours.items() if name <= cursor and is_wanted(name) and theirs.get(name) != size
+            name
+            for name, size in source_sizes.items()
+            if name <= cursor and is_wanted(name) and destination_sizes.get(name) != size
         ]
         if not ends_of_full_pages:
             return

@@ -1,4 +1,8 @@
-"""Chooses and joins small extents, so that the number of extents follows the data and not the time."""
+"""Chooses and joins small extents.
+
+An *extent* is a stored blob with the messages of one range of offsets, up to the size of a *page*. A slow
+partition adds a small one at every backup, so without merging their number would grow with time.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +45,8 @@ def worth_merging(run: Sequence[Extent]) -> Sequence[Extent]:
 
 def small_tail(extents: Sequence[Extent]) -> list[Extent]:
     """Return the small extents at the end of a list."""
-    return list(takewhile(is_small, reversed(extents)))[::-1]
+    newest_first = list(takewhile(is_small, reversed(extents)))
+    return list(reversed(newest_first))
 
 
 def count_batches(data: bytes) -> int:

@@ -35,14 +35,15 @@ class Store:
         self._backend = backend or _backend_for(url)
 
     async def create(self, name: str, data: bytes) -> bool:
-        """Return False if the name belongs to another object.
+        """Store an object unless its name is taken. Return False if an object with other contents has the name.
 
-        Raises BackupInvalid if the store rejects that condition. A store that ignores it overwrites the object, so
-        a writer first calls `check_conditional_writes`.
+        Raises BackupInvalid if the store rejects conditional writes. A store that ignores the condition overwrites
+        the object, so a writer first calls `check_conditional_writes`.
         """
         try:
             await self._call("write", name, lambda: self._backend.create(name, data))
-        except StoreFailed:  # the error says neither whether it was stored, nor reliably whether a race was lost
+        except StoreFailed:
+            # The write may have succeeded, or lost to another writer. Only reading the object tells which.
             with suppress(StoreFailed):
                 stored = await self.read(name)
                 if stored is not None:
@@ -117,6 +118,8 @@ class Store:
                 await self.delete(name)
 
     async def _call_if_exists(self, verb: str, name: str, request: Callable[[], T]) -> T | None:
+        """Like `_call`, but return None if the object does not exist."""
+
         def request_or_none() -> T | None:
             try:
                 return request()
@@ -126,6 +129,7 @@ class Store:
         return await self._call(verb, name, request_or_none)
 
     async def _call(self, verb: str, name: str, request: Callable[[], T]) -> T:
+        """Run a request within the deadline. `verb` and `name` describe it in an error."""
         try:
             with trio.fail_after(CALL_S):
                 return await self._run(request)
@@ -156,7 +160,10 @@ def _backend_for(url: str) -> Backend:
 
 
 def _limiter_for(url: str) -> trio.CapacityLimiter:
-    """A hung mount must not use up trio's default limiter, which DNS lookups need, or that of another URL."""
+    """Return the URL's own limit on threads.
+
+    A hung mount must not use up trio's default limiter, which DNS lookups need, or that of another URL.
+    """
     limiters = _limiters.get({})
     if url not in limiters:
         limiters[url] = trio.CapacityLimiter(THREADS_MAX)

@@ -1,4 +1,8 @@
-"""Searches an archive's checkpoints by time, with a logarithmic number of requests."""
+"""Searches an archive's checkpoints by time, with a logarithmic number of requests.
+
+A *checkpoint* is one numbered, incremental backup. Times rise with the numbers, except at a *rewind*: a checkpoint
+that was taken after the clock was set back.
+"""
 
 from __future__ import annotations
 
@@ -26,16 +30,16 @@ async def last_matching(
     archive: Checkpoints, first: int, last: int, matches: Callable[[Checkpoint], bool]
 ) -> Checkpoint | None:
     """Return the last readable checkpoint in a range that `matches`. Those that match must come first."""
-    found = None
+    last_match = None
     while first <= last:
         middle = (first + last) // 2
         checkpoint = await _first_readable(archive, middle, last)
         if checkpoint is not None and matches(checkpoint):
-            found = checkpoint
+            last_match = checkpoint
             first = checkpoint.number + 1
         else:
             last = middle - 1
-    return found
+    return last_match
 
 
 async def last_readable(archive: Checkpoints, last: int) -> Checkpoint | None:
@@ -87,9 +91,10 @@ def _check_unambiguous(candidates: list[Checkpoint], time_ms: int) -> None:
 
 
 async def _first_readable(archive: Checkpoints, number: int, last: int) -> Checkpoint | None:
+    """Return the first undamaged checkpoint from `number` to `last`."""
     while 0 < number <= last:
         try:
             return await archive.checkpoint(number)
         except Damaged:
-            number = await archive.first_number(after=number)
+            number = await archive.first_number(after=number)  # 0 if there is none
     return None

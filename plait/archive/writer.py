@@ -1,4 +1,12 @@
-"""Writes one checkpoint after another. The package's docstring lists the steps."""
+"""Writes one checkpoint (a numbered, incremental backup) after another.
+
+For each, the writer takes a cut, checks that the archive is this cluster's (`History`), copies what has changed
+(`Copier`), stores the checkpoint, and then lets tiered partitions drop what is now archived (`Offers`). A *series*
+is a full copy and the checkpoints that build on it.
+
+A *cut* is a consistent snapshot of the whole cluster, with one *part* per Raft group. A *pack* is a stored object
+that holds many compressed *blobs*. A checkpoint's *index* says which blobs hold each Raft group.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +36,10 @@ from plait.version import __version__
 
 DELTAS_MAX = 100
 PAUSE_INTERVALS_MAX = 5
-"""An archiver that was stopped or refused for longer than `keep_ms` must not delete all history on its return."""
+"""The most intervals of an archiver's downtime that count toward the age of checkpoints.
+
+// Otherwise an archiver that was stopped for longer than `keep_ms` would delete all history on its return.
+"""
 SAVED_DAMAGE_MAX = 100
 """How many damaged objects a checkpoint names, so that a restart does not end their alert."""
 
@@ -77,7 +88,10 @@ class Writer:
         return writer
 
     async def write(self, merges_tiers: bool) -> Checkpoint:
-        """Raises PlaitError. After Fenced, WrongHistory or Damaged, the writer is unusable."""
+        """Store the next checkpoint.
+
+        Raises PlaitError. After Fenced, WrongHistory or Damaged, the writer is unusable.
+        """
         if self._prepared is None:
             self._prepared = await self._prepare(merges_tiers)
         checkpoint = self._prepared.checkpoint
@@ -98,12 +112,14 @@ class Writer:
         return checkpoint
 
     async def _continue_from(self, number: int) -> None:
+        """Load checkpoint `number` as the base of the next one, or begin a series if it is damaged."""
         parent = self._history.parent
         if parent is None:
             self._begin_series(f"checkpoint {number} in {self._archive.url} is damaged")
             return
         self.findings.scrubbed = parent.scrubbed
-        if self._settings.interval_ms or parent.interval_ms:  # single checkpoints alone would never clear it
+        # Only a continuous archiver rechecks damage. One-off backups alone would pass it on for ever.
+        if self._settings.interval_ms or parent.interval_ms:
             self.findings.damage = dict(parent.damage)
         try:
             self.index = await self._archive.index(parent)
@@ -136,14 +152,18 @@ class Writer:
         self._copier.forget_unwanted_packs()
         cut, cut_s = await self._copy_cut()
         if self._history.serves_nodes:
-            spare_s = self._settings.interval_ms / 1_000 / 2 or math.inf
+            interval_s = self._settings.interval_ms / 1_000
+            spare_s = interval_s / 2 if interval_s else math.inf
             await self._offers.prepare(cut, self._copier.index, merges_tiers, spare_s)
         await self._packs.flush()
         checkpoint = self._describe(cut, cut_s, await self._store_index())
         return _Prepared(checkpoint, self._archive.codec.encode_checkpoint(checkpoint), cut_s)
 
     async def _copy_cut(self) -> tuple[Cut, float]:
-        """Return the cut, and when it was taken."""
+        """Take a cut and copy it. Return the cut, and when it was taken.
+
+        If the last checkpoint turns out not to be reusable, this starts again with a full copy.
+        """
         while True:
             known_version = self._copier.definitions_version
             async with open_cut(self._cluster, self._settings.skip_unavailable, known_version) as cut:
@@ -163,7 +183,10 @@ class Writer:
                 self._begin_series("the cluster has no record of the last checkpoint")
 
     def _warn_of_empty_place(self, cut: Cut) -> None:
-        """A new disk under an old URL is a new archive, but so is a mount point whose disk is absent."""
+        """Warn if this is the first checkpoint at a URL to which the cluster has written before.
+
+        The operator may have replaced the disk, but it may also just not be mounted.
+        """
         if self._packs.number > 1 or cut.archives is None or self._settings.takes_over:
             return
         url = self._settings.url
@@ -179,6 +202,7 @@ class Writer:
         is_damaged = any(blob.pack in self.findings.damage for blob in deltas)
         if not (is_damaged or delta.changed or delta.removed):
             return deltas
+        # The first delta is a whole index. Store a whole one again once the later changes outweigh it.
         has_doubled = bool(deltas) and sum(blob.size_bytes for blob in deltas[1:]) > deltas[0].size_bytes
         if is_damaged or has_doubled or len(deltas) >= DELTAS_MAX:
             deltas = []
@@ -193,9 +217,11 @@ class Writer:
         last = self._history.last
         claim = self._history.claim
 
+        # `rewinds` lists the checkpoints at which the clock went back, for searches by time.
         rewinds = self._still_kept(last.rewinds) if last else []
         if last and cut.time_ms < last.time_ms:
             rewinds.append(number)
+        # `anchors` lists those that began to use old tiered records again, for the deletion rule.
         anchors = self._still_kept(last.anchors) if last else []
         if adds_old_spans(self.index, index, cut.cluster_id):
             anchors.append(number)

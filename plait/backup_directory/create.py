@@ -1,4 +1,7 @@
-"""Copies a consistent cut of a running cluster to a backup directory."""
+"""Copies a consistent cut of a running cluster to a backup directory.
+
+A *cut* is a consistent snapshot of the whole cluster, with one *part* per Raft group.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +9,7 @@ from collections import Counter
 from collections.abc import AsyncIterator
 from pathlib import Path
 from secrets import token_hex
-from typing import BinaryIO
+from typing import BinaryIO, NamedTuple
 
 from plait.archive.cut import batch_pages, open_cut, state_chunks
 from plait.backup_directory.files import (
@@ -31,11 +34,19 @@ from plait.version import __version__
 from plait.wire.errors import NotFound
 
 ATTEMPTS = 5
-"""How often a backup may start, which it does again if a node fails."""
+"""The most attempts at a backup. It starts again if a node fails while it runs."""
+
+
+class _PartContents(NamedTuple):
+    state: bytes
+    first_chunk: StateChunk
+    """Also has the part's message count and offsets."""
+    batches: AsyncIterator[bytes]
+    """The encoded message batches, which are fetched as they are iterated."""
 
 
 async def create_backup(cluster: Cluster, directory: Path, *, skip_unavailable: bool) -> Manifest:
-    """Raises PlaitError or OSError, and then leaves no files."""
+    """Write a complete backup. Raises PlaitError or OSError, and then leaves no files."""
     with new_backup(directory):
         for attempt in range(1, ATTEMPTS + 1):
             try:
@@ -51,36 +62,45 @@ async def create_backup(cluster: Cluster, directory: Path, *, skip_unavailable: 
 
 async def _copy_cut(cluster: Cluster, cut: Cut, directory: Path) -> Manifest:
     started = format_now()
-    encoded, _, _ = await _read(cluster, cut, cut.parts[0])
-    definitions = decode_entries(encoded)
+    definitions_part = await _read(cluster, cut, cut.parts[0])  # the definitions always come first
+    definitions = decode_entries(definitions_part.state)
     topics = topics_of(definitions)
     counts = Counter(entry.type for entry in definitions)
     partitions = _parts(cut, "messages")
     sections = []
-    ends = {}
+    ends = {}  # the end offset, by name and partition
     with (directory / MESSAGES).open("wb") as file, Progress("partitions", len(partitions)) as progress:
         for part in partitions:
             start_bytes = file.tell()
-            head = await _copy_partition(cluster, cut, part, isinstance(topics[part.name], QueueEntry), file)
+            is_queue = isinstance(topics[part.name], QueueEntry)
+            head = await _copy_partition(cluster, cut, part, is_queue, file)
             sections.append(Section(part.name, part.partition, start_bytes, file.tell() - start_bytes, head.count))
             ends[part.name, part.partition] = head.end
             progress.advance(1)
     with (directory / OFFSETS).open("wb") as file:
         for part in _parts(cut, "offsets"):
-            state, _, _ = await _read(cluster, cut, part)
-            for entry in offset_entries(state, topics, ends):
+            contents = await _read(cluster, cut, part)
+            for entry in offset_entries(contents.state, topics, ends):
                 file.write(encode_entry(entry))
                 counts["offsets"] += len(entry.offsets)
     with (directory / DEFINITIONS).open("wb") as file:
-        file.write(encoded)
+        file.write(definitions_part.state)
         for part in _parts(cut, "strings"):
-            state, _, batches = await _read(cluster, cut, part)
-            async for string in string_entries(state, batches):
+            contents = await _read(cluster, cut, part)
+            async for string in string_entries(contents.state, contents.batches):
                 file.write(encode_entry(string))
                 counts["string"] += 1
     counts["message"] = sum(section.messages for section in sections)
     return Manifest(
-        FORMAT, token_hex(8), __version__, cut.cluster_id, started, format_now(), counts, sections, cut.omitted
+        format=FORMAT,
+        id=token_hex(8),
+        plait_version=__version__,
+        cluster_id=cut.cluster_id,
+        started=started,
+        finished=format_now(),
+        counts=counts,
+        partitions=sections,
+        omitted=cut.omitted,
     )
 
 
@@ -89,15 +109,25 @@ def _parts(cut: Cut, kind: str) -> list[Part]:
 
 
 async def _copy_partition(cluster: Cluster, cut: Cut, part: Part, is_queue: bool, file: BinaryIO) -> StateChunk:
-    snapshot, head, batches = await _read(cluster, cut, part)
-    first = Page(PAGE_FORMAT, token_hex(16), is_queue, 0, [], len(snapshot), 0, b"")
-    async for page in pages(first, batches, snapshot):
+    """Write a partition's pages to the file. Return the chunk that has its message count and offsets."""
+    contents = await _read(cluster, cut, part)
+    first = Page(
+        format=PAGE_FORMAT,
+        export_id=token_hex(16),
+        is_queue=is_queue,
+        previous_end=0,
+        batches=[],
+        snapshot_bytes=len(contents.state),
+        chunk_position=0,
+        chunk=b"",
+    )
+    async for page in pages(first, contents.batches, contents.state):
         write_item(file, page)
-    return head
+    return contents.first_chunk
 
 
-async def _read(cluster: Cluster, cut: Cut, part: Part) -> tuple[bytes, StateChunk, AsyncIterator[bytes]]:
-    """Return a part's state, its first chunk, and its encoded batches."""
+async def _read(cluster: Cluster, cut: Cut, part: Part) -> _PartContents:
     chunks = [chunk async for chunk in state_chunks(cluster, cut, part)]
-    batches = (page.data async for page in batch_pages(cluster, cut, part, chunks[0].start, chunks[0].end))
-    return b"".join(chunk.data for chunk in chunks), chunks[0], batches
+    first_chunk = chunks[0]
+    batches = (page.data async for page in batch_pages(cluster, cut, part, first_chunk.start, first_chunk.end))
+    return _PartContents(b"".join(chunk.data for chunk in chunks), first_chunk, batches)

@@ -31,6 +31,8 @@ FILES = (MANIFEST, DEFINITIONS, OFFSETS, MESSAGES)
 CHECKSUMS = "SHA256SUMS"
 """Written last, so a backup without it is partial."""
 CHUNK_BYTES = 1 << 20
+_CHECKSUM_LINE = r"(?m)^([0-9a-f]{64}) [ *](?:\./)?(.+)$"
+"""A line as `sha256sum` writes it: the digest, a mark for text or binary mode, and the file's name."""
 
 
 class Section(msgspec.Struct, frozen=True):
@@ -68,7 +70,7 @@ def new_backup(directory: Path) -> Iterator[None]:
     except FileExistsError:
         raise BackupInvalid(f"another backup is writing to {directory}; choose a new directory") from None
     try:
-        for name in FILES[1:]:
+        for name in (DEFINITIONS, OFFSETS, MESSAGES):
             _create(directory / name)
         yield
     except BaseException:
@@ -101,17 +103,19 @@ def verify(directory: Path) -> Manifest:
         raise BackupInvalid(_why_no_backup(directory))
     text = (directory / MANIFEST).read_bytes()
     with suppress(ValueError, msgspec.DecodeError):  # the checksum reports damage
-        found = msgspec.json.decode(text, type=_Versioned).format
-        if found != FORMAT:
+        stored_format = msgspec.json.decode(text, type=_Versioned).format
+        if stored_format != FORMAT:
             raise BackupInvalid(
-                f"{directory} has backup format {found}, and this version reads format {FORMAT}; upgrade Plait"
+                f"{directory} has backup format {stored_format}, and this version reads format {FORMAT}; "
+                "upgrade Plait"
             )
     for name in (CHECKSUMS, *FILES):
         if not (directory / name).is_file():
             raise BackupInvalid(f"{directory} is a partial backup: {name} is missing; use another backup")
     lines = (directory / CHECKSUMS).read_text("ascii", "replace")
-    expected = {name: digest for digest, name in re.findall(r"(?m)^([0-9a-f]{64}) [ *](?:\./)?(.+)$", lines)}
-    if missing := [name for name in FILES if name not in expected]:
+    expected = {name: digest for digest, name in re.findall(_CHECKSUM_LINE, lines)}
+    missing = [name for name in FILES if name not in expected]
+    if missing:
         raise BackupInvalid(
             f"{directory} is damaged: {CHECKSUMS} has no line for {missing[0]}; use another backup"
         )
@@ -138,7 +142,10 @@ def decode_items(data: Buffer) -> list[object]:
 
 
 def checked_entry(item: object) -> Entry:
-    """Raises BackupInvalid, also for an unknown field, because ignoring it would lose a setting."""
+    """Convert a decoded CBOR item to an entry.
+
+    Raises BackupInvalid, also for an unknown field, because ignoring it would lose a setting.
+    """
     try:
         return to_entry(item)
     except msgspec.ValidationError as error:
@@ -194,7 +201,8 @@ def _why_no_backup(path: Path) -> str:
         if path.name in (CHECKSUMS, *FILES):
             return f"{path} is one file of a backup; pass its directory"
         return f"{path} is a file; if it is an archive, unpack it and pass the directory"
-    if inner := sorted(manifest.parent for manifest in path.glob(f"*/{MANIFEST}")):
+    inner = sorted(manifest.parent for manifest in path.glob(f"*/{MANIFEST}"))
+    if inner:
         return f"{path} is not a backup; pass one of those in it: {abridged(inner)}"
     if any(path.glob("*/checkpoints")) or (path / "checkpoints").is_dir():
         return f"{path} is an archive; pass it as {path.resolve().as_uri()}"
@@ -204,6 +212,7 @@ def _why_no_backup(path: Path) -> str:
 
 
 def _digests(directory: Path, label: str) -> list[tuple[str, str]]:
+    """Return each file's name and SHA-256. `label` names the step in the progress display."""
     digests = []
     with Progress(label, sum((directory / name).stat().st_size for name in FILES), "bytes") as progress:
         for name in FILES:

@@ -1,4 +1,4 @@
-"""Converts the parts of a cut to the entries and pages that a restore sends."""
+"""Converts the saved states of Raft groups to what a restore sends: offsets, Redis strings and messages."""
 
 from __future__ import annotations
 
@@ -16,7 +16,11 @@ _decode_strings = msgpack.Decoder(list[list[tuple[str, bytes | int, int | None]]
 def offset_entries(
     state: bytes, topics: Mapping[str, TopicEntry], ends: Mapping[tuple[str, int], int]
 ) -> Iterator[OffsetsEntry]:
-    """Lower each offset to its partition's end, so that no group skips what is published after the restore."""
+    """Yield the consumer groups' committed offsets in a saved state.
+
+    `ends` has the end offset by topic and partition. A higher committed offset is lowered to it, so that no group
+    skips what is published after the restore.
+    """
     names = {topic.id: name for name, topic in topics.items()}
     for group, topic_id, rows, native, kafka in msgpack.decode(state):
         name = names.get(topic_id)
@@ -30,8 +34,11 @@ def offset_entries(
 
 
 async def string_entries(state: bytes, batches: AsyncIterator[bytes]) -> AsyncIterator[StringEntry]:
-    """The state has each small value, and the offset of each large one."""
-    large = {}
+    """Yield the Redis strings in a saved state.
+
+    The state has each small value itself. For a large one, it has the offset of the batch that holds the value.
+    """
+    large = {}  # the name and deadline of each large value, by offset
     for bucket in _decode_strings(state):
         for name, value, deadline_ms in bucket:
             if isinstance(value, int):
@@ -53,7 +60,8 @@ async def pages(page: Page, batches: AsyncIterator[bytes], snapshot: bytes) -> A
     """
     assert not page.batches
 
-    def take() -> bytes:
+    def finish_page() -> bytes:
+        """Return `page` encoded, and advance it in place to be the next page."""
         encoded = msgpack.encode(page)
         if page.batches:
             page.previous_end = page.batches[-1].end
@@ -66,11 +74,12 @@ async def pages(page: Page, batches: AsyncIterator[bytes], snapshot: bytes) -> A
         decoded = _decode_batches(data)
         for start in range(0, len(decoded), PAGE_BATCHES):
             if page.batches:
-                yield take()
+                yield finish_page()
             candidates = decoded[start : start + PAGE_BATCHES]
             page.batches = [batch for batch in candidates if batch.base_offset >= page.previous_end]
             free_bytes = max(0, PAGE_BYTES - len(data))
+    # Fill the rest of the last page of batches with the snapshot, and then as many more pages as it needs.
     while page.batches or page.chunk_position < len(snapshot):
         page.chunk = snapshot[page.chunk_position : page.chunk_position + free_bytes]
         free_bytes = PAGE_BYTES
-        yield take()
+        yield finish_page()

@@ -88,7 +88,7 @@ class TopicEntry(_Entry, tag="topic"):
     name: str
     settings: dict[str, Any]
     id: int
-    """The id in the cluster of origin, which tells a recreated topic from the one listed."""
+    """The id in the source cluster. It distinguishes topics that had the same name at different times."""
     owner: str | msgspec.UnsetType = msgspec.UNSET
     """The user whose quotas it counts against."""
 
@@ -225,7 +225,7 @@ def _to_map(entry: Entry) -> dict[str, Any]:
 
 
 class _Envelope(msgspec.Struct):
-    """msgspec caches its analysis of a struct, but would repeat that of a bare union for every entry."""
+    """Wraps an entry for speed: msgspec analyses a struct's type once, but a bare union on every call."""
 
     entry: Entry
 

@@ -1,4 +1,8 @@
-"""What an archiver and the catalogue exchange to agree on an archive's history (plait/archive/history.py)."""
+"""The messages with which an archiver proves that an archive is its cluster's own (plait/archive/history.py).
+
+Before the archiver stores a *checkpoint* (an incremental backup), it *claims* a random id for it in the
+*catalogue*, the cluster's replicated metadata. The chain of these ids is the archive's *history*.
+"""
 
 from __future__ import annotations
 
@@ -24,9 +28,9 @@ class Claim(Struct, array_like=True, frozen=True):
     parent_id: RandomId
     """The id of the last checkpoint in the store. It is empty in a new archive, or if that object is damaged."""
     earlier_claim: RandomId
-    """The id under which the archiver has copied data that it will reuse, if any."""
+    """The `checkpoint_id` of an earlier attempt whose uploads this one reuses, or ""."""
     node_url: Url
-    """The `--archive` of the node that took the cut, if it has one."""
+    """The `--archive` of the node that took the snapshot, if it has one."""
     serves_nodes: bool
     """Whether `node_url` leads to the same place as `url`."""
     takes_over: bool

@@ -2,6 +2,10 @@
 
 They are encoded alike, as MessagePack, in the native request BACKUP, on the pipe of `plait serve --archive`, and
 between nodes.
+
+A *cut* is a consistent snapshot of the whole cluster, with one *part* per Raft group. A *checkpoint* is one
+numbered, incremental backup in an archive. A partition's *import* receives its message batches, and then its
+snapshot. A *standby* is a cluster that keeps loading another cluster's archive until it is promoted.
 """
 
 from __future__ import annotations
@@ -44,9 +48,9 @@ class Part(Struct, array_like=True, frozen=True, gc=False):
     group: int
     node: int
     version: int
-    """The released encoding of `applied_index` and `is_exact`."""
+    """`applied_index`, negated unless `is_exact`. Released formats fix this encoding; use the properties."""
     local_retention: tuple[int | None, int | None] | None = None
-    """That of a tiered topic, in milliseconds and bytes."""
+    """For a tiered topic, how much stays on the nodes: (milliseconds, bytes)."""
 
     @property
     def applied_index(self) -> int:
@@ -92,7 +96,7 @@ class Cut(Struct):
     steady_ms: int = 0
     """For how long that node's clock had run without a jump."""
     archives: KnownArchives | None = None
-    """None from version 0.3."""
+    """What the cluster knows about its archives. None if the node runs version 0.3."""
 
     @property
     def has_histories(self) -> bool:
@@ -101,7 +105,7 @@ class Cut(Struct):
 
 class TakeCut(Operation[Cut]):
     known_version: int = -1
-    """The version of the definitions that the caller has. If it is current, they cannot be read."""
+    """The version of the definitions that the caller has, or -1. If it is current, the cut omits their data."""
 
 
 class KeepCut(Operation[None]):
@@ -118,6 +122,8 @@ class PartRead(Operation[T]):
 
 
 class StateChunk(Struct):
+    """A piece of a part's state. All fields but `data` describe the whole part."""
+
     data: bytes
     size_bytes: int
     """Of the whole state."""
@@ -141,7 +147,7 @@ class Batches(Struct):
     """Where the next read begins."""
     records: int
     latest: tuple[int, int, bytes] = (0, 0, b"")
-    """For a tiered topic: the last fields of an `Extent`."""
+    """For a tiered topic: the latest log time, the latest timestamp and the last Redis stream ID."""
 
 
 class ReadBatches(PartRead[Batches]):
@@ -150,6 +156,8 @@ class ReadBatches(PartRead[Batches]):
 
 
 class CountRecords(PartRead[list[int]]):
+    """Count the records that still exist in each range of offsets."""
+
     spans: OffsetRanges
 
 
@@ -162,6 +170,8 @@ class FindUnreadable(Operation[str]):
 
 
 class AcceptOffer(Operation[None]):
+    """Tell a tiered partition where the archive has its old records, so that it drops its own copy."""
+
     group: int
     offer: Offer
 
@@ -242,18 +252,18 @@ class DropTopic(Operation[None]):
     name: str
     source: Id
     by_follower: bool = False
-    """If set, it is refused once a promotion has begun."""
+    """Whether a standby's loader sends this. It is then refused once a promotion has begun."""
 
 
 class Origin(Struct, array_like=True, frozen=True):
     """The checkpoint or backup directory that an import follows."""
 
     archive_id: Annotated[str, Meta(max_length=64)]
-    """Or the id of a backup directory, whose number and time are 0. It is empty in backup format 2."""
+    """The id of the archive (empty in format 2), or of a backup directory, whose number and time are 0."""
     number: Count
     time_ms: Count
     request: Annotated[str, Meta(max_length=64)] = ""
-    """How the operator asked for it."""
+    """How the operator chose the checkpoint: "latest", "fixed" or "age N"."""
 
     def is_same(self, other: Origin) -> bool:
         return (self.archive_id, self.number, self.time_ms) == (other.archive_id, other.number, other.time_ms)
@@ -299,7 +309,10 @@ class PrepareImport(Operation[int]):
 
 
 class TrimImport(Operation[None]):
-    """Send a standby's partition a chunk of its snapshot. After the last, it frees what that does not need."""
+    """Send a standby's partition a chunk of its snapshot.
+
+    After the last chunk, the partition frees the batches that the snapshot no longer refers to.
+    """
 
     name: str
     partition: Count
@@ -380,7 +393,9 @@ class Cluster:
         self._send = send
 
     async def run(self, operation: Operation[T]) -> T:
-        declared: Any = type(operation)
-        (kind,) = get_args(declared.__orig_bases__[0])
-        result: T = msgpack.decode(await self._send(msgpack.encode(operation)), type=kind)
+        # The result's type is the T in the operation's base class, as in `class TakeCut(Operation[Cut])`.
+        operation_class: Any = type(operation)
+        (result_type,) = get_args(operation_class.__orig_bases__[0])
+        response = await self._send(msgpack.encode(operation))
+        result: T = msgpack.decode(response, type=result_type)
         return result

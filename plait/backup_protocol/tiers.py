@@ -1,4 +1,8 @@
-"""Where an archive has a partition's records. Checkpoints and the partition's replicated state both store this."""
+"""Where an archive has a partition's records. Checkpoints and the partition's replicated state both store this.
+
+From small to large: a `Blob` is a piece of a stored object (a *pack*), an `Extent` is a blob of message batches, a
+`Span` lists consecutive extents, and a `Tier` has all spans that a partition has offloaded.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +23,7 @@ class Blob(Struct, array_like=True, frozen=True, gc=False):
     stored_bytes: int
     size_bytes: int
     digest: bytes
-    """Of the original bytes."""
+    """The hash of the bytes before compression."""
 
     @property
     def end(self) -> int:
@@ -34,7 +38,7 @@ class Extent(Struct, array_like=True, frozen=True, gc=False):
     records: int
     blob: Blob
     stored_ms: int = 0
-    """The latest log time. It and the next two are set only for a tiered topic."""
+    """When the broker stored the newest batch. This and the next two fields are set only for a tiered topic."""
     timestamp_ms: int = 0
     last_id: bytes = b""
     """The last record's Redis stream ID, big-endian."""
@@ -48,7 +52,7 @@ class Span(Struct, array_like=True, frozen=True, gc=False):
     first: int
     end: int
     cluster_id: str
-    """The folder of its packs. After a restore it is the source's, until the archiver has copied them."""
+    """The cluster whose folder has the packs. After a restore, that is the source until they are copied."""
     blob: Blob
     stored_ms: int
     timestamp_ms: int
@@ -75,9 +79,10 @@ class Tier(Struct, array_like=True, frozen=True):
     end: int = 0
     spans: tuple[Span, ...] = ()
     restored_end: int = 0
-    """Earlier batches have the leader epochs of another partition."""
+    """Batches below this offset were restored, so their leader epochs are those of the source partition."""
 
     def accepting(self, offer: Offer) -> Tier:
+        """Return the next version, in which each offered span replaces the spans that begin within it."""
         spans = list(self.spans)
         for offered in offer.spans:
             covered_from = bisect_left(spans, offered.first, key=_FIRST)
@@ -87,6 +92,7 @@ class Tier(Struct, array_like=True, frozen=True):
         return replace(self, version=self.version + 1, end=end, spans=tuple(spans))
 
     def trimmed(self, start: int) -> Tier:
+        """Return the tier without the offsets below `start`."""
         if self.spans and self.spans[0].end <= start:
             return replace(self, start=start, spans=tuple(span for span in self.spans if span.end > start))
         return replace(self, start=start)

@@ -1,4 +1,9 @@
-"""Reads and checks many blobs with few requests and bounded memory."""
+"""Reads and checks many blobs with few requests and bounded memory.
+
+A *pack* is a stored object that holds many compressed *blobs*. An *extent* is a blob with the messages of one
+range of offsets. A partition's *tier* is its old records, which only the archive has. It is divided into *spans*,
+and each span has a stored *list* of its extents.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +48,8 @@ class _NeededSpan(Struct):
 
 
 async def find_tier_damage(archive: Archive, starts: Iterable[tuple[SavedPart, int]]) -> list[str]:
-    """Describe the missing and truncated objects of each part's tier, from an offset on."""
+    """Describe the missing and truncated objects of tiers. `starts` has each partition's first needed offset."""
+    # By the cluster whose folder has the span, and then by the blob with the span's list.
     by_cluster: dict[str, dict[Blob, list[_NeededSpan]]] = defaultdict(dict)
     for saved, start in starts:
         partition = f"{saved.part.name}/{saved.part.partition}"
@@ -58,10 +64,10 @@ async def find_tier_damage(archive: Archive, starts: Iterable[tuple[SavedPart, i
 
 
 async def _find_span_damage(archive: Archive, spans: dict[Blob, list[_NeededSpan]]) -> list[str]:
-    """The keys of `spans` are their lists of extents."""
+    """Describe the damage in one cluster's folder. `spans` is keyed by the blob with each span's list."""
     damage: dict[str, Damaged] = {}  # by pack
-    last_blobs: dict[str, Blob] = {}  # by pack
-    ends: dict[str, dict[str, int]] = defaultdict(dict)  # by pack and partition
+    last_blobs: dict[str, Blob] = {}  # each pack's last needed blob, which shows how long the pack must be
+    ends: dict[str, dict[str, int]] = defaultdict(dict)  # by pack and partition, the end offset of its records
 
     def need(blob: Blob, partition: str, end: int) -> None:
         ends[blob.pack][partition] = max(end, ends[blob.pack].get(partition, 0))
@@ -88,6 +94,7 @@ async def _find_span_damage(archive: Archive, spans: dict[Blob, list[_NeededSpan
 
 
 def _grouped(blobs: Iterable[Blob]) -> Iterator[list[Blob]]:
+    """Group consecutive blobs of the same pack, up to READ_BYTES."""
     group: list[Blob] = []
     size_bytes = 0
     for blob in blobs:

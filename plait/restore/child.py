@@ -31,9 +31,9 @@ async def _restore(cluster: Cluster, pipe: Pipe, arguments: bytearray) -> None:
     async def report() -> None:
         with suppress(trio.BrokenResourceError):
             while job.state == "running":
-                await pipe.send(NO_REQUEST, False, msgpack.encode(job))
+                await pipe.send(NO_REQUEST, is_error=False, payload=msgpack.encode(job))
                 await trio.sleep(REPORT_S)
-            await pipe.send(NO_REQUEST, False, msgpack.encode(job))
+            await pipe.send(NO_REQUEST, is_error=False, payload=msgpack.encode(job))  # the outcome
 
     Progress.listener = note
     async with trio.open_nursery() as nursery:

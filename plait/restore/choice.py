@@ -1,4 +1,8 @@
-"""Finds the checkpoint that the operator means, and refuses to guess. A checkpoint's number settles any doubt."""
+"""Finds the checkpoint that the operator means, and refuses to guess. A checkpoint's number settles any doubt.
+
+A *checkpoint* is one numbered, incremental backup in an archive. A *marker* is an empty topic that shows which
+backup a whole cluster is being restored from.
+"""
 
 from __future__ import annotations
 
@@ -49,7 +53,11 @@ LATEST = When()
 
 
 async def choose_archive(archives: list[Archive], target: Target | None, *, prefers_own: bool) -> Archive:
-    """Choose among the clusters in a store, to which a new cluster may have added its own, empty checkpoints."""
+    """Choose among the archives of several clusters in one store. Raises BackupInvalid if that is ambiguous.
+
+    An archive whose restore has begun comes first. Next is the target cluster's own if `prefers_own`, and
+    otherwise another cluster's: a new cluster may already have added its own, empty checkpoints.
+    """
     if target is None or len(archives) == 1:
         return only_one(archives)
     begun = []
@@ -61,7 +69,9 @@ async def choose_archive(archives: list[Archive], target: Target | None, *, pref
         is_own = cluster_id == target.cluster_id
         if is_own == prefers_own:
             likely.append(archive)
-    return only_one(begun or likely or archives)
+    if begun:
+        return only_one(begun)
+    return only_one(likely or archives)
 
 
 async def cluster_id_of(archive: Archive) -> str:
@@ -72,7 +82,10 @@ async def cluster_id_of(archive: Archive) -> str:
 
 
 async def choose_checkpoint(archive: Archive, when: When, now_ms: int, warnings: list[str]) -> Checkpoint:
-    """Raises BackupInvalid if the operator may mean another one, and adds lesser doubts to `warnings`."""
+    """Return the checkpoint that `when` asks for.
+
+    Raises BackupInvalid if the operator may mean another one, and adds lesser doubts to `warnings`.
+    """
     if when.number is not None:
         return await archive.checkpoint(when.number)
     if when.age_ms is not None:
@@ -120,12 +133,12 @@ async def newest_first(archive: Archive, after: int = 0, *, sparse: bool = False
 
 
 async def _last_between(archive: Archive, known: int, limit: int) -> int:
-    """Return the highest checkpoint number up to `limit`, and at least `known`, which exists."""
+    """Bisect for the highest checkpoint number up to `limit`. Checkpoint `known` exists, and is the fallback."""
     probe = limit - 1  # gaps are rare, so try the limit itself first
     while known < limit:
-        found = await archive.first_number(probe)
-        if 0 < found <= limit:
-            known = found
+        next_number = await archive.first_number(probe)
+        if 0 < next_number <= limit:
+            known = next_number
         else:
             limit = probe
         probe = (known + limit) // 2
@@ -136,7 +149,7 @@ async def _last_readable(archive: Archive) -> Checkpoint:
     async for number in newest_first(archive, sparse=True):
         with suppress(Damaged):
             return await archive.checkpoint(number)
-    return await archive.choose()  # names the damage
+    return await archive.choose()  # raises an error that names the damaged checkpoint
 
 
 async def _check_clock(archive: Archive, now_ms: int) -> None:
@@ -160,6 +173,7 @@ async def _check_is_past(archive: Archive, time_ms: int, now_ms: int) -> None:
 
 
 async def _check_zone(archive: Archive, chosen: Checkpoint, utc_ms: int, local_ms: int) -> None:
+    """Raise BackupInvalid unless a time without a zone selects the same checkpoint as UTC and as local time."""
     with suppress(BackupInvalid):
         if local_ms == utc_ms or (await archive.choose(local_ms)).number == chosen.number:
             return

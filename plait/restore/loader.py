@@ -1,4 +1,11 @@
-"""The steps of a restore. Each is safe to repeat, so a second run resumes."""
+"""The steps of a restore. Each is safe to repeat, so a second run resumes.
+
+The loader deletes only queues and topics that are still loading, and never during a restore by name.
+
+A queue or topic is *loading*, and refuses publishes, until it is restored. A partition's *import* receives its
+message batches, and then its snapshot. A *standby* is a cluster that keeps loading another cluster's archive until
+it is promoted.
+"""
 
 from __future__ import annotations
 
@@ -70,7 +77,8 @@ class Loader:
     def source_of(self, name: str) -> str:
         """Return the id with which the cluster marks a queue or topic as loading.
 
-        For a whole cluster, only the marker names the checkpoint, so that topics can carry over from a standby.
+        In a restore by name, the id includes the checkpoint. For a whole cluster, it stays the same from one
+        checkpoint to the next, so that a standby keeps what it has loaded.
         """
         prefix = self._backup.manifest.id if self._scope == "single" else self._backup.series
         return f"{prefix}-{self._backup.topics[name].id}"
@@ -80,7 +88,10 @@ class Loader:
         return {name for name, new_name in self._names.items() if loading.get(new_name) == self.source_of(name)}
 
     async def drop_others(self, loading: Mapping[str, str], misfits: Container[str]) -> None:
-        """Delete the loading queues and topics that the backup lacks, and `misfits`."""
+        """Delete the loading queues and topics that the backup lacks, and the `misfits`, which must start again.
+
+        `loading` maps each name to its source id.
+        """
         assert self._scope != "single", "the others belong to other restores"
         continued = self.continued(loading)
         drops = [
@@ -91,7 +102,10 @@ class Loader:
         await for_each(drops, self._cluster.run, REQUESTS_IN_FLIGHT)
 
     async def put_entries(self, label: str, entries: Sequence[Entry]) -> None:
-        """Write entries in order. Neighbours of one type go concurrently, except issuers, whose age counts."""
+        """Write entries in order, but consecutive ones of the same type concurrently.
+
+        Token issuers go one at a time, because the order of their creation matters.
+        """
 
         def type_of(entry: Entry) -> str:
             return "topic" if isinstance(entry, TopicEntry) else entry.type
@@ -105,7 +119,7 @@ class Loader:
                 await for_each(neighbours, put, 1 if kind == "issuer" else REQUESTS_IN_FLIGHT)
 
     async def put_entry(self, entry: Entry) -> None:
-        """Raises InUse if a client is in the way."""
+        """Write one entry. Raises InUse if it conflicts with an active consumer, or with what a client created."""
         operation = self._operation_for(entry)
         if operation is None:
             return

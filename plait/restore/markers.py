@@ -1,8 +1,10 @@
 """The ids of checkpoints, and the markers that carry them while a whole cluster is being restored.
 
 An id has 16 hexadecimal digits: a digest of the source cluster's id, and the checkpoint's number. A marker is an
-empty topic with the id in its name.
+empty topic with the id in its name. Two reserved numbers mark a standby, a cluster that keeps loading another's
+checkpoints (incremental backups) until it is promoted.
 
+    State of the cluster          Numbers in its markers
     a restore of checkpoint N     N
     a standby                     STANDBY
     a promotion that has begun    STANDBY, PROMOTING
@@ -36,7 +38,7 @@ def is_standby(marker: str) -> bool:
 
 
 def checkpoint_numbers(markers: Iterable[str], cluster_id: str) -> set[int]:
-    """Return the cluster's checkpoints that are named in markers, or in the sources of loading topics."""
+    """Return the checkpoint numbers in those ids that belong to a cluster. Text after an id is ignored."""
     return {_number(marker) for marker in markers if is_of_cluster(marker, cluster_id) and not is_standby(marker)}
 
 

@@ -31,7 +31,7 @@ STALLED_S_MAX = 60
 
 
 class Merge:
-    """Its methods raise PlaitError."""
+    """Restores the saved queue `name` into the live queue `into`. Its methods raise PlaitError."""
 
     def __init__(self, restore: Restore, name: str, into: str) -> None:
         if not restore.target.knows_origins:
@@ -41,10 +41,11 @@ class Merge:
         self._restore = restore
         self._name = name
         self._into = _live_queue(restore, into)
-        self.staging = _staging_name(meanings(name, restore.existing)[0], self._into)
+        full_name = meanings(name, restore.existing)[0]  # the likeliest reading of a virtual host's prefix
+        self.staging = _staging_name(full_name, self._into)
 
     async def run(self, backup: Backup) -> str:
-        """Return the queue's name in the backup."""
+        """Stage the messages, unless an earlier run has, and move them. Return the queue's name in the backup."""
         restore = self._restore
         queue = self._saved_queue(backup)
         restore.resumed = self.staging in restore.existing_topics
@@ -58,7 +59,7 @@ class Merge:
         return queue.name
 
     def _saved_queue(self, backup: Backup) -> QueueEntry:
-        names = list(select(backup, [self._name], None))
+        names = list(select(backup, [self._name], new_name=None))
         queue = backup.topics[names[0]]
         if len(names) > 1 or not isinstance(queue, QueueEntry):
             raise BadRequest(
@@ -84,6 +85,7 @@ class Merge:
         await loader.finish(pause_expiry=True)
 
     async def _check_staged(self, backup: Backup) -> None:
+        """Check that an earlier run filled the staging queue from the same backup, and warn if it finished."""
         restore = self._restore
         origin = await find_origin(restore.cluster, [self.staging])
         if origin is None or not origin.is_same(backup.origin):
@@ -99,6 +101,7 @@ class Merge:
             )
 
     async def _move(self) -> None:
+        """Start the redrive from the staging queue, and wait until that is empty."""
         cluster = self._restore.cluster
         with Progress("moving", await _count_messages(cluster, self.staging)) as progress:
             status = await cluster.run(MoveRestored(self.staging, self._into, starts=True))

@@ -17,11 +17,12 @@ def namespace_of(name: str) -> str:
 
 
 def meanings(name: str, definitions: Iterable[Entry]) -> list[str]:
-    """Return the catalogue keys that a name may mean: by the longest virtual host first, and itself last.
+    """Return the stored names that an operator's `name` may mean, the likeliest first.
 
-    A virtual host's name can stand for its namespace, which the operator cannot look up once it is deleted.
+    A stored name is NAMESPACE.NAME. The operator may write VIRTUAL_HOST.NAME instead, because a deleted host's
+    namespace cannot be looked up. The longest matching host comes first, and the unchanged name last.
     """
-    namespaces = {}
+    namespaces = {}  # by virtual host
     for entry in definitions:
         if isinstance(entry, NamespaceEntry) and entry.name:
             host = (entry.fields or {}).get("given_name", entry.host)
@@ -49,17 +50,21 @@ def select(
     (name,) = names
     keys = meanings(new_name, [*backup.definitions, *existing])
     in_same_namespace = [key for key in keys if namespace_of(key) == namespace_of(name)]
-    return {name: (in_same_namespace or keys)[0]}
+    candidates = in_same_namespace or keys
+    return {name: candidates[0]}
 
 
 def _find(backup: Backup, pattern: str) -> list[str]:
-    """An exact name takes precedence, because names can contain wildcards."""
+    """Return the backup's queues and topics that a pattern selects, or raise NotFound.
+
+    An exact name takes precedence, because names can contain wildcards.
+    """
     for key in (pattern, *meanings(pattern, backup.definitions)):
         if key in backup.topics:
             return [key]
-    found = matching(backup.topics, [pattern], backup.definitions)
-    if found:
-        return found
+    matches = matching(backup.topics, [pattern], backup.definitions)
+    if matches:
+        return matches
     similar = get_close_matches(pattern, backup.topics, n=1, cutoff=0.5)
     hint = f" (did you mean {similar[0]!r}?)" if similar else ""
     raise NotFound(

@@ -19,7 +19,7 @@ PAGE_OVERHEAD_BYTES = 63 << 10
 class RecordLimit:
     size_bytes: int
     broker_limit: str
-    """The limit in the broker's WELCOME that must reach `size_bytes`."""
+    """The name of the broker's limit that must be at least `size_bytes`."""
     cause: str
 
     @property
@@ -55,7 +55,7 @@ async def needed_limits(backup: Backup, names: Container[str] | None = None) -> 
 
 
 def first_unmet(needed: list[RecordLimit], limits: Mapping[str, Any] | None = None) -> RecordLimit | None:
-    """Return the largest need that a broker's limits do not meet. The default is a broker without gateways."""
+    """Return the first of `needed` that exceeds a broker's `limits`, by default those of the native protocol."""
     limits = limits or {"max_record_bytes": MAX_RECORD_BYTES, "max_batch_bytes": MAX_BATCH_BYTES}
     return next((limit for limit in needed if not limit.is_met(limits)), None)
 

@@ -2,6 +2,8 @@
 
 One that keeps its name gets its bindings back, and its namespace if that was deleted. A renamed copy gets neither,
 because it must not receive the original's traffic. `names` maps the old names to the new ones.
+
+`saved` has the backup's definitions, and `existing` the cluster's. A host is a virtual host.
 """
 
 from __future__ import annotations
@@ -96,6 +98,7 @@ def _namespaces(saved: list[Entry], names: Mapping[str, str]) -> list[NamespaceE
 
 
 def _deleted_hosts(saved: list[Entry], existing: list[Entry], names: Mapping[str, str]) -> set[str]:
+    """Return the virtual hosts that the cluster no longer has, of the queues and topics that keep their names."""
     usable = {
         (entry.host, entry.name)
         for entry in existing

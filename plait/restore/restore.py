@@ -1,4 +1,11 @@
-"""Loads a backup into an empty cluster, or some of its queues and topics into a running one."""
+"""Loads a backup into an empty cluster, or some of its queues and topics into a running one.
+
+A restore never overwrites live data, and checks all that it can before its first write.
+
+A *marker* is an empty topic that shows which backup a whole cluster is being restored from. A queue or topic is
+*loading*, and refuses publishes, until it is restored. A *standby* is a cluster that keeps loading another
+cluster's archive until it is promoted.
+"""
 
 from __future__ import annotations
 
@@ -93,7 +100,11 @@ class Restore:
         await check_limits(backup, self.target.limits)
 
     async def load(self, backup: Backup, misfits: Collection[str] = ()) -> None:
-        """Load a whole backup, after the checks. `misfits` are those of a `Survey`."""
+        """Load a whole backup, after the checks.
+
+        `misfits` are the queues and topics that an earlier run loaded from a checkpoint that does not lead to this
+        one. They are deleted and loaded again.
+        """
         loader = Loader(self.cluster, backup, "cluster")
         marker = backup.manifest.id
         other_markers = [other for other in self.target.markers if other != marker]
@@ -103,8 +114,10 @@ class Restore:
         self.has_written = True
 
         if self.target.markers:
-            # Before the marker, which tells a later run that the imports without an origin fit.
-            await loader.drop_others(await self._mark_as_loading(misfits, marker), misfits)
+            # Delete before writing the marker. Version 0.3 does not record a partition's checkpoint, so a later
+            # run that finds the marker assumes that all remaining partitions belong to this backup.
+            loading = await self._mark_as_loading(misfits, marker)
+            await loader.drop_others(loading, misfits)
         await put_marker(self.cluster, marker)
         await loader.put_entries("definitions", [entry for entry in entries if not _could_throttle(entry)])
         await loader.put_strings()
@@ -131,7 +144,10 @@ class Restore:
         return others
 
     async def only(self, backup: Backup, names: Mapping[str, str]) -> Mapping[str, str]:
-        """Load queues and topics under the names given. Return them, without those whose name is in use."""
+        """Load some queues and topics. `names` maps their names in the backup to their new names.
+
+        Return `names` without those that were skipped because the new name is in use.
+        """
         names = await self.check_only(backup, names)
         loader = Loader(self.cluster, backup, "single", names)
         definitions = related.definitions_for(backup.definitions, self.existing, names)
@@ -167,6 +183,7 @@ class Restore:
     async def _without_live(self, backup: Backup, names: Mapping[str, str]) -> Mapping[str, str]:
         """Leave out the names in use. The broker refuses them too, but only after others have been written."""
         continued = Loader(self.cluster, backup, "single", names).continued(self.target.loading)
+        # Each name in use, with its description for the error.
         live = {
             new: repr(new) for old, new in names.items() if new in self.existing_topics and old not in continued
         }
@@ -185,11 +202,15 @@ class Restore:
         return {old: new for old, new in names.items() if new not in live}
 
     async def _mark_as_loading(self, names: Collection[str], source: str) -> dict[str, str]:
-        """Let the restore delete what an earlier run has finished. Return the sources of all that is loading."""
+        """Mark finished queues and topics as loading again, because a restore may delete only those.
+
+        Return the source id of every loading queue and topic, by name.
+        """
         loading = dict(self.target.loading)
         for name in sorted(names):
             if name not in loading and name in self.existing_topics:
-                await self.cluster.run(PutTopic(encode_entry(self.existing_topics[name]), source, 0, "cluster"))
+                entry = encode_entry(self.existing_topics[name])
+                await self.cluster.run(PutTopic(entry, source, deadline_ms=0, scope="cluster"))
                 loading[name] = source
         return loading
 
@@ -218,8 +239,10 @@ class Restore:
             "the restore began with another checkpoint, whose accounts, routing, policies and Redis strings "
             "were not removed"
         )
-        found = {entry.label for entry in self.existing if not isinstance(entry, TopicEntry | StringEntry)}
-        extra = sorted(found - {entry.label for entry in backup.definitions})
+        existing_labels = {
+            entry.label for entry in self.existing if not isinstance(entry, TopicEntry | StringEntry)
+        }
+        extra = sorted(existing_labels - {entry.label for entry in backup.definitions})
         if extra:
             warning += f"; check {', '.join(extra)}"
         self.warnings.append(warning)

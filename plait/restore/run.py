@@ -1,4 +1,9 @@
-"""The entry points of a restore, for the CLI and for a node. They raise PlaitError."""
+"""The entry points of a restore, for the CLI and for a node. They raise PlaitError.
+
+A *checkpoint* is one numbered, incremental backup in an archive. A *marker* is an empty topic that shows which
+backup a whole cluster is being restored from. A queue or topic is *loading*, and refuses publishes, until it is
+restored.
+"""
 
 from __future__ import annotations
 
@@ -49,10 +54,10 @@ class _Interrupted(Struct, frozen=True):
     """What earlier runs have left unfinished of a selection."""
 
     numbers: list[int]
-    """Their checkpoints."""
+    """The checkpoints that those runs were loading."""
     names: list[str]
     request: str
-    """The label of their `When`, if it was recorded."""
+    """How they chose the checkpoint (`When.label`), or "" if that was not recorded."""
 
 
 async def describe_target(cluster: Cluster) -> Target:
@@ -66,7 +71,8 @@ async def restore_backup(restore: Restore, backup: Backup, selection: Selection)
     """Return the manifest of what was restored."""
     if selection.into:
         (name,) = selection.only
-        return narrowed(backup, [await Merge(restore, name, selection.into).run(backup)])
+        saved_name = await Merge(restore, name, selection.into).run(backup)
+        return narrowed(backup, [saved_name])
     if selection.only:
         names = select(backup, selection.only, selection.new_name, restore.existing)
         return narrowed(backup, await restore.only(backup, names))
@@ -98,7 +104,7 @@ async def restore_checkpoint(
 
 
 async def _choose(restore: Restore, archive: Archive, when: When) -> Checkpoint:
-    """Choose a checkpoint by the cluster's clock, which is more likely than this machine's to be the archive's."""
+    """Choose a checkpoint. An age counts from the cluster's clock, which is likelier to match the archive's."""
     local_ms = local_time_ms()
     now_ms = restore.target.time_ms or local_ms
     checkpoint = await choose_checkpoint(archive, when, now_ms, restore.warnings)
@@ -128,7 +134,7 @@ async def restore_for_node(cluster: Cluster, url: str, key: bytes, job: RestoreJ
     else:
         selection = Selection((request.name,), new_name=request.new_name)
     when = When(number=request.checkpoint or None, time_ms=request.at_ms)
-    restore = Restore(cluster, await describe_target(cluster), "", allow_anonymous=False, pause_expiry=True)
+    restore = Restore(cluster, await describe_target(cluster), user="", allow_anonymous=False, pause_expiry=True)
     archive = await choose_archive(await archives_in(Store(url), key), restore.target, prefers_own=True)
     with explaining_failure(restore):
         checkpoint, manifest = await restore_checkpoint(restore, archive, selection, when)
@@ -171,6 +177,7 @@ def _unfinished(restore: Restore, selection: Selection) -> list[str]:
 
 
 async def _find_interrupted(restore: Restore, archive: Archive, selection: Selection) -> _Interrupted:
+    """Find out from the markers and the loading topics which checkpoints earlier runs were restoring."""
     target = restore.target
     names = _unfinished(restore, selection)
     if not selection.only:
@@ -191,14 +198,18 @@ async def _find_interrupted(restore: Restore, archive: Archive, selection: Selec
 async def _choose_again(
     restore: Restore, archive: Archive, selection: Selection, when: When, interrupted: _Interrupted
 ) -> Checkpoint:
-    """An age, or "the latest", keeps the meaning that it had in the first run of the same command."""
+    """Choose the checkpoint with which to continue an interrupted restore.
+
+    If the same command is repeated, an age or "the latest" means the checkpoint that its first run chose. Only the
+    restore of a whole cluster may change to another checkpoint, and only by number or time.
+    """
     number = interrupted.numbers[0]
     advice = _how_to_change(selection, interrupted.names)
     is_repeated = not when.is_fixed and when.label == (interrupted.request or LATEST.label)
     if is_repeated and len(interrupted.numbers) == 1:
         if await archive.has_expired(number):
             raise BackupInvalid(f"an interrupted restore needs checkpoint {number}, which has expired; {advice}")
-        if await archive.last_number(number):
+        if await archive.last_number(after=number):
             restore.warnings.append(
                 f"continued with checkpoint {number}, which the interrupted restore had chosen"
             )
@@ -234,7 +245,7 @@ def _how_to_change(selection: Selection, unfinished: list[str]) -> str:
 
 
 def _incomplete(error: PlaitError) -> PlaitError:
-    """Only a transient error gets the advice to resume. Others have their own."""
+    """Reword an error to say that the restore is incomplete. If it is transient, add the advice to resume."""
     if isinstance(error, TimedOut | OutcomeUnknown):
         return Unavailable("the restore is incomplete, because the cluster did not answer; run it again to resume")
     if isinstance(error, NotFound):  # for example, an early consumer left an auto-delete queue

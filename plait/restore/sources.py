@@ -1,4 +1,10 @@
-"""What a restore reads: a backup directory, or a checkpoint of an archive."""
+"""What a restore reads: a backup directory, or a checkpoint of an archive.
+
+A *checkpoint* is one numbered, incremental backup in an archive. An *extent* is a blob with the messages of one
+range of offsets. A partition's *tier* is its old records, which only the archive has. It is divided into *spans*,
+and each span has a stored *list* of its extents. A partition's *import* receives its message batches, and then its
+snapshot.
+"""
 
 from __future__ import annotations
 
@@ -51,7 +57,7 @@ class DirectoryBackup:
         self.origin = Origin(self.manifest.id, number=0, time_ms=0)
 
     async def share_tiers(self, cluster: Cluster) -> None:
-        """A directory has a copy of every record."""
+        """Do nothing, because a directory has its own copy of every tiered record."""
 
     async def has_lost_tiers(self, sections: Sequence[Section]) -> bool:
         return False
@@ -60,7 +66,7 @@ class DirectoryBackup:
         return []
 
     async def verify(self, names: Container[str] | None = None) -> None:
-        """The constructor has done that."""
+        """Do nothing, because the constructor has verified the whole directory."""
 
     async def strings(self) -> AsyncIterator[StringEntry]:
         for entry in read_entries(self._directory, DEFINITIONS):
@@ -74,7 +80,7 @@ class DirectoryBackup:
         for entry in entries:
             for row, (partition, *_) in enumerate(entry.offsets):
                 if (entry.topic, partition) in restarting:
-                    entry.offsets[row] = (partition, 0, -1, "")
+                    entry.offsets[row] = (partition, 0, -1, "")  # offset 0, without leader epoch or metadata
         return entries
 
     def largest_page_bytes(self, section: Section) -> int:
@@ -86,7 +92,9 @@ class DirectoryBackup:
             page = msgpack.decode(first, type=Page)
         except (DecodeError, TypeError) as error:
             raise BackupInvalid(f"{section.name!r} has an invalid page ({error}); use another backup") from None
-        return PrepareImport(section.name, section.partition, page.export_id, page.snapshot_bytes, [], self.origin)
+        return PrepareImport(
+            section.name, section.partition, page.export_id, page.snapshot_bytes, dropped=[], origin=self.origin
+        )
 
     async def pages(self, section: Section, plan: PrepareImport, offset: int) -> AsyncIterator[bytes]:
         """Yield all pages. The partition ignores those that it has."""
@@ -103,19 +111,20 @@ class ArchivedBackup:
         self._archive = archive
         self._parts = list(index.values())
         self._is_shared = False
+        """Whether the tiered records stay in the archive, instead of being copied to the nodes."""
         self._tier_damage: list[str] = []
         self.checkpoint = checkpoint
         self.definitions = definitions
         self.topics = topics_of(definitions)
         self.series = backup_id(checkpoint.cluster_id, checkpoint.series)
-        """Equal in checkpoints of one archive whose ids and offsets mean the same."""
+        """The id of the full copy that the checkpoint builds on. Offsets are comparable only if this is equal."""
         self.origin = Origin(checkpoint.archive_id, checkpoint.number, checkpoint.time_ms, request)
         self.partitions = {(saved.part.name, saved.part.partition): saved for saved in self._of_kind("messages")}
         self.manifest = _manifest(checkpoint, self._parts, definitions)
 
     @classmethod
     async def open(cls, archive: Archive, checkpoint: Checkpoint, request: str = "") -> ArchivedBackup:
-        """Read the index and the definitions. `request` is that of `Origin`."""
+        """Read the index and the definitions. `request` records how the operator chose the checkpoint."""
         archive.cluster_id = checkpoint.cluster_id  # a copy's folder can have any name
         index = await archive.index(checkpoint)
         chunks = await archive.read_many(index[DEFINITIONS_GROUP].state)
@@ -127,17 +136,18 @@ class ArchivedBackup:
         If all spans are damaged, that cannot be tested. The records then stay, unless `needs_proof` is set.
         """
         spans = [span for saved in self._parts for span in saved.spans]
-        samples: dict[str, Span] = {}
+        samples: dict[str, Span] = {}  # one intact span from each cluster's folder
         for span in spans:
             with suppress(Damaged):
                 if span.cluster_id not in samples and await self._archive.extents(span, 0):
                     samples[span.cluster_id] = span
-        causes = [await cluster.run(FindUnreadable(span)) for span in samples.values()]
+        read_errors = [await cluster.run(FindUnreadable(span)) for span in samples.values()]
         is_tested = all(span.cluster_id in samples for span in spans)
-        self._is_shared = not any(causes) and (is_tested or not needs_proof)
+        lacks_proof = needs_proof and not is_tested
+        self._is_shared = not any(read_errors) and not lacks_proof
 
     async def has_lost_tiers(self, sections: Sequence[Section]) -> bool:
-        """Return whether the checkpoint has expired, which frees tiered records that the restore does not read."""
+        """Return whether records that stay in the archive may be deleted, because the checkpoint has expired."""
         has_tiers = any(self._saved(section).spans for section in sections)
         return self._is_shared and has_tiers and await self.has_expired()
 
@@ -149,10 +159,10 @@ class ArchivedBackup:
         if not self._is_shared:
             return []
         warnings = [f"{finding}; reading those records fails until it is back" for finding in self._tier_damage]
-        lenders = {span.cluster_id for saved in self._parts if saved.part.name in names for span in saved.spans}
-        for lender in sorted(lenders - {cluster_id}):
+        source_ids = {span.cluster_id for saved in self._parts if saved.part.name in names for span in saved.spans}
+        for source in sorted(source_ids - {cluster_id}):
             warnings.append(
-                f"keep {self._archive.of_cluster(lender).url}: it has the only copy of the tiered records, until "
+                f"keep {self._archive.of_cluster(source).url}: it has the only copy of the tiered records, until "
                 "this cluster's archiver has copied them"
             )
         return warnings
@@ -174,7 +184,7 @@ class ArchivedBackup:
         starts = [(saved, _start_of(saved, held or {})) for saved in parts]
         await self._check_tiers(starts)
         blobs = [blob for saved, start in starts for blob in _untiered_blobs(saved, start)]
-        spans = [(span, start) for saved, start in starts for span in self._downloaded(saved, start)]
+        spans = [(span, start) for saved, start in starts for span in self._spans_to_download(saved, start)]
         total_bytes = sum(blob.stored_bytes for blob in blobs) + sum(span.stored_bytes for span, _ in spans)
         with Progress("verifying", total_bytes, "bytes") as progress:
             await verify_blobs(self._archive, blobs, progress)
@@ -186,9 +196,12 @@ class ArchivedBackup:
         """Look for missing and truncated objects without downloading them. `before` has passed this check."""
         starts = [(saved, _start_of(saved, held)) for saved in self._parts]
         known = {blob for saved in before._parts for blob in saved.blobs()} if before else set()
-        blobs = [blob for saved, start in starts for blob in _untiered_blobs(saved, start) if blob not in known]
-        for damage in (await self._archive.find_damage(blobs)).values():
-            raise damage
+        blobs = []
+        for saved, start in starts:
+            blobs += [blob for blob in _untiered_blobs(saved, start) if blob not in known]
+        damage = await self._archive.find_damage(blobs)
+        if damage:
+            raise next(iter(damage.values()))
         if not self._is_shared:
             await self._check_tiers(starts)
 
@@ -211,7 +224,7 @@ class ArchivedBackup:
     def largest_page_bytes(self, section: Section) -> int:
         saved = self._saved(section)
         sizes = [blob.size_bytes for blob in saved.blobs()]
-        sizes += [span.largest_bytes for span in self._downloaded(saved)]
+        sizes += [span.largest_bytes for span in self._spans_to_download(saved)]
         return max(sizes)
 
     def export_id(self, saved: SavedPart) -> str:
@@ -221,7 +234,7 @@ class ArchivedBackup:
         """Return the operation that begins or continues the import of a partition."""
         saved = self._saved(section)
         sent = [(extent.first, extent.end) for extent in saved.extents]
-        if self._downloaded(saved):
+        if self._spans_to_download(saved):
             sent.insert(0, (saved.tier.start, saved.tier.end))
         snapshot_bytes = sum(blob.size_bytes for blob in saved.state)
         gaps = _gaps(sent, saved.end)
@@ -235,15 +248,24 @@ class ArchivedBackup:
         is_queue = isinstance(self.topics[section.name], QueueEntry)
         snapshot = await self.state_of(saved) if plan.snapshot_bytes else b""
         assert len(snapshot) == plan.snapshot_bytes
-        first = Page(PAGE_FORMAT, plan.export_id, is_queue, offset, [], len(snapshot), 0, b"")
+        first = Page(
+            format=PAGE_FORMAT,
+            export_id=plan.export_id,
+            is_queue=is_queue,
+            previous_end=offset,
+            batches=[],
+            snapshot_bytes=len(snapshot),
+            chunk_position=0,
+            chunk=b"",
+        )
         async for page in pages(first, self._batches(saved, offset), snapshot):
             yield page
 
     async def _batches(self, saved: SavedPart, offset: int) -> AsyncIterator[bytes]:
-        for span in self._downloaded(saved, offset):
+        for span in self._spans_to_download(saved, offset):
             extents = await self._archive.extents(span, max(offset, saved.tier.start))
-            lender = self._archive.of_cluster(span.cluster_id)
-            async for data in read_in_order(lender, [extent.blob for extent in extents]):
+            source = self._archive.of_cluster(span.cluster_id)
+            async for data in read_in_order(source, [extent.blob for extent in extents]):
                 yield data
         blobs = [extent.blob for extent in saved.extents if extent.end > offset]
         async for data in read_in_order(self._archive, blobs):
@@ -260,7 +282,7 @@ class ArchivedBackup:
                 "put it back, or restore only the other records, into a cluster that has the same --archive",
             )
 
-    def _downloaded(self, saved: SavedPart, start: int = 0) -> list[Span]:
+    def _spans_to_download(self, saved: SavedPart, start: int = 0) -> list[Span]:
         """Return the spans from `start` on whose records the restore copies to the nodes."""
         if self._is_shared:
             return []
@@ -287,14 +309,23 @@ def _untiered_blobs(saved: SavedPart, start: int) -> list[Blob]:
 
 
 def _gaps(sent: list[tuple[int, int]], end: int) -> list[tuple[int, int]]:
-    """Return the largest ranges below `end` that are not sent, and always the first, which may be a tier."""
+    """Return the (first, end) ranges of offsets below `end` that `sent` does not cover.
+
+    A request takes only RANGES_MAX, so this keeps the largest. It always keeps the first gap, which may be the
+    tier.
+    """
+
+    def length(gap: tuple[int, int]) -> int:
+        gap_first, gap_end = gap
+        return gap_end - gap_first
+
     gaps = []
     position = 0
-    for sent_first, sent_end in [*sent, (end, end)]:
+    for sent_first, sent_end in [*sent, (end, end)]:  # the empty range closes the last gap
         if position < sent_first:
             gaps.append((position, sent_first))
         position = max(position, sent_end)
-    largest = sorted(gaps[1:], key=lambda gap: gap[1] - gap[0], reverse=True)
+    largest = sorted(gaps[1:], key=length, reverse=True)
     return gaps[:1] + largest[: RANGES_MAX - 1]
 
 

@@ -2,6 +2,12 @@
 
 The archive may be a replica whose objects arrive in any order. The follower and the promotion therefore check a
 checkpoint before they change anything, and use an earlier one if it is incomplete.
+
+A `Survey` compares what the standby holds with a checkpoint. Its *misfits* are the queues and topics that must be
+deleted and loaded again.
+
+A *checkpoint* is one numbered, incremental backup in an archive. A *marker* is an empty topic that shows which
+backup a whole cluster is being restored from.
 """
 
 from __future__ import annotations
@@ -80,7 +86,7 @@ class Follower:
         self._interval_ms = backup.checkpoint.interval_ms
         restore.check_is_free(backup, self._marker)
         await backup.share_tiers(self._cluster)
-        with suppress(Damaged):  # its strings have not arrived, and the promotion checks again
+        with suppress(Damaged):  # the Redis strings may not have arrived yet; the promotion checks again
             await restore.check_settings(backup)
         if not restore.target.markers:
             await put_marker(self._cluster, self._marker)
@@ -94,7 +100,8 @@ class Follower:
         Raises Damaged if the newest is incomplete, even if an earlier one was loaded in its place.
         """
         number = self._first or await self._archive.last_number(self._number)
-        # After choosing the checkpoint, so that a promotion knows of every one that a follower may be loading.
+        # Check for a promotion only after choosing the checkpoint. A promotion that begins later then sees that
+        # checkpoint too.
         target = await self._cluster.run(DescribeTarget())
         if target.markers != [self._marker]:
             return False
@@ -108,15 +115,19 @@ class Follower:
         return True
 
     async def _open_any(self) -> ArchivedBackup:
+        """Open the requested first checkpoint, or else a recent one that is readable."""
         if self._first is not None:
             return await _open(self._archive, self._first)
         async for number in newest_first(self._archive, sparse=True):
             with suppress(Damaged):
                 return await _open(self._archive, number)
-        return await ArchivedBackup.open(self._archive, await self._archive.choose())  # names the damage
+        return await ArchivedBackup.open(self._archive, await self._archive.choose())  # raises, naming the damage
 
     async def _load_earlier(self, incomplete: int) -> None:
-        """Keep up with a replica in which the newest checkpoint is always incomplete."""
+        """Load a checkpoint before the `incomplete` one.
+
+        In a replicated bucket, the newest may never be complete.
+        """
         async for number in newest_first(self._archive, self._number, sparse=True):
             if number >= incomplete:
                 continue
@@ -127,6 +138,7 @@ class Follower:
                 return
 
     async def _load(self, number: int, target: Target, *, is_fallback: bool) -> None:
+        """Check a checkpoint, and load what has changed. `is_fallback` says that a newer one is incomplete."""
         backup = await _open(self._archive, number)
         if not is_of_cluster(self._marker, backup.checkpoint.cluster_id):
             raise BackupInvalid(f"{self._archive.url} now holds another cluster; pass the standby's own archive")
@@ -134,17 +146,20 @@ class Follower:
         continued = loader.continued(target.loading)
         before = self._loaded
         if before and await is_same_history(self._archive, backup.origin, before.origin):
-            survey = Survey(
-                held={key: saved.end for key, saved in before.partitions.items() if key[0] in continued}
-            )
+            # This process loaded the previous checkpoint, so it need not ask the cluster what it holds.
+            survey = Survey()
+            for (name, partition), saved in before.partitions.items():
+                if name in continued:
+                    survey.held[name, partition] = saved.end
         else:
             before = None
             survey = await take_survey(self._cluster, target, self._archive, backup)
         if self._first is None:
             survey.check_history(self._archive, number)
-            if is_fallback and (survey.reached > number or survey.misfits & continued):
+            would_go_back = survey.reached > number or not survey.misfits.isdisjoint(continued)
+            if is_fallback and would_go_back:
                 return  # waiting for the newest is cheaper than going back
-            survey.check_not_beyond(self._archive, number, number)
+            survey.check_not_beyond(self._archive, last=number, number=number)
         await backup.share_tiers(self._cluster, needs_proof=self._first is None)
         await check_limits(backup, target.limits, backup.topics)
         await backup.check_arrived(survey.held, before)
@@ -177,6 +192,7 @@ class Follower:
         self.on_loaded(backup.checkpoint)
 
     async def _trim(self, backup: ArchivedBackup, section: Section) -> None:
+        """Let a partition free the messages that the source cluster no longer has."""
         saved = backup.partitions[section.name, section.partition]
         if _has_dead_offsets(saved):
             for operation in await trim_operations(backup, saved, section.name):
@@ -231,12 +247,12 @@ async def promote(restore: Restore, archive: Archive, number: int | None = None)
         restore.has_written = True
         await put_marker(restore.cluster, backup_id(cluster_id, PROMOTING))
         restore.target = await restore.cluster.run(DescribeTarget())
-        if await archive.last_number(backup.checkpoint.number):  # the follower may have begun to load it
+        if await archive.last_number(after=backup.checkpoint.number):  # the follower may be loading a later one
             backup, survey = await choose()
     if skipped:
         causes = [f"checkpoint {incomplete} ({damage.finding})" for incomplete, damage in skipped.items()]
         restore.warnings.append(f"used checkpoint {backup.checkpoint.number} in place of {abridged(causes)}")
-    elif number is None and await archive.last_number(backup.checkpoint.number):
+    elif number is None and await archive.last_number(after=backup.checkpoint.number):
         restore.warnings.append("the archive has later checkpoints; make sure that the old cluster has no clients")
     restore.warnings += backup.unreadable_tiers(survey.tiered)
     await restore.load(backup, survey.misfits)
@@ -268,12 +284,16 @@ async def _find_complete(
 async def _examine(
     restore: Restore, archive: Archive, number: int, *, is_named: bool
 ) -> tuple[ArchivedBackup, Survey]:
-    """Read all that the standby lacks of a checkpoint. Raises Damaged if it is incomplete."""
+    """Read all that the standby lacks of a checkpoint. Raises Damaged if it is incomplete.
+
+    If the operator named the checkpoint (`is_named`), it may replace newer data, or that of another archive.
+    """
     backup = await _open(archive, number)
     survey = await take_survey(restore.cluster, restore.target, archive, backup, restore.existing_topics)
     if not is_named:
         survey.check_history(archive, number)
-        survey.check_not_beyond(archive, await archive.last_number(number) or number, number)
+        last = await archive.last_number(after=number) or number
+        survey.check_not_beyond(archive, last, number)
     await backup.share_tiers(restore.cluster, needs_proof=not is_named)
     await restore.check_settings(backup)
     await backup.verify(held=survey.held)

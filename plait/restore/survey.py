@@ -2,6 +2,10 @@
 
 An import can only go forward within one history, and only until its snapshot begins. A queue or topic with a
 partition that cannot reach the checkpoint is a *misfit*: the restore deletes it, and loads it again.
+
+A *checkpoint* is one numbered, incremental backup, and a *history* is one cluster's unbroken chain of them. A
+partition's *import* receives its message batches, and then its snapshot. Its *origin* is the latest checkpoint
+that has changed it.
 """
 
 from __future__ import annotations
@@ -58,10 +62,11 @@ async def take_survey(
     checkpoint = backup.checkpoint
     begun = checkpoint_numbers(target.markers, checkpoint.cluster_id)
     is_resumed = begun == {checkpoint.number}
-    is_newest = not await archive.last_number(checkpoint.number)
-    series = checkpoint_numbers(target.loading.values(), checkpoint.cluster_id)
-    survey = Survey(reached=max(series, default=0))
-    if not target.knows_origins:
+    is_newest = not await archive.last_number(after=checkpoint.number)
+    # A loading topic's source id names the full copy that its checkpoints build on.
+    full_copies = checkpoint_numbers(target.loading.values(), checkpoint.cluster_id)
+    survey = Survey(reached=max(full_copies, default=0))
+    if not target.knows_origins:  # some node runs version 0.3, and cannot describe its imports
         if begun and not is_resumed:
             raise Unavailable("changing the checkpoint of a restore needs version 0.4 on every node; upgrade them")
         if not is_resumed and not is_newest:
@@ -69,7 +74,9 @@ async def take_survey(
         return survey
 
     imports = await _describe_imports(cluster, sorted({*target.loading, *opened}))
-    origins = [status.origin for statuses in imports.values() for status in statuses if status.origin]
+    origins = []
+    for statuses in imports.values():
+        origins += [status.origin for status in statuses if status.origin]
     if origins:
         latest = max(origins, key=lambda origin: origin.number)
         survey.reached = max(survey.reached, latest.number)
@@ -80,16 +87,16 @@ async def take_survey(
         if name in target.loading:
             fits = name in continued and len(statuses) <= backup.topics[name].settings["partitions"]
         elif any(status.export_id for status in statuses):
-            fits = True
+            fits = True  # an earlier run has finished it
         else:
             continue  # a client has created it
         for partition, status in enumerate(statuses):
-            if not status.export_id:
+            if not status.export_id:  # its import has not begun
                 continue
             saved = backup.partitions.get((name, partition))
             if saved is None or status.export_id != backup.export_id(saved):
                 fits = False
-            elif status.end > saved.end:
+            elif status.end > saved.end:  # it has messages from a later checkpoint
                 fits = False
                 survey.reached = max(survey.reached, checkpoint.number + 1)
             elif not _can_reach(status, backup.origin, is_resumed=is_resumed, is_newest=is_newest):
@@ -106,6 +113,7 @@ async def take_survey(
 
 
 def _check_unused(misfits: set[str], imports: dict[str, list[ImportStatus]], number: int) -> None:
+    """Raise InUse if clients have published to a misfit, because deleting it would lose their messages."""
     used = [name for name in sorted(misfits) if any(status.has_new_messages for status in imports[name])]
     if used:
         raise InUse(

@@ -62,7 +62,10 @@ class Bucket:
             raise
 
     def _put(self, name: str, data: bytes) -> None:
-        """A bucket with Object Lock requires a checksum, while some S3-compatible stores reject one."""
+        """Upload with a checksum. If the store rejects that, upload without one from now on.
+
+        A bucket with Object Lock requires a checksum, while some S3-compatible stores reject one.
+        """
         if self._sends_checksums:
             try:
                 with _plain_errors():
@@ -87,7 +90,11 @@ class Bucket:
             raise
 
     def size(self, name: str) -> int:
-        """Read the first byte, because HEAD also succeeds for an object in an archival storage class."""
+        """Return an object's size in bytes.
+
+        This reads the first byte, because HEAD also succeeds for an unreadable object in an archival storage
+        class.
+        """
         try:
             with _plain_errors():
                 response = self._client.get(name, options={"range": (0, 1)})
@@ -100,6 +107,7 @@ class Bucket:
             raise
 
     def page(self, folder: str, after: str, count: int) -> dict[str, int]:
+        """Return the sizes of the first `count` objects directly in `folder` whose names sort after `after`."""
         prefix = f"{folder}/" if folder else ""
         offset = prefix + after if after else None
         sizes: dict[str, int] = {}
@@ -169,7 +177,7 @@ def _plain_errors() -> Iterator[None]:
 
 
 def _parse(error: Exception) -> RequestFailed:
-    """Take the response from obstore's long message, which is the only place that has it."""
+    """Extract the HTTP status and the store's error from obstore's message, the only place that has them."""
     text = str(error).partition("Debug source:")[0]
     unsent = re.search(r" (?P<endpoint>https?://[^/ ]+)/.* - HTTP error: (?P<reason>.*)", text)
     if unsent:

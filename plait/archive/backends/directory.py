@@ -18,7 +18,7 @@ NO_HARD_LINKS = (errno.EPERM, errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOSYS)
 
 
 class Directory:
-    """Unlike obstore's local store, it syncs its files and keeps them private."""
+    """A backend that syncs its files and keeps them private, which obstore's local store does not."""
 
     deletes_per_request = 100
 
@@ -26,6 +26,7 @@ class Directory:
         self._root = Path(unquote(url.removeprefix("file://")))
 
     def create(self, name: str, data: bytes) -> None:
+        """Write a temporary file, and link it to `name`. Raises FileExistsError if the name is taken."""
         path = self._root / name
         _make_folder(path.parent)
         partial = path.with_name(f"{path.name}.{token_hex(4)}.partial")
@@ -45,6 +46,7 @@ class Directory:
         return (self._root / name).stat().st_size
 
     def page(self, folder: str, after: str, count: int) -> dict[str, int]:
+        """Return the sizes of the first `count` files in `folder` whose names sort after `after`."""
         path = self._root / folder
         try:
             with os.scandir(path) as entries:
@@ -77,7 +79,8 @@ def _make_folder(folder: Path) -> None:
     if folder.exists():
         return
     _make_folder(folder.parent)
-    with suppress(FileExistsError):  # from `create`, this error must mean that the object exists
+    # Another thread may create the folder first. The caller of `create` would take that for an existing object.
+    with suppress(FileExistsError):
         folder.mkdir(0o700)
     _sync_folder(folder.parent)
 
@@ -91,7 +94,7 @@ def _write_private(path: Path, data: bytes) -> None:
 
 
 def _link(existing: Path, new: Path) -> None:
-    """Unlike a rename, this fails if the new name is taken."""
+    """Create a hard link. Unlike a rename, this fails if the new name is taken."""
     try:
         new.hardlink_to(existing)
     except OSError as error:

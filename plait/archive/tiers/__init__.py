@@ -1,8 +1,11 @@
 """The archiver's part of tiered storage (docs/decisions/0022-tiered-storage.md).
 
-A partition's tier changes only through an offer (`offers`). An offer can have three kinds of spans:
+A partition's *tier* is its old records, which only the archive has. It is divided into *spans*. Each span lists
+its *extents*, the stored blobs of messages (`span_lists`).
 
-- new ones, for the extents that are past the local retention;
+The archiver changes a tier by *offering* spans to the partition; begin with `offers`. There are three kinds:
+
+- new spans, for the extents that are past the local retention;
 - replacements with fewer and larger extents (`merge_plan`, `merger`);
-- copies of those that a restored topic uses in another cluster's folder (`borrowed`).
+- copies of the spans that a restored topic still reads from another cluster's folder (`borrowed`).
 """

@@ -1,4 +1,11 @@
-"""Copies the spans that restored topics use in another cluster's folder, whose archiver may delete them."""
+"""Copies the tiered records of restored topics into this cluster's own folder of the archive.
+
+A restore leaves them in the source cluster's folder. They are only *borrowed*, because that cluster's archiver may
+delete them.
+
+An *extent* is a blob with the messages of one range of offsets. A partition's *tier* is its old records, which
+only the archive has. It is divided into *spans*, and each span has a stored *list* of its extents.
+"""
 
 from __future__ import annotations
 
@@ -22,6 +29,7 @@ class BorrowedSpans:
         self._packs = packs
         self._lists = lists
         self._failed_at: dict[Span, list[Extent]] = {}
+        """For each span whose copy has not finished, the extents that were being copied last."""
         self._failure = ""
 
     async def copy(self, parts: list[SavedPart], until_s: float) -> dict[int, list[Span]]:
@@ -29,12 +37,13 @@ class BorrowedSpans:
         self._failure = ""
         copies: dict[int, list[Span]] = {}
         for saved in parts:
-            spans = copies[saved.part.group] = []
+            spans: list[Span] = []
+            copies[saved.part.group] = spans
             for span in self._borrowed(saved):
                 if trio.current_time() > until_s or len(spans) >= OFFER_SPANS_MAX:
                     break
                 try:
-                    spans += await self._copy_span(span, saved.tier.start)
+                    spans.extend(await self._copy_span(span, saved.tier.start))
                 except (Damaged, StoreFailed) as error:
                     cause = f"{error.finding}; put it back" if isinstance(error, Damaged) else error.message
                     self._failure = f"restored records of {saved.part.name!r} were not copied: {cause}"
@@ -45,8 +54,9 @@ class BorrowedSpans:
         if self._failure:
             return self._failure
         for saved in parts:
-            for span in self._borrowed(saved):
-                source = self._archive.of_cluster(span.cluster_id)
+            borrowed = self._borrowed(saved)
+            if borrowed:
+                source = self._archive.of_cluster(borrowed[0].cluster_id)
                 return f"restored records are still being copied from {source.url}; keep it"
         return ""
 
@@ -55,14 +65,14 @@ class BorrowedSpans:
 
     async def _copy_span(self, span: Span, start: int) -> list[Span]:
         source = self._archive.of_cluster(span.cluster_id)
-        # What failed before is tried first, or each checkpoint would repeat the copy up to there.
+        # If the extents that failed last time are still unreadable, fail now, before uploading the others again.
         await source.read_many([extent.blob for extent in self._failed_at.get(span, []) if extent.end > start])
         copies = []
         extents = await source.extents(span, start)
-        for some in split_by_weight(extents, lambda extent: extent.blob.size_bytes, PACK_BYTES):
-            self._failed_at[span] = some
-            blobs = await source.read_many([extent.blob for extent in some])
-            for extent, data in zip(some, blobs, strict=True):
+        for batch in split_by_weight(extents, lambda extent: extent.blob.size_bytes, PACK_BYTES):
+            self._failed_at[span] = batch
+            blobs = await source.read_many([extent.blob for extent in batch])
+            for extent, data in zip(batch, blobs, strict=True):
                 kind = shared_packs(len(data), extent.batches)
                 copies.append(replace(extent, blob=await self._packs.add(data, kind)))
         self._failed_at.pop(span, None)

@@ -1,4 +1,8 @@
-"""Decides which tiered extents are written again. No I/O."""
+"""Decides which tiered extents are written again. No I/O.
+
+A *pack* is a stored object that holds many compressed *blobs*. An *extent* is a blob with the messages of one
+range of offsets.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +16,11 @@ from plait.backup_protocol.tiers import Extent
 
 T = TypeVar("T")
 SPAN_EXTENTS = 256
-"""A node downloads a span's list before its records, and a partition's state has about 100 bytes per span."""
+"""The most extents in a *span*, the unit in which a partition refers to its tiered records.
+
+// Larger spans slow down reads, because a node first downloads a span's list of extents. Smaller ones enlarge the
+partition's state, by about 100 bytes each.
+"""
 
 Rewrite = list[Extent]
 """Consecutive extents that become one in a new pack. A single extent is only moved."""
@@ -21,7 +29,10 @@ Rewrite = list[Extent]
 def plan_rewrites(
     extents: Sequence[Extent], sparse_packs: Container[str] = (), damaged_packs: Container[str] = ()
 ) -> list[Rewrite]:
-    """Merge runs of small extents, and move the others out of sparse packs. Damaged extents stay as they are."""
+    """Merge runs of small extents, and move the others out of sparse (mostly unused) packs.
+
+    Extents in damaged packs stay as they are.
+    """
 
     def is_mergeable(extent: Extent) -> bool:
         return is_small(extent) and extent.blob.pack not in damaged_packs

@@ -1,8 +1,12 @@
-"""Merges the small extents and short spans of tiers, and empties sparse packs.
+"""Merges the small extents and short spans of tiers, and empties sparse (mostly unused) packs.
 
 The nodes no longer have these records, so the merger downloads them. It works on many partitions at once, because
 they share packs: one request then serves them all. It deletes nothing. The old packs go when the last checkpoint
 that needs them has expired.
+
+A *pack* is a stored object that holds many compressed *blobs*. An *extent* is a blob with the messages of one
+range of offsets. A partition's *tier* is its old records, which only the archive has. It is divided into *spans*,
+and each span has a stored *list* of its extents.
 """
 
 from __future__ import annotations
@@ -50,15 +54,25 @@ class Merger:
         """Whether the last `merge` ended early."""
 
     async def merge(self, parts: list[SavedPart], until_s: float) -> dict[int, list[Span]]:
-        """Return replacements for some spans, by Raft group. Only spans that have a summary are considered."""
+        """Return replacements for some spans, by Raft group. Spans whose lists were never read are skipped."""
         replacements: dict[int, list[Span]] = {}
         windows = [window for saved in parts for window in self._windows(saved)]
-        # The largest first, or new small windows could use up the time of every checkpoint.
-        windows.sort(key=lambda window: self._count_extents(window.spans) < SPAN_EXTENTS)
+        # Large windows go first, or new small ones could use up the time of every checkpoint.
+        large = []
+        small = []
+        for window in windows:
+            if self._count_extents(window.spans) >= SPAN_EXTENTS:
+                large.append(window)
+            else:
+                small.append(window)
+        # The lists of the windows that are planned together must fit in the cache.
+        window_groups = split_by_weight(
+            large + small, lambda window: self._count_extents(window.spans), CACHED_EXTENTS
+        )
         self.has_backlog = True
         try:
-            for some in split_by_weight(windows, lambda window: self._count_extents(window.spans), CACHED_EXTENTS):
-                for batch in _batches(await self._plan(some)):
+            for window_group in window_groups:
+                for batch in _batches(await self._plan(window_group)):
                     if replacements and trio.current_time() > until_s:
                         return replacements
                     await self._merge_batch(batch, replacements)
@@ -68,12 +82,13 @@ class Merger:
         return replacements
 
     def _windows(self, saved: SavedPart) -> list[_Window]:
+        """Group a partition's spans that may be worth replacing into windows of bounded size."""
         windows = []
         for are_candidates, run in groupby(saved.spans, self._is_candidate):
             if not are_candidates:
                 continue
             for spans in split_by_weight(run, lambda span: self._count_extents([span]), WINDOW_EXTENTS):
-                if len(spans) > 1 or self._is_untidy(spans[0]):
+                if len(spans) > 1 or self._needs_rewrite(spans[0]):
                     windows.append(_Window(saved, spans))
         return windows
 
@@ -83,9 +98,10 @@ class Merger:
             return False
         if span.blob.pack in self._findings.damage and self._lists.cached(span) is None:
             return False
-        return summary.extents < SHORT_SPAN_EXTENTS or self._is_untidy(span)
+        return summary.extents < SHORT_SPAN_EXTENTS or self._needs_rewrite(span)
 
-    def _is_untidy(self, span: Span) -> bool:
+    def _needs_rewrite(self, span: Span) -> bool:
+        """Return whether a span is worth replacing even if it cannot be joined with a neighbour."""
         summary = self._lists.summary(span)
         assert summary is not None
         uses_sparse_pack = not self._findings.sparse_tier_packs.isdisjoint(summary.packs)
@@ -113,10 +129,16 @@ class Merger:
         return planned
 
     async def _merge_batch(self, windows: list[_Window], replacements: dict[int, list[Span]]) -> None:
-        jobs = [(window, rewrite) for window in windows for rewrite in window.rewrites]
-        for some in split_by_weight(jobs, lambda job: _size_bytes(job[1]), BATCH_BYTES):
-            data = await self._download([extent.blob for _, rewrite in some for extent in rewrite])
-            for window, rewrite in some:
+        """Carry out the windows' rewrites, and add their new spans to `replacements`, by Raft group."""
+
+        def job_bytes(job: tuple[_Window, Rewrite]) -> int:
+            _, rewrite = job
+            return _size_bytes(rewrite)
+
+        all_jobs = [(window, rewrite) for window in windows for rewrite in window.rewrites]
+        for jobs in split_by_weight(all_jobs, job_bytes, BATCH_BYTES):
+            data = await self._download([extent.blob for _, rewrite in jobs for extent in rewrite])
+            for window, rewrite in jobs:
                 if all(extent.blob in data for extent in rewrite):
                     position = window.extents.index(rewrite[0])
                     window.extents[position : position + len(rewrite)] = await self._rewrite(rewrite, data)
@@ -126,7 +148,7 @@ class Merger:
             replacements.setdefault(window.saved.part.group, []).extend(spans)
 
     async def _download(self, blobs: list[Blob]) -> dict[Blob, bytes]:
-        """Return the blobs, but for the damaged ones."""
+        """Return the data of the intact blobs, and record the damage of the others."""
         data = {}
 
         def on_read(blob: Blob, outcome: ReadOutcome) -> None:
@@ -161,6 +183,7 @@ class Merger:
 
 
 def _batches(windows: list[_Window]) -> list[list[_Window]]:
+    """Group windows so that a batch downloads about BATCH_BYTES, from about BATCH_PACKS packs at most."""
     batches: list[list[_Window]] = []
     size_bytes = 0
     packs: set[str] = set()

@@ -5,6 +5,10 @@ A partition drops its records when it accepts an offer. So an offer is committed
 1. a stored and confirmed checkpoint has it, which protects its packs from deletion;
 2. its new blobs were read back from the store;
 3. every reachable node has read one of them from its own archive.
+
+A *pack* is a stored object that holds many compressed *blobs*. An *extent* is a blob with the messages of one
+range of offsets. A partition's *tier* is its old records, which only the archive has. It is divided into *spans*,
+and each span has a stored *list* of its extents. An *offer* proposes new or replacement spans to a partition.
 """
 
 from __future__ import annotations
@@ -55,7 +59,8 @@ class Offers:
         copies = await self._borrowed.copy(parts, until_s)
         self.problem = self._borrowed.problem(tiered)
         merged: dict[int, list[Span]] = {}
-        if cut.has_histories and (merges or self._merger.has_backlog):  # older nodes cannot join spans
+        nodes_can_join_spans = cut.has_histories  # both came with feature level 9
+        if nodes_can_join_spans and (merges or self._merger.has_backlog):
             merged = await self._merger.merge(parts, until_s)
 
         for saved in parts:
@@ -68,7 +73,10 @@ class Offers:
                 index[group] = replace(saved, offer=offer)
 
     async def commit(self, index: Index) -> None:
-        """`index` is that of a confirmed checkpoint. An offer that fails is tried again after the next."""
+        """Verify the offers in a confirmed checkpoint's index, and send them to their partitions.
+
+        An offer that fails is tried again after the next checkpoint.
+        """
         offers = {group: saved.offer for group, saved in index.items() if saved.offer}
         if not offers:
             return
@@ -76,16 +84,17 @@ class Offers:
             lists = await self._read_lists(offers)
             cause = await self._find_unreadable(lists)
             if cause:
-                self.problem = _kept(f"{cause}; give every node the same --archive, key and credentials")
+                self.problem = _not_offloaded(f"{cause}; give every node the same --archive, key and credentials")
                 return
             damage = await self._verify(index, lists)
         except PlaitError as error:
-            self.problem = _kept(error.message)
+            self.problem = _not_offloaded(error.message)
             return
         for group, damaged in damage.items():
             self._findings.add_damage(damaged)
             self.problem = f"{damaged.finding}, so its records are copied again"
-            offers[group] = replace(offers[group], spans=())  # uses up the version, which withdraws the offer
+            # An offer fits only one version of the tier. An empty one raises the version, and so withdraws it.
+            offers[group] = replace(offers[group], spans=())
         await for_each(offers, lambda group: self._send(group, offers[group]), COMMITS_IN_FLIGHT)
 
     async def _extend(self, saved: SavedPart, now_ms: int, may_replace_last: bool) -> list[Span]:
@@ -105,11 +114,11 @@ class Offers:
     async def _read_lists(self, offers: dict[int, Offer]) -> dict[Span, ReadOutcome]:
         """Read the offered spans' lists from the store, and not from the cache."""
         spans = [span for offer in offers.values() for span in offer.spans]
-        outcomes: dict[Blob, ReadOutcome] = {}
-        await self._archive.read_each((span.blob for span in spans), outcomes.__setitem__)
+        outcomes = await self._archive.try_read_many(span.blob for span in spans)
         return {span: outcomes[span.blob] for span in spans}
 
     async def _find_unreadable(self, lists: dict[Span, ReadOutcome]) -> str:
+        """Ask the nodes to read the newest intact list. Return why one of them cannot, or ""."""
         intact = [span for span, outcome in lists.items() if not isinstance(outcome, DamagedObject)]
         if not intact:
             return ""
@@ -141,11 +150,14 @@ class Offers:
         except NotFound:
             pass  # the topic was deleted
         except PlaitError as error:
-            self.problem = _kept(error.message)
+            self.problem = _not_offloaded(error.message)
 
 
 def _due(saved: SavedPart, now_ms: int) -> list[Extent]:
-    """Return the oldest extents that are past a limit. As with retention, at least the size limit stays."""
+    """Return the oldest extents, as far as they are past the local retention by age or by size.
+
+    An extent is past the size limit only if the newer extents alone reach that limit.
+    """
     if saved.part.local_retention is None:
         return []
     limit_ms, limit_bytes = saved.part.local_retention
@@ -161,5 +173,5 @@ def _due(saved: SavedPart, now_ms: int) -> list[Extent]:
     return due
 
 
-def _kept(cause: str) -> str:
+def _not_offloaded(cause: str) -> str:
     return f"records past their local retention stay on the nodes: {cause}"

@@ -1,4 +1,9 @@
-"""Writes and reads the lists of extents in this cluster's spans, and remembers which packs each list names."""
+"""Writes and reads the lists of extents in this cluster's spans, and remembers which packs each list names.
+
+A *pack* is a stored object that holds many compressed *blobs*. An *extent* is a blob with the messages of one
+range of offsets. A partition's *tier* is its old records, which only the archive has. It is divided into *spans*,
+and each span has a stored *list* of its extents.
+"""
 
 from __future__ import annotations
 
@@ -30,6 +35,8 @@ class PackUse(Struct, gc=False):
 
 
 class Summary(Struct, gc=False):
+    """What the archiver remembers of a span's list, even after it has left the cache."""
+
     extents: int
     is_fragmented: bool
     """Whether it has small extents that are worth merging."""
@@ -69,7 +76,7 @@ class SpanLists:
         return self._summaries.get(span.blob)
 
     async def summarize(self, spans: Iterable[Span]) -> None:
-        """Read any number of lists for their summaries. A damaged one gets none."""
+        """Read the spans' lists, and keep their summaries. A damaged list gets none."""
 
         def add(blob: Blob, extents: list[Extent]) -> None:
             self._summaries[blob] = Summary.of(extents)
@@ -77,9 +84,13 @@ class SpanLists:
         await self._download(spans, add)
 
     async def read(self, spans: Sequence[Span]) -> dict[Span, list[Extent]]:
-        """Return the lists, but for the damaged ones."""
+        """Return each span's extents, from the cache or the store. A span with a damaged list is left out."""
         lists = {span.blob: self._cache[span.blob] for span in spans if span.blob in self._cache}
-        await self._download([span for span in spans if span.blob not in lists], lists.__setitem__)
+
+        def collect(blob: Blob, extents: list[Extent]) -> None:
+            lists[blob] = extents
+
+        await self._download([span for span in spans if span.blob not in lists], collect)
         return {span: lists[span.blob] for span in spans if span.blob in lists}
 
     async def write(self, first: int, extents: list[Extent]) -> list[Span]:

@@ -1,5 +1,9 @@
 """The rule that deletes from an archive, which may have the only copy of a record. No I/O.
 
+A *checkpoint* is one numbered, incremental backup, and *packs* are the objects with its data. A *tier pack* has
+records that the nodes have offloaded. A partition refers to those through *spans*, each with a stored *list* of
+its blobs. The archiver *offers* new spans to a partition, which drops its own copy when it accepts them.
+
 `may_delete` is true only for an object that no kept checkpoint, no later checkpoint and no node can need. It reads
 the needs of a few checkpoints, the *roots*, and relies on these invariants for the rest:
 
@@ -59,7 +63,7 @@ class Needs(Struct, frozen=True):
     unread_lists_up_to: int
     """The highest number of a pack with such a list that could not be read, or 0."""
     no_restore_after: int | None
-    """If no topic was loading after the expired checkpoints were deleted: the latest checkpoint at that time."""
+    """The latest checkpoint at a time when the expired ones were gone and no restore was running, or None."""
     held_up_to: int
     """The highest number of a tier pack that a refused cluster may read (plait/archive/holds.py), or 0."""
 
@@ -74,7 +78,7 @@ def may_delete(name: str, expiry: Expiry, needs: Needs | None = None) -> bool:
     if not is_pack_name(name):  # the archiver did not write it
         return False
 
-    if needs is None or not needs.roots >= {oldest.number, needs.latest.number}:
+    if needs is None or not needs.roots.issuperset({oldest.number, needs.latest.number}):
         return False
     assert needs.latest.number >= expiry.latest.number
     if number_of(name) > oldest.number or name in needs.packs:
@@ -82,6 +86,7 @@ def may_delete(name: str, expiry: Expiry, needs: Needs | None = None) -> bool:
     if not is_tier_pack(name):
         return True
 
+    # A tier pack may have the only copy of a record, so every other use of it must be ruled out.
     if oldest.format == LEVEL_8_FORMAT:  # version 0.3 did not record anchors
         return False
     if not needs.roots.issuperset(root_numbers(oldest.number, needs.latest)):
@@ -92,7 +97,10 @@ def may_delete(name: str, expiry: Expiry, needs: Needs | None = None) -> bool:
         return False
     if needs.latest.omitted:  # the tier of an unavailable partition is unknown
         return False
-    return needs.no_restore_after is not None and needs.no_restore_after < needs.latest.number
+    if needs.no_restore_after is None:  # a running restore may use it
+        return False
+    # Only a checkpoint after that check is sure to include the topics of all finished restores.
+    return needs.no_restore_after < needs.latest.number
 
 
 def is_old_enough(checkpoint: Checkpoint, latest: Checkpoint, keep_ms: int) -> bool:
@@ -101,16 +109,22 @@ def is_old_enough(checkpoint: Checkpoint, latest: Checkpoint, keep_ms: int) -> b
 
 
 def root_numbers(oldest: int, latest: Checkpoint) -> list[int]:
-    return sorted({oldest, latest.number, *(anchor for anchor in latest.anchors if anchor > oldest)})
+    """Return the roots: the oldest kept checkpoint, the latest, and the anchors between them."""
+    kept_anchors = [anchor for anchor in latest.anchors if anchor > oldest]
+    return sorted({oldest, latest.number, *kept_anchors})
 
 
 def _is_ancestor(expiry: Expiry) -> bool:
-    """Return False for a checkpoint that was copied in from elsewhere, for which invariant 2 does not hold."""
+    """Return whether the later checkpoints descend from the oldest kept one.
+
+    They do not if it was copied in from elsewhere, and then invariant 2 does not hold.
+    """
     oldest = expiry.oldest
     if expiry.successor.parent_id != oldest.id:
         return False
-    is_in_latest_series = oldest.number >= expiry.latest.series
-    return not is_in_latest_series or oldest.archive_id in ("", expiry.latest.archive_id)
+    if oldest.number < expiry.latest.series:
+        return True  # it is from before the latest full copy, which may have changed the archive's id
+    return oldest.archive_id in ("", expiry.latest.archive_id)  # format 2 has no id
 
 
 # What the writer records for this rule
@@ -129,7 +143,10 @@ def adds_old_spans(previous: Index, index: Index, cluster_id: str) -> bool:
 
 
 def unproven_ms(previous: Checkpoint, time_ms: int, steady_ms: int) -> int:
-    """Return a new checkpoint's `unproven_ms`. A monotonic clock has confirmed the last `steady_ms`."""
+    """Return the total clock change, up to a new checkpoint at `time_ms`, that does not count toward expiry.
+
+    Of the time since `previous`, at most `steady_ms` counts, which a monotonic clock has confirmed.
+    """
     apparent_ms = time_ms - previous.time_ms
     proven_ms = max(0, min(apparent_ms, steady_ms))
     return previous.unproven_ms + apparent_ms - proven_ms

@@ -1,4 +1,8 @@
-"""Finds and deletes the checkpoints that have expired."""
+"""Finds and deletes the checkpoints (numbered, incremental backups) that have expired.
+
+The newest checkpoint that is at least `keep_ms` old stays, with all later ones. An earlier one is deleted only if
+`deletion.may_delete` agrees.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +16,10 @@ from plait.archive.upkeep.deletion import Expiry, is_old_enough, may_delete
 
 
 async def find_expiry(archive: Archive, first: int, latest: Checkpoint, keep_ms: int) -> Expiry | None:
-    """Return None if no checkpoint is old enough. After damage, a later round finds a later one."""
+    """Find the oldest checkpoint to keep, from number `first` on. Return None if nothing may be deleted.
+
+    That includes the case that its successor is damaged. As time passes, a later call gets past the damage.
+    """
 
     def is_old(checkpoint: Checkpoint) -> bool:
         return is_old_enough(checkpoint, latest, keep_ms)

@@ -1,4 +1,10 @@
-"""Collects the packs that the root checkpoints need, directly and through the lists of their spans."""
+"""Collects the packs that the root checkpoints need, directly and through the lists of their spans.
+
+The *roots* are the checkpoints whose indexes decide which packs stay (`deletion`). A *pack* is a stored object
+that holds many compressed *blobs*. An *extent* is a blob with the messages of one range of offsets. A partition's
+*tier* is its old records, which only the archive has. It is divided into *spans*, and each span has a stored
+*list* of its extents.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +38,12 @@ class References:
         self._index = index
         self._unread_roots = [number for number in root_numbers(oldest, latest) if number != latest.number]
         self._direct_blobs: dict[str, set[Blob]] = defaultdict(set)
-        self._unread_lists: list[list[Span]] | None = None  # those of one pack together
+        """By pack, the blobs that a root names itself, and not through a list."""
+        self._unread_lists: list[list[Span]] | None = None
+        """The spans whose lists are still to be read, grouped by the lists' pack.
+
+        None until the roots are read.
+        """
         self._packs_per_step = LIST_PACKS_PER_STEP
         self.latest = latest
         self.roots: set[int] = set()
@@ -43,6 +54,7 @@ class References:
         self.live_bytes: Counter[str] = Counter()
         """How much of each shared tier pack the latest checkpoint needs."""
         self.unread_lists_up_to = 0
+        """The highest number of a pack with a list that was not read. That list may need any pack up to there."""
         self._add_root(latest, index)
 
     async def advance(self, until_s: float) -> bool:
@@ -54,7 +66,8 @@ class References:
             self._unread_lists = self._find_unread_lists()
             self._packs_per_step = max(LIST_PACKS_PER_STEP, len(self._unread_lists) // STEPS_MAX)
         for _ in range(0, self._packs_per_step, LIST_PACKS_PER_STEP):
-            await self._lists.summarize(chain.from_iterable(self._unread_lists[-LIST_PACKS_PER_STEP:]))
+            next_packs = self._unread_lists[-LIST_PACKS_PER_STEP:]
+            await self._lists.summarize(chain.from_iterable(next_packs))
             del self._unread_lists[-LIST_PACKS_PER_STEP:]
             if trio.current_time() > until_s:
                 break
@@ -104,12 +117,13 @@ class References:
         for blob in chain(checkpoint.deltas, blobs_of(index)):
             self._add_blob(blob)
         for saved in index.values():
-            if saved.has_tier_copy and saved.tier.spans:  # normally their lists are in another archive
+            if saved.has_tier_copy and saved.tier.spans:  # the nodes use another archive, which has these lists
                 self._note_unread(*saved.tier.spans)
             for span in saved.spans + saved.offered_spans:
                 if span.cluster_id == self._archive.cluster_id:
                     self._add_blob(span.blob)
-                    self.spans[span] = min(saved.tier.start, self.spans.get(span, saved.tier.start))
+                    lowest_so_far = self.spans.get(span, saved.tier.start)
+                    self.spans[span] = min(lowest_so_far, saved.tier.start)
 
     def _add_blob(self, blob: Blob) -> None:
         self._direct_blobs[blob.pack].add(blob)
@@ -130,6 +144,7 @@ class References:
         return list(by_pack.values())
 
     def _add_listed_packs(self) -> None:
+        """Mark the packs that the spans' lists name as needed, unless retention has passed their records."""
         for span, start in self.spans.items():
             summary = self._lists.summary(span)
             if summary is None:
@@ -140,6 +155,8 @@ class References:
                     self._need(pack, use.end_bytes)
 
     def _count_live_bytes(self) -> None:
+        """Fill in `live_bytes`, as if the partitions had accepted the spans that were offered to them."""
+
         def add(pack: str, stored_bytes: int) -> None:
             if pack.endswith(SHARED_TIER_SUFFIX):
                 self.live_bytes[pack] += stored_bytes

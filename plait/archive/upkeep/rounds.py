@@ -1,4 +1,10 @@
-"""Runs the steps of the upkeep between checkpoints. The package's docstring lists them."""
+"""Deletes expired objects from an archive and looks for damage, one step after each checkpoint.
+
+A *round* deletes the expired checkpoints, collects the `References` of those that stay, and then runs a `Sweep`,
+which deletes the other *packs* (the objects with the data). Nothing is deleted unless `deletion.may_delete`
+agrees. Meanwhile the `Scrub` reads objects to find corrupt ones. A *hold* protects the packs that another copy of
+the cluster still reads.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +36,7 @@ ROUNDS_PER_RETENTION = 10
 """A round and a merge are due after the shortest of these three periods."""
 DAMAGE_SHOWN = 2
 READ_ATTEMPTS = 3
-"""An object counts as damaged if its read fails after this many checkpoints, each of which the store has taken."""
+"""An object counts as damaged after this many failed reads. Each follows a checkpoint, so the store was up."""
 FRESH_HOLD_CHECKPOINTS = 2
 """A hold that is no older than this comes from a cluster that is still running."""
 
@@ -38,7 +44,7 @@ FRESH_HOLD_CHECKPOINTS = 2
 class _Round(Struct):
     expiry: Expiry | None
     no_restore_after: int | None
-    """See `Needs`."""
+    """The latest checkpoint when the round began. None if a restore was running, or nothing has expired."""
     references: References | None = None
     sweep: Sweep | None = None
 
@@ -55,7 +61,7 @@ class Upkeep:
         self._scrub = Scrub(archive, findings, settings.interval_ms)
         self._round: _Round | None = None
         self._references: References | None = None
-        """The last complete ones."""
+        """The latest references that were collected in full."""
         self._period_s = min(ROUND_CHECKPOINTS * settings.interval_ms / 1_000, ROUND_S_MAX)
         if settings.keep_ms is not None:
             self._period_s = min(self._period_s, settings.keep_ms / 1_000 / ROUNDS_PER_RETENTION)
@@ -71,7 +77,7 @@ class Upkeep:
         """Why the last step or round failed."""
 
     async def advance(self, latest: Checkpoint, index: Index) -> None:
-        """Call this after each confirmed checkpoint, which proves that this process may delete."""
+        """Do the next step. Call this only after a confirmed checkpoint, which entitles this process to delete."""
         self._scrub.add_checkpoint(latest)
         self.is_merge_due = False
         if trio.current_time() >= self._next_period_s:
@@ -116,6 +122,7 @@ class Upkeep:
         return f"{finding}; what the nodes still have of it is copied again, but earlier checkpoints need it"
 
     async def _do_step(self, latest: Checkpoint, index: Index) -> None:
+        """Continue or begin a round, and scrub, for about a quarter of the checkpoint interval."""
         until_s = trio.current_time() + self._settings.interval_ms / 1_000 / 4
         if self._round is not None and await self._continue(self._round, latest, index, until_s):
             self._round = None
@@ -126,7 +133,10 @@ class Upkeep:
             await self._scrub.advance(self._references, until_s)
 
     async def _do_whole_round(self, latest: Checkpoint, index: Index) -> None:
-        """A single checkpoint has no next one, so it deletes no tier pack. The nodes' archiver does that."""
+        """Run a round to its end, for a backup command that writes only one checkpoint.
+
+        This deletes no tiered records, because that takes a second checkpoint. The nodes' archiver deletes them.
+        """
         current = await self._begin_round(latest, math.inf)
         assert current is not None
         is_complete = current.expiry is None
@@ -142,7 +152,8 @@ class Upkeep:
             expiry = await find_expiry(self._archive, first, latest, self._settings.keep_ms)
         if expiry is not None:
             self._findings.oldest_kept = expiry.oldest.number
-        elif not self._findings.oldest_kept:  # later, a higher first number means that checkpoints were lost
+        elif not self._findings.oldest_kept:
+            # Only the first round trusts the listing. If it later starts higher, checkpoints were lost.
             self._findings.oldest_kept = first
         try:
             if expiry is not None:
@@ -154,8 +165,10 @@ class Upkeep:
             expiry = None
 
         no_restore_after = None
-        if expiry is not None and not (await self._cluster.run(DescribeTarget())).loading:
-            no_restore_after = latest.number
+        if expiry is not None:
+            target = await self._cluster.run(DescribeTarget())
+            if not target.loading:  # no queue or topic is being restored
+                no_restore_after = latest.number
         self._is_round_due = False
         return _Round(expiry, no_restore_after)
 
@@ -182,7 +195,7 @@ class Upkeep:
         if current.sweep is None:
             if not await current.references.advance(until_s):
                 return False
-            if self._references is None:  # the merger has just learned of the existing spans
+            if self._references is None:  # the tiers have been read for the first time, so merging can begin
                 self.is_merge_due = True
             self._references = current.references
             self._lists.forget_summaries_except({span.blob for span in current.references.spans})

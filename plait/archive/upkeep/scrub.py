@@ -1,4 +1,7 @@
-"""Reads the archive's objects in turn, so that a changed one is found before a reader needs it."""
+"""Reads the archive's objects in turn, so that a corrupt one is found before a reader needs it.
+
+The objects are *checkpoints* (numbered, incremental backups) and the *packs* with their data.
+"""
 
 from __future__ import annotations
 
@@ -23,18 +26,24 @@ RECHECKS_PER_STEP = 1
 
 
 class Scrub:
-    """The roots name only some packs. The others are known from the checkpoints for which they were written."""
+    """Checks a few objects in each step.
+
+    A pack is compared with the checksum in the checkpoint that uploaded it. If that is not at hand, the pack's
+    blobs that `References` names are verified one by one.
+    """
 
     def __init__(self, archive: Archive, findings: Findings, interval_ms: int) -> None:
         self._archive = archive
         self._findings = findings
         self._interval_ms = interval_ms
         self._uploads: dict[str, UploadedPack] = {}
+        """The size and checksum of each pack whose checkpoint has been read, by name."""
         self._unread_checkpoint: int | None = None
-        """The newest checkpoint of an earlier archiver whose packs are not in `_uploads`."""
+        """The next to read of the checkpoints from before this process started. It counts down."""
         self._queue: deque[str] = deque()
         self._step_bytes = OBJECT_BYTES
         self._credit_bytes = 0
+        """How much this step may still read. A large object leaves a debt, which later steps pay off."""
 
     def add_checkpoint(self, checkpoint: Checkpoint) -> None:
         if self._unread_checkpoint is None:
@@ -51,6 +60,7 @@ class Scrub:
         return references.needed_bytes | {name: pack.size_bytes for name, pack in self._uploads.items()}
 
     async def advance(self, references: References, until_s: float) -> None:
+        """Check a damaged object again, in case it was put back, and then the next objects of the cycle."""
         await self._read_earlier_checkpoints()
         for name in list(islice(self._findings.damage, RECHECKS_PER_STEP)):
             await self._check(name, references)
@@ -85,7 +95,8 @@ class Scrub:
         """Queue all objects, the oldest first. After a restart, continue the previous archiver's cycle."""
         checkpoints = map(numbered, range(self._findings.oldest_kept, references.latest.number + 1))
         names = sorted({*references.needed_bytes, *self._uploads, *checkpoints})
-        self._queue = deque([name for name in names if name > self._findings.scrubbed] or names)
+        remaining = [name for name in names if name > self._findings.scrubbed]
+        self._queue = deque(remaining or names)
         total_bytes = sum(self._cost_bytes(name, references) for name in names)
         self._step_bytes = max(OBJECT_BYTES, total_bytes * self._interval_ms // CYCLE_MS)
 
@@ -103,6 +114,7 @@ class Scrub:
             self._unread_checkpoint -= 1
 
     async def _check(self, name: str, references: References) -> None:
+        """Read an object, and record or clear its damage."""
         damage = self._findings.damage
         try:
             problem = await self._find_problem(name, references) if self._is_kept(name, references) else ""
@@ -113,7 +125,7 @@ class Scrub:
             if error.object_name not in damage:
                 raise
             problem = damage.get(name, "")
-        damage.pop(name, None)
+        damage.pop(name, None)  # a damaged object moves to the end, so that all get their turn to be rechecked
         if problem:
             damage[name] = problem
 
@@ -130,10 +142,12 @@ class Scrub:
         if not blobs:  # there is nothing to compare it with
             return self._findings.damage.get(name, "")
         damage = await self._archive.verify(blobs)
-        return next((error.problem for error in damage.values()), "")
+        errors = list(damage.values())
+        return errors[0].problem if errors else ""
 
     async def _compare_checksum(self, pack: UploadedPack) -> str:
         data = await self._archive.store.read(self._archive.path_of(pack.name))
         if data is not None and checksum_of(data) == pack.checksum:
             return ""
-        return size_problem(None if data is None else len(data), pack.size_bytes) or CHANGED
+        size_bytes = None if data is None else len(data)
+        return size_problem(size_bytes, pack.size_bytes) or CHANGED

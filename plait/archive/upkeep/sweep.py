@@ -1,4 +1,11 @@
-"""Goes through the listing, a few pages at a time. It deletes packs, and notes missing and sparse ones."""
+"""Goes through the store's listing, a few pages at a time: first the packs, and then the checkpoints.
+
+It deletes a pack only if `may_delete` agrees, and never one that is expected to exist. It also notes missing
+objects, and *sparse* packs, of which less than half is still needed.
+
+A *checkpoint* is one numbered, incremental backup in an archive. A *pack* is a stored object that holds many
+compressed *blobs*.
+"""
 
 from __future__ import annotations
 
@@ -53,7 +60,9 @@ class Sweep:
             if not self._has_more_packs:
                 await self._check_checkpoints()
                 pages += 1
-            elif await self._sweep_packs() < PAGE_NAMES // 2:
+                continue
+            deleted_count = await self._sweep_packs()
+            if deleted_count < PAGE_NAMES // 2:
                 pages += 1
             elif trio.current_time() > until_s:
                 return False
@@ -74,7 +83,9 @@ class Sweep:
 
         self._has_more_packs = len(page) == PAGE_NAMES
         self._pack_cursor = max(page, default="")
-        while self._unseen_packs and (self._unseen_packs[0] <= self._pack_cursor or not self._has_more_packs):
+        while self._unseen_packs:
+            if self._has_more_packs and self._unseen_packs[0] > self._pack_cursor:
+                break  # it belongs to a later page
             pack = self._unseen_packs.popleft()
             self._check_pack(pack, page.get(pack))
         return len(unneeded)
@@ -86,7 +97,8 @@ class Sweep:
         if not is_tier_pack(pack):
             self._findings.pack_bytes[pack] = size_bytes
         live_bytes = self._references.live_bytes[pack]
-        if live_bytes and size_bytes - live_bytes > max(live_bytes, DEAD_BYTES_MIN):
+        dead_bytes = size_bytes - live_bytes
+        if live_bytes and dead_bytes > max(live_bytes, DEAD_BYTES_MIN):
             self._sparse.add(pack)
 
     async def _check_checkpoints(self) -> None:
