@@ -36,7 +36,7 @@ class SessionBackup(GuardedService):
     def archives(self, now_ms: int) -> list[ArchiveStatus]:
         self.require_access()
         catalogue = self._guard.catalogue
-        return [ArchiveStatus(**each) for each in catalogue.archives.describe(now_ms, catalogue.is_restoring)]
+        return [ArchiveStatus(**fields) for fields in catalogue.archives.describe(now_ms, catalogue.is_restoring)]
 
     async def restore_source(self) -> RestoreSource | None:
         self.require_access()
@@ -49,6 +49,7 @@ class SessionBackup(GuardedService):
             return await self._broker.archive.restores.start(request)
 
     def run(self, encoded: Buffer) -> Promise[Buffer]:
+        """Run one encoded operation of the backup protocol, and return its encoded result."""
         self.require_access()
         operation = decode_operation(encoded)
         audited = self._log(operation)
@@ -58,9 +59,11 @@ class SessionBackup(GuardedService):
             return audited.follow(self._broker.archive.run(operation))
 
     def _log(self, operation: Operation[Any]) -> AuditedRequest | None:
+        """Begin the audit entry for an operation. Return None for the many that are only steps of another."""
         match operation:
             case TakeCut():
-                return self._guard.log("back up the cluster", "", routine=operation.known_version >= 0)
+                is_incremental = operation.known_version >= 0
+                return self._guard.log("back up the cluster", "", routine=is_incremental)
             case DescribeTarget(with_entries=True):
                 return self._guard.log("read the definitions for a restore", "", reads=SECRETS)
             case ReadState(part=part) if part.kind == "definitions":
@@ -94,7 +97,7 @@ class SessionBackup(GuardedService):
 
 
 class SessionTransfers(GuardedService):
-    """Exports and imports partitions. Names are catalogue keys."""
+    """Exports and imports partitions. A `key` is the name of a queue or topic with its namespace's prefix."""
 
     def export_page(
         self, key: str, partition: int, export_id: str, offset: int, position: int

@@ -1,4 +1,9 @@
-"""A session's cluster administration, which only administrators may use."""
+"""A session's administration of nodes, settings, users, token issuers and permissions.
+
+Only administrators may use it, except that users manage their own credentials, monitors see the status, and a
+Kafka ACL on the cluster allows some actions. `Guard.administer` checks this and begins an audit entry, whose `was`
+field has the values before the change.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +46,7 @@ class SessionCluster(GuardedService):
     def log_applied(
         self, action: str, place: str, changes: Mapping[str, tuple[Any, Any]], forced: bool
     ) -> AuditedRequest:
-        """`changes` has the old and the new value of each field."""
+        """Audit one change of `plait apply`. `changes` has the old and the new value of each field."""
         values = {name: new for name, (_, new) in changes.items() if new is not None}
         was = {name: old for name, (old, _) in changes.items() if old is not None}
         return self._guard.log(
@@ -83,7 +88,11 @@ class SessionUsers(GuardedService):
         """
         sets_password = password is not None or rabbitmq_hash is not None
         with self._guard.administer(
-            "create or update a user", name, tags=list(tags), sets_password=sets_password, was=self._tags(name)
+            "create or update a user",
+            name,
+            tags=list(tags),
+            sets_password=sets_password,
+            was=self._tags_for_audit(name),
         ) as audited:
             password_hash = import_hash(*rabbitmq_hash) if rabbitmq_hash and password is None else None
             return audited.follow(self._broker.users.put(name, password, password_hash, tags, keeps_logins))
@@ -95,11 +104,11 @@ class SessionUsers(GuardedService):
             name,
             tags=list(tags),
             sets_password=password_hash is not None,
-            was=self._tags(name),
+            was=self._tags_for_audit(name),
         ) as audited:
             return audited.follow(self._broker.users.put(name, None, password_hash, tags))
 
-    def _tags(self, name: str) -> dict[str, list[str]] | None:
+    def _tags_for_audit(self, name: str) -> dict[str, list[str]] | None:
         user = self._guard.catalogue.definitions.users.get(name)
         return {"tags": list(user.tags)} if user else None
 
@@ -111,14 +120,14 @@ class SessionUsers(GuardedService):
         def with_grants(users: list[UserInfo]) -> list[UserPermissions]:
             return [
                 UserPermissions(
-                    each.name,
-                    each.administrator,
-                    grants_of(each.name),
-                    each.tags,
-                    each.login,
-                    principal(each.name).namespace,
+                    user.name,
+                    user.administrator,
+                    grants_of(user.name),
+                    user.tags,
+                    user.login,
+                    principal(user.name).namespace,
                 )
-                for each in users
+                for user in users
             ]
 
         return self._broker.users.names().map(with_grants)
@@ -130,17 +139,21 @@ class SessionUsers(GuardedService):
 
     def not_exportable(self, name: str) -> list[str]:
         """Name what a user has that RabbitMQ's definitions cannot hold."""
-        user, grants = self.stored(name), self._broker.permissions.grants_of(name)
-        others = {
-            "default namespace": user and user.namespace,
-            "access keys": self._guard.catalogue.accounts.keys.of(name),
-            "Kafka ACLs": any(each.acls for each in grants),
-            "deny rules, without which it may do more": any(
-                acl.startswith(DENY) for each in grants for acl in each.acls
-            ),
-            "view, group and create rights": any(each.view or each.group or each.create for each in grants),
-        }
-        return [what for what, is_set in others.items() if is_set]
+        user = self.stored(name)
+        grants = self._broker.permissions.grants_of(name)
+        acls = [acl for grant in grants for acl in grant.acls]
+        lost = []
+        if user and user.namespace:
+            lost.append("default namespace")
+        if self._guard.catalogue.accounts.keys.of(name):
+            lost.append("access keys")
+        if acls:
+            lost.append("Kafka ACLs")
+        if any(acl.startswith(DENY) for acl in acls):
+            lost.append("deny rules, without which it may do more")
+        if any(grant.view or grant.group or grant.create for grant in grants):
+            lost.append("view, group and create rights")
+        return lost
 
     def set_password(self, name: str, password_hash: str) -> Promise[None]:
         """Change a password. Every user may change their own."""
@@ -153,6 +166,7 @@ class SessionUsers(GuardedService):
         await self.set_password(name, await self._broker.users.hash_for(name, password)).wait()
 
     def saltings(self, name: str) -> Promise[dict[str, Salting]]:
+        """Return the salt and iterations, by SCRAM mechanism, with which a client hashes a new password."""
         self._require_self_or_administrator(name, "change another user's password")
         return self._broker.users.saltings(name)
 
@@ -172,7 +186,10 @@ class SessionUsers(GuardedService):
             return audited.follow(self._broker.users.set_credential(name, mechanism, password_hash))
 
     def has_credential(self, name: str, mechanism: str) -> Promise[bool]:
-        """Needs the right to delete it, because the answer to a deletion reveals the same."""
+        """Return whether a user has a SCRAM credential.
+
+        The right to change credentials is enough, because the response to a deletion reveals the same.
+        """
         self._guard.require_administrator("change a SCRAM credential")
         return self._broker.users.credentials().map(lambda stored: mechanism in stored.get(name, ()))
 
@@ -206,7 +223,7 @@ class SessionUsers(GuardedService):
     def _require_self_or_administrator(self, user: str, action: str) -> None:
         if not user or user != self._guard.user:
             self._guard.require_administrator(action)
-        elif self._guard.who.is_external:  # it could outlast its token or certificate
+        elif self._guard.who.is_external:  # a new credential could outlast the token or certificate
             self._guard.require_administrator("manage credentials after a login with a token or certificate")
 
 
@@ -240,12 +257,12 @@ class SessionPermissions(GuardedService):
         self._guard.require_administrator("revoke permissions" if remove else "grant permissions")
         return self._broker.permissions.effects_on_others(user, grant, remove, everything)
 
-    def _held(self, user: str, grant: Grant) -> object:
+    def _grant_for_audit(self, user: str, grant: Grant) -> object:
         host = self._guard.catalogue.definitions.hosts.name_of(grant.namespace)
         return to_builtins(self._broker.permissions.grant_in(user, host))
 
     def _log_effects(self, user: str, grant: Grant, remove: bool, everything: bool = False) -> None:
-        """Kafka's protocol has no warnings, so this is where its users learn of them."""
+        """Log a warning if a rule on groups affects other users. Kafka's protocol cannot return warnings."""
         for effect in self._broker.permissions.effects_on_others(user, grant, remove, everything):
             _logger.warning(
                 "a rule on groups affects other users", holder=user, namespace=grant.namespace, effect=effect
@@ -258,12 +275,12 @@ class SessionPermissions(GuardedService):
 
     def replace(self, user: str, grant: Grant) -> Promise[bool]:
         with self._guard.administer(
-            "set permissions", user, **to_builtins(grant), was=self._held(user, grant)
+            "set permissions", user, **to_builtins(grant), was=self._grant_for_audit(user, grant)
         ) as audited:
             return audited.follow(self._broker.permissions.replace(user, grant))
 
     def revoke(self, user: str, grant: Grant, everything: bool) -> Promise[list[Grant]]:
-        was = self._held(user, grant)
+        was = self._grant_for_audit(user, grant)
         with self._guard.administer(
             "revoke permissions", user, **to_builtins(grant), everything=everything, was=was
         ) as audited:
@@ -275,12 +292,16 @@ class SessionPermissions(GuardedService):
         self._guard.require_administrator("change ACLs" if to_change else "list ACLs")
 
         def grants() -> Promise[dict[str, Grant]]:
-            definitions, grant_in = self._guard.catalogue.definitions, self._broker.permissions.grant_in
-            homes = {EVERYONE: self._guard.names.name} | {
-                each.name: each.namespace for each in definitions.users.all()
-            }
-            hosts = {user: definitions.hosts.name_of(home) for user, home in homes.items()}
-            return resolved({user: found for user, host in hosts.items() if (found := grant_in(user, host))})
+            definitions = self._guard.catalogue.definitions
+            namespaces = {EVERYONE: self._guard.names.name}
+            for user in definitions.users.all():
+                namespaces[user.name] = user.namespace
+            by_user = {}
+            for name, namespace in namespaces.items():
+                grant = self._broker.permissions.grant_in(name, definitions.hosts.name_of(namespace))
+                if grant is not None:
+                    by_user[name] = grant
+            return resolved(by_user)
 
         return self._broker.when_current(grants)
 
@@ -289,19 +310,22 @@ class SessionPermissions(GuardedService):
 
         The permission is checked once, because the request may remove the user's own.
         """
-        guard, permissions = self._guard, self._broker.permissions
+        guard = self._guard
+        permissions = self._broker.permissions
         guard.require_administrator("change ACLs")
 
         def change(user: str, right: str, rule: str, remove: bool) -> Promise[Any]:
+            # An empty `user` is EVERYONE, whose rules go into the caller's own default namespace.
             namespace = guard.catalogue.accounts.principal(user or guard.user).namespace
-            grant = Grant(namespace, **{"read": [], "write": [], "configure": [], right: [rule]})
-            with guard.log(
-                f"{'revoke' if remove else 'grant'} permissions", user or "*", **to_builtins(grant)
-            ) as audited:
+            rules: dict[str, list[str]] = {"read": [], "write": [], "configure": []}
+            rules[right] = [rule]
+            grant = Grant(namespace, **rules)
+            action = "revoke permissions" if remove else "grant permissions"
+            with guard.log(action, user or "*", **to_builtins(grant)) as audited:
                 self._log_effects(user, grant, remove)
                 if right == "acls":
                     return audited.follow(permissions.change_acl(user, namespace, rule, remove))
-                return audited.follow(permissions.revoke(user, grant, False))
+                return audited.follow(permissions.revoke(user, grant, everything=False))
 
         return change
 

@@ -1,4 +1,9 @@
-"""A session's committed offsets and consumer groups. The broker's parts document the operations."""
+"""A session's committed offsets and consumer groups. `node/broker/consume/` documents the operations.
+
+Joining and committing need read permission on the topics. To see offsets, view permission is enough.
+
+The session's `Guard` checks its rights, and turns a client's name into a *key*, which includes the namespace.
+"""
 
 from __future__ import annotations
 
@@ -16,16 +21,18 @@ class SessionOffsets(GuardedService):
     def commit(
         self, subscription: str, name: str, positions: Sequence[tuple[int, int]], seek_epoch: int
     ) -> Promise[None]:
-        key, subscription = self._guard.key("read", name), self._guard.group_key(subscription)
+        key = self._guard.key("read", name)
+        subscription = self._guard.group_key(subscription)
         return self._broker.offsets.commit(subscription, key, positions, seek_epoch)
 
     def committed(self, subscription: str, name: str) -> Promise[list[tuple[int, int]]]:
-        key, subscription = self._guard.viewed_key(name), self._guard.subscription_key(subscription)
+        key = self._guard.viewed_key(name)
+        subscription = self._guard.subscription_key(subscription)
         return self._broker.offsets.committed(subscription, key)
 
 
 class SessionGroups(GuardedService):
-    """A member is known by its random id, and only its topics' readers and viewers can look that up."""
+    """After joining, a member is identified by its random id, which only its topics' readers and viewers see."""
 
     def join(
         self, group: str, member: str, client: str, topics: Sequence[str], session_ms: int
@@ -61,17 +68,17 @@ class SessionGroups(GuardedService):
             return guard.names.has(group.name) and guard.may_view_group(group.name, group.topics)
 
         async def visible() -> list[GroupSummary]:
-            found = paced(self._broker.overview.clock, await self._broker.groups.names().wait())
-            return [localize(group, guard.names) async for group in found if is_visible(group)]
+            groups = paced(self._broker.overview.clock, await self._broker.groups.names().wait())
+            return [localize(group, guard.names) async for group in groups if is_visible(group)]
 
         return spawn(self._broker.tasks, "broker/visible groups", visible())
 
     def describe(self, group: str) -> Promise[GroupInfo]:
         key = self._guard.viewed_group_key(group)
 
-        def check(found: GroupInfo) -> GroupInfo:
-            self._guard.require_group_topics(key, (each.name for each in found.topics))
-            return found
+        def check(info: GroupInfo) -> GroupInfo:
+            self._guard.require_group_topics(key, (topic.name for topic in info.topics))
+            return info
 
         return self._guard.localized(self._broker.groups.describe(key).map(check))
 

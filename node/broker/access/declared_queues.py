@@ -1,8 +1,15 @@
-"""A session's declared queues and direct replies. The broker's parts document the operations."""
+"""A session's access to queues as AMQP clients declare them, and to direct replies.
+
+`admin/declared_queues.py` and `exchanges/` document the operations. A *temporary* queue is an exclusive one with a
+name from the broker. Its creation can be *deferred* until something needs the real queue.
+
+The session's `Guard` checks its rights, and turns a client's name into a *key*, which includes the namespace.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -19,8 +26,10 @@ class SessionDeclaredQueues(MeteredService):
     def status(
         self, name: str, client: str, touch: bool = False, exact: bool = True
     ) -> Promise[QueueStatus | None]:
-        def localized(found: QueueStatus | None) -> QueueStatus | None:
-            return found and replace(found, settings=self._guard.names.unqualify_settings(found.settings))
+        def localized(status: QueueStatus | None) -> QueueStatus | None:
+            if status is None:
+                return None
+            return replace(status, settings=self._guard.names.unqualify_settings(status.settings))
 
         return self._broker.declared.status(self._guard.visible_key(name), client, touch, exact).map(localized)
 
@@ -34,25 +43,38 @@ class SessionDeclaredQueues(MeteredService):
         return self._broker.temporary.name(token)
 
     def defer(self, name: str, create: Callable[[], Awaitable[None]]) -> bool:
-        """Only a queue that the user may create, and that no quota counts, is deferred."""
+        """Try to put off the call of `create`, and return whether it was deferred.
+
+        // Only a queue that the user may create, and that no quota counts, is deferred.
+        """
         key = self._guard.visible_key(name)
         self._guard.require_host()
-        is_free = (
+        may_defer = (
             self._guard.may(key, "create")
             and self._guard.may(key, "configure")
             and self._meter.is_unlimited("queues")
         )
-        return is_free and self._broker.temporary.defer(key, create)
+        return may_defer and self._broker.temporary.defer(key, create)
 
     def forget_deferred(self, name: str) -> None:
         self._broker.temporary.forget(self._guard.names.qualify(name))
 
     def receive_directly(self, name: str, receive: Receive) -> Callable[[], object] | None:
-        """Register the first consumer of the client's temporary queue, and return the function that ends this."""
-        key, receivers = self._guard.key("read", name), self._broker.temporary.receivers
+        """Register the first consumer of the client's temporary queue, and return the function that ends this.
+
+        Return None if the queue already has such a consumer, or is not temporary.
+        """
+        key = self._guard.key("read", name)
+        receivers = self._broker.temporary.receivers
         if key in receivers or not node_of_queue(key):
             return None
-        receivers[key] = lambda *message: self._meter.is_unlimited(CONSUME_RATE) and receive(*message)
+
+        def receive_unless_metered(*message: Any) -> bool:
+            if not self._meter.is_unlimited(CONSUME_RATE):
+                return False  # the message must go through the queue, where the quota counts it
+            return receive(*message)
+
+        receivers[key] = receive_unless_metered
         return lambda: receivers.pop(key)
 
     def register_owner(self, client: str) -> str:
@@ -67,7 +89,8 @@ class SessionDeclaredQueues(MeteredService):
 
 class SessionReplies(GuardedService):
     def open(self, token: str, deliver: Deliver) -> str:
-        self._guard.shared_key("write", "reply address", "reply-to")  # a requester publishes its requests
+        # Only a user who may publish requests somewhere in the namespace needs an address for replies.
+        self._guard.shared_key("write", "reply address", "reply-to")
         return self._broker.replies.open(self._guard.names.name, token, deliver)
 
     def close(self, address: str) -> None:

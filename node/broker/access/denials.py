@@ -1,4 +1,8 @@
-"""Says which actions a session's user would be refused, and why, without attempting or auditing them."""
+"""Says which actions a session's user would be refused, and why, without attempting or auditing them.
+
+The web console uses this to disable buttons. Each action has a *check*: a function without arguments that raises
+if the user lacks the right.
+"""
 
 from __future__ import annotations
 
@@ -22,15 +26,20 @@ class Denials:
         self._guard: Guard = session._guard
 
     def general(self) -> Denied:
-        guard, policies = self._guard, self._session.policies
-        administrator = partial(partial, guard.require_administrator)
-        return self._run(
-            create_queue=(create := partial(guard.require_some, "create", anywhere=not guard.names.name)),
+        guard = self._guard
+        policies = self._session.policies
+
+        def administrator(action: str) -> Callable[[], None]:
+            return partial(guard.require_administrator, action)
+
+        create = partial(guard.require_some, "create", anywhere=not guard.names.name)
+        return self._refusals(
+            create_queue=create,
             create_topic=create,
             create_exchange=partial(guard.require_some, "configure"),
             create_user=administrator("create or update a user"),
-            change_policy=partial(policies.require_manager, False),
-            change_operator_policy=partial(policies.require_manager, True),
+            change_policy=partial(policies.require_manager, operator=False),
+            change_operator_policy=partial(policies.require_manager, operator=True),
             change_quotas=administrator("change quotas"),
             nodes=administrator("see the cluster's status"),
             users=administrator("list users"),
@@ -39,19 +48,24 @@ class Denials:
         )
 
     def destination(self, kind: str, name: str) -> Denied:
-        session, read, write = self._session, self._key("read", name), self._key("write", name)
+        session = self._session
+        read = self._right_check("read", name)
+        write = self._right_check("write", name)
         delete = partial(session.admin.delete_key, name)
-        found = self._run(publish=write, bind=write, browse=read, edit=self._key("configure", name), delete=delete)
+        denied = self._refusals(
+            publish=write, bind=write, browse=read, edit=self._right_check("configure", name), delete=delete
+        )
         if kind == "topic":
-            return found | self._run(create_subscription=read)
+            return denied | self._refusals(create_subscription=read)
         purge = partial(session.queues.purge_key, name)
-        return found | self._run(pause=self._key("alter_configs", name), purge=purge, redrive=read)
+        return denied | self._refusals(pause=self._right_check("alter_configs", name), purge=purge, redrive=read)
 
     def subscription(self, topic: str, name: str) -> Denied:
         service = self._session.subscriptions
-        return self._run(
-            browse=self._key("read", topic),
-            edit=(change := partial(service.configure_keys, topic, name, "alter_configs")),
+        change = partial(service.configure_keys, topic, name, "alter_configs")
+        return self._refusals(
+            browse=self._right_check("read", topic),
+            edit=change,
             pause=change,
             purge=partial(service.read_keys, topic, name),
             delete=partial(service.configure_keys, topic, name, "delete"),
@@ -59,16 +73,22 @@ class Denials:
 
     def group(self, name: str, topics: Sequence[str]) -> Denied:
         def delete() -> None:
-            if not self._guard.acl("group", "delete", self._guard.used_group_key(name, "delete")):
+            key = self._guard.used_group_key(name, "delete")
+            if not self._guard.acl("group", "delete", key):
                 for topic in topics:
                     self._guard.key("read", topic)
 
-        resets = [self._run(reset=partial(self._session.subscriptions.read_keys, each, name)) for each in topics]
-        return self._run(delete=delete) | min(resets, key=len, default={})  # a reset can be for one topic
+        read_keys = self._session.subscriptions.read_keys
+        reset_refusals = [self._refusals(reset=partial(read_keys, topic, name)) for topic in topics]
+        denied = self._refusals(delete=delete)
+        # Offsets can be reset for a single topic, so the action is refused only if it is for all of them.
+        if reset_refusals and all(reset_refusals):
+            denied |= reset_refusals[0]
+        return denied
 
     def exchange(self, name: str) -> Denied:
         service = self._session.exchanges
-        return self._run(
+        return self._refusals(
             publish=partial(service.authorize, name, ""),
             bind=partial(service.require, "read", name),
             delete=partial(service.require, "configure", name),
@@ -77,10 +97,15 @@ class Denials:
     def unbind(self, bindings: Sequence[BindingInfo]) -> list[str]:
         """Return the refusal, or "", for each of the first bindings."""
         check = self._session.exchanges.check_binding
-        return [self._guard.why_refused(partial(check, each)) for each in bindings[:BINDINGS_MAX]]
+        return [self._guard.why_refused(partial(check, binding)) for binding in bindings[:BINDINGS_MAX]]
 
-    def _key(self, right: Right, name: str) -> Callable[[], str]:
+    def _right_check(self, right: Right, name: str) -> Callable[[], str]:
         return partial(self._guard.key, right, name)
 
-    def _run(self, **checks: Callable[[], object]) -> Denied:
-        return {action: why for action, check in checks.items() if (why := self._guard.why_refused(check))}
+    def _refusals(self, **checks: Callable[[], object]) -> Denied:
+        denied = {}
+        for action, check in checks.items():
+            message = self._guard.why_refused(check)
+            if message:
+                denied[action] = message
+        return denied

@@ -1,4 +1,11 @@
-"""A session's exchanges and bindings, with RabbitMQ's permission rules. `ExchangeAdmin` documents the changes."""
+"""A session's exchanges and bindings, with RabbitMQ's permission rules. `ExchangeAdmin` documents the changes.
+
+Declaring or deleting an exchange needs configure permission on it, and publishing needs write. A binding needs
+read on its source and write on its destination.
+
+A *plan* has the destinations of a publish. It is authorized once, and cached until the *catalogue* (the cluster's
+replicated metadata) changes. A queue's *key* is its name with the namespace's prefix.
+"""
 
 from __future__ import annotations
 
@@ -83,16 +90,15 @@ class SessionExchanges(MeteredService):
         """List the exchanges on which the user has any right."""
         self._guard.require_login()
         listed = self._broker.exchanges.names(self._namespace, local)
-        return listed.map(lambda found: [each for each in found if self.may_list(each.name)])
+        return listed.map(lambda exchanges: [exchange for exchange in exchanges if self.may_list(exchange.name)])
 
     def bindings(self, source: str, *, local: bool = False) -> Promise[list[BindingInfo]]:
         self.require("read", source)
         listed = self._broker.exchanges.bindings(self._namespace, source, local)
 
         async def localized() -> list[BindingInfo]:
-            return [
-                self._localized(each) async for each in paced(self._broker.overview.clock, await listed.wait())
-            ]
+            bindings = await listed.wait()
+            return [self._localized(binding) async for binding in paced(self._broker.overview.clock, bindings)]
 
         return spawn(self._broker.tasks, "broker/localize bindings", localized())
 
@@ -104,9 +110,12 @@ class SessionExchanges(MeteredService):
         guard = self._guard
         guard.require_login()
         key = guard.names.qualify(destination) if destination and to == "queue" else destination
-        for each in self._broker.exchanges.find_bindings(self._namespace, source, to, key):
-            if self.may_list(each.source) if guard.monitors else self.may(each.source, "read", "view"):
-                yield self._localized(each)
+        for binding in self._broker.exchanges.find_bindings(self._namespace, source, to, key):
+            is_visible = (
+                self.may_list(binding.source) if guard.monitors else self.may(binding.source, "read", "view")
+            )
+            if is_visible:
+                yield self._localized(binding)
 
     def _localized(self, binding: BindingInfo) -> BindingInfo:
         if binding.to != "queue":
@@ -138,12 +147,16 @@ class SessionExchanges(MeteredService):
             plan = self._plans.get((exchange, routing_key))
             if plan is None or more_keys or self._version != self._catalogue.version:
                 plan = self._plan(exchange, routing_key, more_keys, headers)
-            if plan and client not in publisher.held and (plan.targets or not publisher.may_be_behind()):
-                if self._meter.limits:
+            if plan is not None and client not in publisher.held:  # a held client has earlier messages waiting
+                # A message without destinations may only lack a binding that this node has not seen yet.
+                is_certain = plan.targets or not publisher.may_be_behind()
+                if is_certain and self._meter.limits:
                     return self._store_within_quotas(plan, value, key, headers, client, flow)
-                return publisher.publish(plan, value, key, headers, client, flow)
+                if is_certain:
+                    return publisher.publish(plan, value, key, headers, client, flow)
         except PlaitError as error:
             return rejected(error)
+        # Route the message again once this node's catalogue has caught up.
         retry = partial(self._publish_now, exchange, routing_key, value, headers, client, key, more_keys, flow)
         return publisher.when_current(client, len(value or b"") + len(headers), retry, flow)
 
@@ -167,8 +180,8 @@ class SessionExchanges(MeteredService):
 
     def _authorize_named(self, exchange: str) -> None:
         self.require("write", exchange)
-        start = find_exchange(self._catalogue, self._namespace, exchange)
-        if start is not None and start.internal:
+        declared = find_exchange(self._catalogue, self._namespace, exchange)
+        if declared is not None and declared.internal:
             raise PermissionDenied(
                 f"exchange {exchange!r} is internal; nothing was stored: publish to one that routes to it",
                 internal=True,
@@ -203,8 +216,11 @@ class SessionExchanges(MeteredService):
         client: str,
         flow: FlowControl | None,
     ) -> Promise[int]:
-        publish, size_bytes = self._broker.exchange_publisher.publish, message_bytes(value, key, headers)
-        return self._meter.route(plan, size_bytes, lambda kept: publish(kept, value, key, headers, client, flow))
+        publish = self._broker.exchange_publisher.publish
+        size_bytes = message_bytes(value, key, headers)
+        return self._meter.route(
+            plan, size_bytes, lambda allowed_plan: publish(allowed_plan, value, key, headers, client, flow)
+        )
 
     def _plan(
         self,
@@ -218,45 +234,52 @@ class SessionExchanges(MeteredService):
         routing_keys = [routing_key, *more_keys]
         if exchange == DEFAULT_EXCHANGE:
             keys = {self._default_destination(name): None for name in routing_keys}
+            # Temporary queues that their node has not created yet are missing from the catalogue.
             deferred = [key for key in keys if node_of_queue(key) and self._catalogue.topic(key) is None]
-            found = Destinations(existing(self._catalogue, list(keys)), deferred=deferred)
-            if len(found.topics) + len(deferred) < len(keys) and not is_current:
+            destinations = Destinations(existing(self._catalogue, list(keys)), deferred=deferred)
+            if len(destinations.topics) + len(deferred) < len(keys) and not is_current:
                 return None
-        elif (routed := self._route(exchange, routing_keys, headers)) is not None:
-            found = routed
-        elif is_current:
-            raise NotFound(f"there is no exchange {exchange!r:.300}; nothing was stored: declare it first")
         else:
-            return None
+            routed = self._route(exchange, routing_keys, headers)
+            if routed is None:
+                if is_current:
+                    raise NotFound(f"there is no exchange {exchange!r:.300}; nothing was stored: declare it first")
+                return None
+            destinations = routed
         if self._guard.checks_routes:
-            self._guard.check_routed(found.topics)
-        plan = self._broker.exchange_publisher.plan(
-            found, exchange, routing_key if exchange or more_keys else None
-        )
-        if not (more_keys or found.reads_headers) and (exchange or found.topics):
+            self._guard.check_routed(destinations.topics)
+        is_routed = exchange or more_keys  # otherwise the routing key is just the queue's name
+        plan = self._broker.exchange_publisher.plan(destinations, exchange, routing_key if is_routed else None)
+        depends_on_message = more_keys or destinations.reads_headers
+        lacks_queue = not exchange and not destinations.topics
+        if not depends_on_message and not lacks_queue:
             if self._version != self._catalogue.version or len(self._plans) >= PLANS_CACHED:
-                self._plans, self._version = {}, self._catalogue.version
+                self._plans = {}
+                self._version = self._catalogue.version
             self._plans[exchange, routing_key] = plan
         return plan
 
     def _route(self, exchange: str, routing_keys: Sequence[str], headers: Headers | bytes) -> Destinations | None:
+        """Return None if the exchange is unknown. Headers are decoded only if a headers exchange is reached."""
         self._authorize_named(exchange)
         route = partial(find_destinations, self._catalogue, self._namespace, exchange, routing_keys)
-        found = route({})
-        if found is not None and found.reads_headers:
+        destinations = route({})
+        if destinations is not None and destinations.reads_headers:
             pairs = read_headers(headers) if isinstance(headers, bytes) else headers
             return route({name: None if value is None else bytes(value) for name, value in pairs})
-        return found
+        return destinations
 
     def _default_destination(self, name: str) -> str:
         """Return the key of a queue that the user may write to through the default exchange."""
         guard = self._guard
         key = guard.names.qualify(name)
-        is_local = guard.names.owner(key)[0] == self._namespace
-        if not (is_local and self.may(DEFAULT_EXCHANGE, "write")):
+        namespace, _ = guard.names.owner(key)
+        if namespace == self._namespace and self.may(DEFAULT_EXCHANGE, "write"):
+            # That right covers every queue of the namespace, unless an ACL denies it.
+            if guard.checks_routes:
+                guard.check_acl("topic", "write", key)
+        else:
             guard.require("write", key)
-        elif guard.checks_routes:
-            guard.check_acl("topic", "write", key)
         return key
 
     def check_binding(self, binding: BindingInfo) -> BindingInfo:
@@ -290,7 +313,11 @@ class SessionExchanges(MeteredService):
         return self._guard.may_list(self._key(exchange))
 
     def _key(self, exchange: str) -> str:
-        """An exchange belongs to the session's namespace, even if its name begins with another one."""
+        """Return the key by which rights on an exchange are checked.
+
+        An exchange always belongs to the session's namespace. In the default namespace, a name such as
+        "shop.events" is therefore escaped, or it would be read as "events" in the namespace "shop".
+        """
         names = self._guard.names
         key = names.prefix + (exchange or DEFAULT_EXCHANGE_ALIAS)
         if not names.prefix and names.owner(key) != ("", key):

@@ -1,6 +1,6 @@
 """A session's fanout exchanges with their attributes, for publishers that give each queue its own copy (SNS).
 
-Lookups read this node's catalogue. Call `topology.refresh` first where a stale answer would do harm.
+Lookups read this node's copy of the metadata. Call `topology.refresh` first where a stale answer would do harm.
 """
 
 from __future__ import annotations
@@ -56,8 +56,9 @@ class SessionFanouts(MeteredService):
         With `create`, create the exchange or binding with the attributes, and leave an existing one unchanged.
         """
         self._exchanges.require("read" if queue else "configure", name)
-        key = queue and self._guard.key("write", queue)
-        if dead_letter := attributes.get(DEAD_LETTER):
+        key = self._guard.key("write", queue) if queue else ""
+        dead_letter = attributes.get(DEAD_LETTER)
+        if dead_letter:
             attributes = {**attributes, DEAD_LETTER: self._guard.key("write", dead_letter)}
         with self._guard.log(
             "configure an SNS topic",
@@ -78,51 +79,59 @@ class SessionFanouts(MeteredService):
         await pacer.admit(len(self._definitions.exchanges))
         exchanges = self._definitions.exchanges.all(self._definitions.hosts.name_of(self._namespace))
         return [
-            each.name
-            async for each in pacer.each(exchanges)
-            if _is_fanout(each) and self._exchanges.may(each.name, *rights)
+            exchange.name
+            async for exchange in pacer.each(exchanges)
+            if _is_fanout(exchange) and self._exchanges.may(exchange.name, *rights)
         ]
 
     def attributes(self, name: str) -> Mapping[str, str]:
         """Return the attributes of an exchange. Raises NotFound."""
+        # Attributes are keyed by (host, exchange, bound queue). The exchange's own have no queue.
         return self._definitions.exchanges.attributes.get((self._find(name).host, name, ""))
 
     def binding_count(self, name: str) -> int:
         """Count what `bindings` lists, for a user with any right. Raises NotFound."""
         bindings = self._definitions.exchanges.bindings.from_exchange(self._find(name).host, name)
-        return sum(each.is_plain for each in bindings)
+        return sum(binding.is_plain for binding in bindings)
 
     def bindings(self, name: str) -> dict[str, Mapping[str, str]]:
         """Return the attributes of each binding without a key or arguments, by queue. Raises NotFound."""
         if not self._exchanges.may(name, "view"):
             self._exchanges.require("read", name)
-        host, table = self._find(name).host, self._definitions.exchanges
+        host = self._find(name).host
+        table = self._definitions.exchanges
         return {
-            self._guard.names.unqualify(each.destination): table.attributes.get((host, name, each.destination))
-            for each in table.bindings.from_exchange(host, name)
-            if each.is_plain
+            self._guard.names.unqualify(binding.destination): table.attributes.get(
+                (host, name, binding.destination)
+            )
+            for binding in table.bindings.from_exchange(host, name)
+            if binding.is_plain
         }
 
     def subscribers(self, name: str) -> list[Subscriber]:
         """List everything that the exchange routes to, for a user who may publish to it. Raises NotFound."""
         self._exchanges.require("write", name)
-        host, attributes = self._find(name).host, self._definitions.exchanges.attributes
-        found = find_destinations(self._guard.catalogue, self._namespace, name, [""], {})
+        host = self._find(name).host
+        attributes = self._definitions.exchanges.attributes
+        destinations = find_destinations(self._guard.catalogue, self._namespace, name, [""], {})
         return [
             Subscriber(self._guard.names.unqualify(topic.name), topic, attributes.get((host, name, topic.name)))
-            for topic in (found.topics if found else ())
+            for topic in (destinations.topics if destinations else ())
         ]
 
     def orphans(self, name: str) -> list[Orphan]:
         """List the bindings that `subscribers` leaves out because their queue is missing. Raises NotFound."""
         self._exchanges.require("write", name)
-        host, table, catalogue = self._find(name).host, self._definitions.exchanges, self._guard.catalogue
+        host = self._find(name).host
+        table = self._definitions.exchanges
+        catalogue = self._guard.catalogue
         orphans = []
-        for each in table.bindings.from_exchange(host, name):
-            if each.is_plain and catalogue.topic(each.destination) is None:
-                attributes = table.attributes.get((host, name, each.destination))
-                target = next(iter(existing(catalogue, [attributes.get(DEAD_LETTER, "")])), None)
-                orphans.append(Orphan(self._guard.names.unqualify(each.destination), target, attributes))
+        for binding in table.bindings.from_exchange(host, name):
+            if binding.is_plain and catalogue.topic(binding.destination) is None:
+                attributes = table.attributes.get((host, name, binding.destination))
+                targets = existing(catalogue, [attributes.get(DEAD_LETTER, "")])
+                target = targets[0] if targets else None
+                orphans.append(Orphan(self._guard.names.unqualify(binding.destination), target, attributes))
         return orphans
 
     def publish(
@@ -137,15 +146,19 @@ class SessionFanouts(MeteredService):
         if not self._meter.limits:
             return publish(name, messages, client)
         sizes = [(topic.name, message_bytes(value, None, headers)) for topic, value, headers in messages]
-        return self._meter.route_each(sizes, lambda kept: publish(name, [messages[at] for at in kept], client))
+
+        def publish_accepted(indexes: list[int]) -> list[Promise[int]]:
+            return publish(name, [messages[index] for index in indexes], client)
+
+        return self._meter.route_each(sizes, publish_accepted)
 
     def _find(self, name: str) -> Exchange:
         if not self._exchanges.may(name, "any"):
             self._guard.refuse(f"read, write or configure permission on exchange {name!r:.300}")
-        found = find_exchange(self._guard.catalogue, self._namespace, name)
-        if found is None or not _is_fanout(found):
+        exchange = find_exchange(self._guard.catalogue, self._namespace, name)
+        if exchange is None or not _is_fanout(exchange):
             raise NotFound(f"there is no fanout exchange {name!r:.300}; nothing was done: declare it first")
-        return found
+        return exchange
 
 
 def _is_fanout(exchange: Exchange) -> bool:

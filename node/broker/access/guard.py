@@ -1,4 +1,17 @@
-"""The permission checks of one session. Every decision to allow a request is made here."""
+"""The permission checks of one session. Every decision to allow a request is made here.
+
+The rules:
+
+- An administrator may do everything, and so may every client while authentication is off.
+- Any other user needs a *grant* (a pattern of names for one right in one namespace) or a Kafka ACL that allows the
+  request. An ACL that denies it overrides a grant.
+- Groups and transactions are *shared*: without an ACL, a right on any name in their namespace is enough. But a
+  group that some user's `group` pattern matches is *reserved* for the users with such a pattern.
+- Reply queues have implicit rights (`Guard.may`).
+- Only successful checks are cached, and `reconcile` drops them whenever permissions change.
+
+A *key* is a name with its namespace's prefix, as the cluster's metadata (the *catalogue*) stores it.
+"""
 
 from __future__ import annotations
 
@@ -48,21 +61,26 @@ class Guard:
     """Turns a client's names into keys, or raises PermissionDenied. A refusal does not reveal what exists."""
 
     def __init__(self, control: AccessControl, who: Principal, names: Namespace, monitoring: bool = False) -> None:
-        self.user = user = who.user
+        self.user = who.user
         self.who = who
         self.names = names
         self.catalogue = control.catalogue
         self._control = control
         self._monitoring = monitoring
-        self._allowed: dict[Right, dict[str, str]] = defaultdict(dict)  # keys by name
+        self._allowed: dict[Right, dict[str, str]] = defaultdict(dict)
+        """For each right, the keys that have passed the check, by name."""
         self._groups: dict[str, str] = {}  # keys by name
         self._transactions: dict[str, tuple[str, str | None]] = {}
+        """The latest result of `transaction_owner`, by name."""
         self.checks_routes = True
         """False once the user is known to have no deny rule for writes, which saves publishes a call."""
         self.mirror_run = ""
-        self._producer_tag = owner_tag(user)
+        """If the client is `plait mirror`, the id of its run."""
+        self._producer_tag = owner_tag(who.user)
         self._polls: dict[Promise[Any], str] = {}
+        """The key that each waiting read is for."""
         self._attachments: dict[Attachment, tuple[str, str]] = {}
+        """The keys of each attached consumer's queue or topic, and of its group."""
         self._host_is_gone = False
         self._is_dry_run = False
         self._predates_logins = not control.enforced()
@@ -125,7 +143,9 @@ class Guard:
     def used_group_key(self, name: str, operation: str = "read") -> str:
         """Return the key of a consumer group that is joined or changed."""
         key = self.names.qualify(name)
-        return key if self.check_acl("group", operation, key) else self.shared_key("read", "group", name)
+        if self.check_acl("group", operation, key):
+            return key
+        return self.shared_key("read", "group", name)
 
     def viewed_group_key(self, name: str, operation: str = "describe") -> str:
         """Return the key of a group that is only described. The caller checks its topics."""
@@ -133,7 +153,8 @@ class Guard:
         return key if self.may_view_group(key, (), operation) else self.used_group_key(name, operation)
 
     def may_view_group(self, key: str, topics: Iterable[str], operation: str = "describe") -> bool:
-        if (allowed := self.acl("group", operation, key)) is None:
+        allowed = self.acl("group", operation, key)
+        if allowed is None:
             allowed = self.may_share("read", key) or self.may_share("view", key)
         return allowed and all(map(self.may_view, topics))
 
@@ -143,18 +164,23 @@ class Guard:
         return self.may(key, "read", "view") if allowed is None else allowed
 
     def subscribing_right(self, group_key: str) -> Right:
-        """With an ACL on its group, a member may subscribe to a topic that it cannot read, as in Kafka."""
+        """Return the right that a group's member needs on a topic to subscribe to it.
+
+        As in Kafka, an ACL on the group lets a member subscribe to a topic that it cannot read.
+        """
         return "describe" if self.acl("group", "read", group_key) else "read"
 
     def require_group_topics(self, key: str, topics: Iterable[str]) -> None:
         """Check that the user may see a description of a group that names these topics."""
         if not self.may_view_group(key, topics):
             resource = "topic" if self.acl("group", "describe", key) else "group"
-            self.refuse(f"read permission on every topic of group {self._owner(key)[1]!r}", resource=resource)
+            _, group = self._split_key(key)
+            self.refuse(f"read permission on every topic of group {group!r}", resource=resource)
 
     def subscription_key(self, name: str, operation: str = "describe") -> str:
         """Return the key of a group or subscription. The caller checks its topic, so only deny rules count."""
-        if key := self.names.qualify(name):
+        key = self.names.qualify(name)
+        if key:
             self.check_acl("group", operation, key)
         return key
 
@@ -168,53 +194,68 @@ class Guard:
         return self.shared_key("write", "transaction", name)
 
     def transaction_owner(self, name: str) -> tuple[str, str | None]:
-        """Return a transaction's key, and the user who must own it, if any. Each transactional publish asks."""
+        """Return a transaction's key, and the user who must own it, or None if its owner does not matter.
+
+        The result is cached, because each transactional publish needs it.
+        """
         if name not in self._transactions:
             key = self.transaction_key(name)
-            self._transactions = {name: (key, None if self.may_use_transaction(key, None) else self.user)}
+            required_owner = None if self.may_use_transaction(key, owner=None) else self.user
+            self._transactions = {name: (key, required_owner)}
         return self._transactions[name]
 
     def may_use_transaction(self, key: str, owner: str | None, operation: str = "write") -> bool:
-        if (allowed := self.acl("transactional_id", operation, key)) is not None:
+        allowed = self.acl("transactional_id", operation, key)
+        if allowed is not None:
             return allowed
         return (owner == self.user and self.may_share("write", key)) or self.is_granted(key, "write")
 
     def acl(self, resource: str, operation: str, key: str = "") -> bool | None:
         """Return whether Kafka's ACLs allow an operation, or None if they leave it to the grants."""
-        if not (acls := self._control.acls(self.user)):
+        acls = self._control.acls(self.user)
+        if not acls:
             return None
         if resource == "cluster":
-            namespace, name = self.catalogue.accounts.principal(self.user).namespace, CLUSTER
+            namespace = self.catalogue.accounts.principal(self.user).namespace
+            name = CLUSTER
         else:
-            namespace, name = self._owner(key)
+            namespace, name = self._split_key(key)
         return decide(acls.get(namespace, {}), resource, operation, name)
 
     def check_acl(self, resource: str, operation: str, key: str = "") -> bool:
         """Refuse what an ACL denies, and return whether one allows it."""
-        if (allowed := self.acl(resource, operation, key)) is False:
-            name = self._owner(key)[1] or CLUSTER
-            self.refuse(
-                f"{operation} permission on {resource} {name!r:.300}", DENY_ADVICE, resource, (operation, key)
-            )
+        allowed = self.acl(resource, operation, key)
+        if allowed is False:
+            _, name = self._split_key(key)
+            missing = f"{operation} permission on {resource} {name or CLUSTER!r:.300}"
+            self.refuse(missing, DENY_ADVICE, resource, asked=(operation, key))
         return bool(allowed)
 
     def is_denied(self, right: Right, key: str) -> bool:
-        return any(self.acl("topic", each, key) is False for each in DENIED_BY.get(right, (right,)))
+        """Return whether a deny ACL takes a right on a queue or topic away."""
+        operations = DENIED_BY.get(right, (right,))
+        return any(self.acl("topic", operation, key) is False for operation in operations)
 
     def has_denied_writes(self) -> bool:
-        acls = self._control.acls(self.user).values()
-        return any(not allows for each in acls for allows, _ in each.get(("topic", "write"), ()))
+        for acls in self._control.acls(self.user).values():
+            for allows, _ in acls.get(("topic", "write"), ()):
+                if not allows:
+                    return True
+        return False
 
     def check_routed(self, topics: Iterable[Topic]) -> None:
-        """The right to write to an exchange covers its destinations, except those that an ACL denies."""
+        """Refuse a publish if an ACL denies a destination. Otherwise the right on the exchange covers them all."""
         self.checks_routes = self.has_denied_writes()
-        for topic in topics if self.checks_routes else ():
-            self.check_acl("topic", "write", topic.name)
+        if self.checks_routes:
+            for topic in topics:
+                self.check_acl("topic", "write", topic.name)
 
     def viewed_key(self, name: str) -> str:
         """Return the key of a topic whose consumers' progress the user may see."""
         key = self.names.qualify(name)
-        return key if self.check_acl("topic", "describe", key) or self.may(key, "view") else self.key("read", name)
+        if self.check_acl("topic", "describe", key) or self.may(key, "view"):
+            return key
+        return self.key("read", name)
 
     def shared_key(self, right: Right, kind: str, name: str) -> str:
         """Return the key of a group or transaction, which needs `right` on some name in its namespace."""
@@ -234,8 +275,8 @@ class Guard:
 
     def require_some(self, right: Right, anywhere: bool = False) -> None:
         """Check that the user has `right` on some name in the session's namespace, or in any."""
-        key = self.names.qualify("name")
-        is_elsewhere = anywhere and any(each == right for _, each in self._control.rules(self.user))
+        key = self.names.qualify("name")  # any name will do, because only its namespace counts
+        is_elsewhere = anywhere and any(granted == right for _, granted in self._control.rules(self.user))
         if not (is_elsewhere or self.may_share(right, key)):
             self.refuse(f"{right} permission on any name in {self._describe_namespace(key)}")
 
@@ -244,14 +285,17 @@ class Guard:
             self.refuse("login")
 
     def require_producer(self) -> None:
-        """Check that the user may publish somewhere. A reader may, to reply queues."""
-        if not self.unrestricted and not any(
-            right in ("read", "write") for _, right in self._control.rules(self.user)
-        ):
+        """Check that the user may publish somewhere. Read permission counts, since it allows sending replies."""
+        if self.unrestricted:
+            return
+        if not any(right in ("read", "write") for _, right in self._control.rules(self.user)):
             self.refuse("write permission")
 
     def require_producer_id(self) -> None:
-        """As in Kafka, a writer needs no IdempotentWrite, even if it is denied."""
+        """Check that the user may get an idempotent producer's id.
+
+        As in Kafka, any write permission is enough, even if an ACL denies IdempotentWrite.
+        """
         is_writer = any(right == "write" for _, right in self._control.rules(self.user))
         if not is_writer and not self.check_acl("cluster", "idempotent_write"):
             self.require_producer()
@@ -267,11 +311,14 @@ class Guard:
         return self.key("write", name)
 
     def require_administrator(self, action: str) -> None:
-        if not self.unrestricted and not any(
-            self.check_acl("cluster", each) for each, actions in CLUSTER_OPERATIONS.items() if action in actions
-        ):
-            advice = "ask an administrator to do it, or to run `plait user promote`"
-            self.refuse(f"administrator permission, which is needed to {action}", advice, "cluster", (action, ""))
+        """Refuse an action, unless the user is an administrator or an ACL on the cluster allows it."""
+        if self.unrestricted:
+            return
+        for operation, actions in CLUSTER_OPERATIONS.items():
+            if action in actions and self.check_acl("cluster", operation):
+                return
+        advice = "ask an administrator to do it, or to run `plait user promote`"
+        self.refuse(f"administrator permission, which is needed to {action}", advice, "cluster", (action, ""))
 
     def administer(self, action: str, target: object = "", **fields: object) -> AuditedRequest:
         """Check and log a change to the cluster."""
@@ -279,13 +326,15 @@ class Guard:
         return self.log(action, target, **fields)
 
     def log(self, action: str, target: object, **fields: object) -> AuditedRequest:
-        """Use the result in a `with` statement, which logs the outcome."""
+        """Begin an audit entry. Use the result in a `with` statement, which logs the outcome."""
         return self._control.audit.request(self.who, action, target, **fields)
 
     def is_temporary(self, key: str) -> bool:
         """Return whether a queue belongs to a connection, so that changes to it are routine."""
         queue = self.catalogue.topic(key)
-        return bool(getattr(queue.settings, "exclusive", None) if queue else node_of_queue(key))
+        if queue is None:  # a temporary queue may not be created yet, but its name includes its node
+            return bool(node_of_queue(key))
+        return bool(getattr(queue.settings, "exclusive", None))
 
     def may(self, key: str, *rights: Right) -> bool:
         """Return whether the user has one of `rights` on a queue or topic."""
@@ -294,22 +343,32 @@ class Guard:
         owner = reply_queue_owner(key)
         if owner is None:
             return False
+        # A user who may consume requests may write replies. A user who may send requests may read its own replies.
         implicit = {"write"} if self.may_share("read", key) else set()
         if owner == user_tag(self.user) and self.may_share("write", key):
             implicit.add("read")
-        implicit |= {"any", "use", "describe"} if implicit else set()
+        if implicit:
+            implicit |= {"any", "use", "describe"}
         return any(right in implicit and not self.is_denied(right, key) for right in rights)
 
     def is_granted(self, key: str, *rights: Right) -> bool:
         """Like `may`, without the implicit rights on reply queues."""
         if self.unrestricted:
             return True
-        namespace, name = self._owner(key)
+        namespace, name = self._split_key(key)
         rules = self._control.rules(self.user)
-        return any(rule.matches(name) for right in rights for rule in rules.get((namespace, right), ()))
+        for right in rights:
+            for rule in rules.get((namespace, right), ()):
+                if rule.matches(name):
+                    return True
+        return False
 
     def may_share(self, right: Right, key: str) -> bool:
-        return self.unrestricted or (self.names.owner(key)[0], right) in self._control.rules(self.user)
+        """Return whether the user has `right` on at least one name in the namespace of `key`."""
+        if self.unrestricted:
+            return True
+        namespace, _ = self.names.owner(key)
+        return (namespace, right) in self._control.rules(self.user)
 
     def rules_here(self, right: Right) -> list[Rule]:
         """Return the user's patterns for `right` in the session's namespace."""
@@ -326,7 +385,11 @@ class Guard:
         resource: str = "",
         asked: tuple[str, str] = ("request", ""),
     ) -> NoReturn:
-        """Raise PermissionDenied, AuthenticationFailed for a deleted user, or Unavailable on a stale node."""
+        """Raise PermissionDenied, AuthenticationFailed for a deleted user, or Unavailable on a stale node.
+
+        `missing` completes "the user has no ...". `resource` is Kafka's type of the resource, and `asked` has the
+        action and the target for the audit log.
+        """
         if self.user and self.catalogue.definitions.users.get(self.user) is None:
             raise AuthenticationFailed(f"user {self.user!r} was deleted; connect as another user")
         if self.user:
@@ -370,9 +433,10 @@ class Guard:
 
     def watch_attachment(self, key: str, attachment: Attachment, group: str = "") -> None:
         """End a consumer, and requeue its messages, if the user loses read permission on `key`, or its group."""
-        self._attachments = {each: read for each, read in self._attachments.items() if not each.closed}
+        self._attachments = {other: keys for other, keys in self._attachments.items() if not other.closed}
         self._attachments[attachment] = key, group
-        if error := self._read_error(key, group):  # revoked while attaching
+        error = self._read_error(key, group)
+        if error:  # revoked while attaching
             attachment.close(error)
 
     def reconcile(self) -> None:
@@ -384,10 +448,14 @@ class Guard:
         self.checks_routes = True
         self._follow_host()
         for promise, key in list(self._polls.items()):
-            if error := self._read_error(key):
+            error = self._read_error(key)
+            if error:
                 promise.abandon(error)
-        for attachment, keys in list(self._attachments.items()):
-            if not attachment.closed and (error := self._read_error(*keys)):
+        for attachment, (key, group) in list(self._attachments.items()):
+            if attachment.closed:
+                continue
+            error = self._read_error(key, group)
+            if error:
                 attachment.close(error)
 
     def require_host(self) -> None:
@@ -396,15 +464,22 @@ class Guard:
             raise InUse(f"namespace {self.names.name!r} was deleted; nothing was created: create it again first")
 
     def _follow_host(self) -> None:
-        if self.names.name and (host := self.catalogue.definitions.hosts.of_namespace(self.names.name)):
+        """Note whether the session's virtual host is being deleted. The note outlasts the host's record."""
+        if not self.names.name:
+            return
+        host = self.catalogue.definitions.hosts.of_namespace(self.names.name)
+        if host is not None:
             self._host_is_gone = host.state != "open"
 
     def _forget_poll(self, promise: Promise[Any]) -> None:
         self._polls.pop(promise, None)
 
     def _require_group(self, key: str) -> None:
-        is_decided = not key or self.check_acl("group", "read", key)
-        if not is_decided and not self.is_granted(key, "group") and self._control.is_reserved(*self._owner(key)):
+        """Refuse a group that an ACL denies, or that is reserved for other users."""
+        if not key or self.check_acl("group", "read", key) or self.is_granted(key, "group"):
+            return
+        namespace, name = self._split_key(key)
+        if self._control.is_reserved(namespace, name):
             self._refuse_name("group", key)
 
     def _read_error(self, key: str, group: str = "") -> PlaitError | None:
@@ -415,30 +490,36 @@ class Guard:
             return error
         return None
 
-    def _owner(self, key: str) -> tuple[str, str]:
+    def _split_key(self, key: str) -> tuple[str, str]:
+        """Split a key into its namespace and its name, without the topic id that it may be pinned to."""
         pinned = parse_pinned(key)
         return self.names.owner(key if pinned is None else pinned.name)
 
     def _refuse_name(self, right: Right, key: str) -> NoReturn:
         if reply_queue_owner(key) == user_tag(self.user) and not self.may_share("write", key):
             self.refuse(f"write permission in {self._describe_namespace(key)}, which a request needs")
-        rights = "read, write or configure" if right in ("any", "use", *DENIED_BY["any"]) else right
-        if right == "any" and self.may(key, "use"):
-            rights = "describe"
+        shown_right: str = right
+        if right in CONFIGURE:
+            shown_right = "configure"
+        elif right == "any" and self.may(key, "use"):  # the user has a right, but an ACL hides the name
+            shown_right = "describe"
+        elif right in ("any", "use", *DENIED_BY["any"]):
+            shown_right = "read, write or configure"
+        _, name = self._split_key(key)
         self.refuse(
-            f"{'configure' if right in CONFIGURE else rights} permission on {self._owner(key)[1]!r:.300} "
-            f"in {self._describe_namespace(key)}",
-            DENY_ADVICE if self.is_denied(right, key) else GRANT_ADVICE,
-            "group" if right == "group" else "",
-            (right, key),
+            f"{shown_right} permission on {name!r:.300} in {self._describe_namespace(key)}",
+            advice=DENY_ADVICE if self.is_denied(right, key) else GRANT_ADVICE,
+            resource="group" if right == "group" else "",
+            asked=(right, key),
         )
 
     def _describe_namespace(self, key: str) -> str:
-        if namespace := self._owner(key)[0]:
+        namespace, _ = self._split_key(key)
+        if namespace:
             return f"namespace {namespace!r}"
-        if (
-            self.names.name
-        ):  # errors omit the prefix, so a grant of the name in the default namespace would not help
+        if self.names.name:
+            # The key counts as one of the default namespace. But the client sees the name without its prefix,
+            # and a grant of that short name would not help.
             return f"the unregistered namespace {self.names.name!r}"
         return "the default namespace"
 

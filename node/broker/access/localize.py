@@ -24,7 +24,8 @@ from node.broker.results import (
 
 
 def localize(result: object, namespace: Namespace) -> Any:
-    short, text = namespace.unqualify, namespace.text
+    short = namespace.unqualify
+    text = namespace.text
 
     def nested(items: list[Any]) -> list[Any]:
         return [localize(each, namespace) for each in items]

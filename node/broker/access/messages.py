@@ -1,4 +1,10 @@
-"""A session's publishing, reading and consuming. The broker's parts document the operations."""
+"""A session's publishing, reading and consuming. `publisher.py` and `consume/` document the operations.
+
+Publishing needs write permission, and reading needs read permission for as long as it lasts. The `Meter` applies
+quotas. A rate is *in debt* while the client has used more than it allows.
+
+The session's `Guard` checks its rights, and turns a client's name into a *key*, which includes the namespace.
+"""
 
 from __future__ import annotations
 
@@ -46,17 +52,19 @@ class SessionPublisher(MeteredService):
         flow: FlowControl | None = None,
         is_alone: bool = False,
     ) -> Promise[Published]:
-        key, publish = self._guard.publish_key(name, batch), self._broker.publisher.publish
+        key = self._guard.publish_key(name, batch)
+        publish = self._broker.publisher.publish
         if not self._meter.limits:
             return publish(key, partition, batch, client, wait_ms, flow, is_alone)
         store = partial(publish, key, partition, batch, client, wait_ms, flow, is_alone)
         return self._meter.publish(key, len(batch), store)
 
     def originals(self, name: str, dedup_ids: list[str]) -> Promise[Originals]:
+        """Look up the messages that were first stored with these deduplication ids."""
         return self._broker.publisher.originals(self._guard.key("write", name), dedup_ids)
 
     def leader_elsewhere(self, name: str, partition: int) -> tuple[int, str]:
-        """Locate a partition after a publish to it. Never raises, since that publish may precede a revocation."""
+        """Locate a partition's leader after a publish. It checks no right, so a revocation cannot fail it."""
         return self._broker.publisher.leader_elsewhere(self._guard.names.qualify(name), partition)
 
     def set_entry_node(self, client: str, node: int) -> None:
@@ -70,7 +78,7 @@ class SessionReader(MeteredService):
     def fetch(
         self, name: str, partition: int, offset: int, max_bytes: int, wait_ms: int, nearest: bool = False
     ) -> Promise[Fetched]:
-        """Rejects instead of raising, because gateways also call it from callbacks."""
+        """Read batches. A refusal rejects the promise and is not raised, since gateways call this in callbacks."""
         try:
             key = self._guard.key("read", name)
         except PlaitError as error:
@@ -91,7 +99,7 @@ class SessionReader(MeteredService):
         return self._meter.read(key, wait_ms, start, lambda fetched: sum(map(len, fetched.batches)))
 
     def partition_count(self, name: str) -> int | None:
-        """Count the partitions of a topic that was just fetched by a pinned name. None for another name."""
+        """Count a topic's partitions if `name` is pinned (it includes the topic's id). Otherwise return None."""
         pinned = parse_pinned(name)
         return None if pinned is None else self._broker.reader.partition_count(pinned.topic_id)
 
@@ -138,7 +146,8 @@ class SessionConsumerService(MeteredService):
     ) -> Promise[Attachment]:
         """Attach a consumer. It ends with PermissionDenied when the user loses read permission."""
         guard = self._guard
-        key, subscription = guard.key("read", name), guard.group_key(subscription)
+        key = guard.key("read", name)
+        subscription = guard.group_key(subscription)
 
         def attached(promise: Promise[Attachment]) -> None:
             if promise.value is not None:
@@ -160,7 +169,8 @@ class SessionReceiver(MeteredService):
         """The key and request id of each receive that may wait for a quota, where its leader cannot cancel it."""
 
     def receive(self, name: str, subscription: str, options: ReceiveOptions) -> Promise[ReceivedRecords]:
-        key, subscription = self._guard.key("read", name), self._guard.group_key(subscription)
+        key = self._guard.key("read", name)
+        subscription = self._guard.group_key(subscription)
 
         def received(promise: Promise[ReceivedRecords]) -> None:
             if promise.value is not None and promise.value.runs:
@@ -177,15 +187,16 @@ class SessionReceiver(MeteredService):
         self, key: str, subscription: str, options: ReceiveOptions
     ) -> Promise[ReceivedRecords]:
         def start(left_ms: int, is_in_debt: bool) -> Promise[ReceivedRecords]:
-            # An empty result would claim that the queue is empty.
+            # Even in debt, ask for one message: an empty result would claim that the queue is empty.
             records = min(1, options.max_records) if is_in_debt else options.max_records
             size_bytes = self._meter.read_bytes_max(key, options.max_bytes)
             limited = replace(options, wait_ms=left_ms, max_records=records, max_bytes=size_bytes)
             return self._broker.receiver.receive(key, subscription, limited)
 
-        promise = self._meter.read(
-            key, options.wait_ms, start, lambda got: sum(map(_size_bytes, got.runs.values()))
-        )
+        def size_of(received: ReceivedRecords) -> int:
+            return sum(map(_size_bytes, received.runs.values()))
+
+        promise = self._meter.read(key, options.wait_ms, start, size_of)
         self._metered[promise] = key, options.request_id
 
         def forget(_: object = None) -> None:
@@ -197,7 +208,8 @@ class SessionReceiver(MeteredService):
 
     def cancel(self, name: str, request_id: str) -> Promise[None]:
         key = self._guard.key("read", name)
-        for promise in [each for each, request in self._metered.items() if request == (key, request_id)]:
+        waiting = [promise for promise, request in self._metered.items() if request == (key, request_id)]
+        for promise in waiting:
             promise.abandon(Closed("the client cancelled this receive"))
         return self._broker.receiver.cancel(key, request_id)
 
@@ -212,9 +224,10 @@ class SessionReceiver(MeteredService):
         items: Sequence[tuple[int, int, int]],
         text: str = "",
     ) -> Promise[Settled]:
-        key, subscription = self._guard.key("read", name), self._guard.group_key(subscription)
+        key = self._guard.key("read", name)
+        subscription = self._guard.group_key(subscription)
         return self._broker.receiver.settle(key, subscription, source, partition, action, span_ms, items, text)
 
 
 def _size_bytes(runs: list[LeasedRun]) -> int:
-    return sum(len(each.run.body) for each in runs)
+    return sum(len(leased.run.body) for leased in runs)

@@ -2,6 +2,9 @@
 
 Traffic is counted after the fact, so a rate can fall into debt. A gateway that owns a connection then holds
 back its publishes. Without one, as over HTTP, the next publishes wait here in order. Reads always wait here.
+
+A *debt* is measured as the time until the rate is within its quota again. A quota's *holder* is a user or a
+namespace. A *key* is the name of a queue or topic with its namespace; "" stands for the session's namespace.
 """
 
 from __future__ import annotations
@@ -34,8 +37,9 @@ WAIT_NS_MAX = 5_000 * NS_PER_MS
 RECHECK_NS = 1_000 * NS_PER_MS
 """How soon a waiting read or a paused connection notices that its quota was raised."""
 PAUSE_MS_MAX = 3_000
-"""The longest pause of a new connection, and of a client that repeats a request if it has no response in 5 s."""
+"""The longest pause of a new connection, or of a client that resends a request after 5 s of silence."""
 KEYS_CACHED = 1_024
+NO_DEADLINE_NS = 1 << 63
 
 
 class Meter:
@@ -48,6 +52,7 @@ class Meter:
         self._clock = broker.usage.clock
         self.limits: Sized = broker.usage.table.limits
         self._connected: Sequence[Holder] = ()
+        """The holders against whose connection quotas this session counts."""
         self._slow_down: Callable[[int], None] | None = None
         self._abort: Callable[[], None] | None = None
         self._slow_reads: Callable[[int], None] | None = None
@@ -59,10 +64,16 @@ class Meter:
     def connect(
         self, slow_down: Callable[[int], None], abort: Callable[[], None], slow_reads: Callable[[int], None] | None
     ) -> None:
-        """Count a connection until `close`. Raises LimitReached."""
-        user, usage = self._guard.user, self._usage
+        """Count a connection until `close`. Raises LimitReached.
+
+        `slow_down` pauses its publishes for some milliseconds. Kafka and Redis also pass `slow_reads`, for reads.
+        """
+        user = self._guard.user
+        usage = self._usage
         # Those who can raise the quota must be able to connect.
-        if not (self._broker.access.is_administrator(user) if user else not self._guard.names.name):
+        is_in_default_namespace = not self._guard.names.name
+        is_exempt = self._broker.access.is_administrator(user) if user else is_in_default_namespace
+        if not is_exempt:
             holders = self._holders("")
             for holder in holders:
                 limit = usage.table.limit(holder, CONNECTIONS)
@@ -70,11 +81,20 @@ class Meter:
                     raise usage.record(holder.exceeded(CONNECTIONS, limit, "close another connection first"))
             self._connected = holders
             usage.connections.update(holders)
-        self._slow_down, self._abort, self._slow_reads = slow_down, abort, slow_reads
-        if self.limits and self._connected:  # or a client could leave its debt behind by reconnecting
-            for quota, pause in (PUBLISH_RATE, slow_down), (CONSUME_RATE, slow_reads):
-                if pause is not None and (wait_ms := self._debt(quota, "")[0] // NS_PER_MS):
-                    pause(min(wait_ms, PAUSE_MS_MAX))
+        self._slow_down = slow_down
+        self._abort = abort
+        self._slow_reads = slow_reads
+        if self.limits and self._connected:
+            # Begin with a pause, or a client could leave its debt behind by reconnecting.
+            self._pause_for_debt(PUBLISH_RATE, slow_down)
+            if slow_reads is not None:
+                self._pause_for_debt(CONSUME_RATE, slow_reads)
+
+    def _pause_for_debt(self, quota: str, pause: Callable[[int], None]) -> None:
+        debt_ns, _, _ = self._debt(quota, "")
+        wait_ms = debt_ns // NS_PER_MS
+        if wait_ms:
+            pause(min(wait_ms, PAUSE_MS_MAX))
 
     def close(self) -> None:
         self._paused = None
@@ -82,29 +102,32 @@ class Meter:
         self._connected = ()
 
     def is_unlimited(self, quota: str) -> bool:
-        """Return whether the session is free of this quota. Test controls must see everything."""
-        holders = self._holders("") if self.limits else ()
-        limits = [self._usage.table.limit(each, quota) for each in holders]
-        return self._broker.new_meter is None and limits.count(None) == len(limits)
+        """Return whether the session is free of this quota, so that its traffic may bypass the meter."""
+        if self.limits:
+            for holder in self._holders(""):
+                if self._usage.table.limit(holder, quota) is not None:
+                    return False
+        return self._broker.new_meter is None  # a test broker's meter injects faults, and must see all traffic
 
     # Publishing
 
     def publish(self, key: str, size_bytes: int, store: Callable[[], Promise[T]]) -> Promise[T]:
         """Call `store` now, or later in order, unless a quota refuses the publish."""
         key = unpinned(key)
-        if error := self._refusal(key):
-            self._count_published([key], size_bytes)  # or refused publishes could flood the node
+        error = self._refusal(key)
+        if error:
+            self._count_published([key], size_bytes)  # refused publishes count too, to stop a flood
             return rejected(error)
         return self._pace([key], size_bytes, store)
 
     def route(self, plan: Plan, size_bytes: int, store: Callable[[Plan], Promise[int]]) -> Promise[int]:
         """Like `publish`, for a message with any number of copies. It counts once.
 
-        A destination that may not grow fails the publish, but the others get their copies.
+        A destination that is over its storage quota fails the publish, but the others get their copies.
         """
         keys = [target.name for target in plan.targets]
         refusals = list(map(self._refusal, keys))
-        error = next(filter(None, refusals), None)
+        error = next(filter(None, refusals), None)  # the first refusal, if any
         if error is not None:
             kept = [target for target, refusal in zip(plan.targets, refusals, strict=True) if refusal is None]
             plan = plan._replace(targets=kept, only=None, limit_bytes=lowest_limit_bytes(kept))
@@ -114,15 +137,20 @@ class Meter:
     def route_each(
         self, copies: Sequence[tuple[str, int]], store: Callable[[list[int]], list[Promise[int]]]
     ) -> list[Promise[int]]:
-        """Like `route`, for (key, size) of copies with their own results. `store` gets the accepted indexes."""
+        """Like `route`, but return a separate result for each copy.
+
+        `copies` has (key, size in bytes) pairs. `store` gets the indexes of the copies that no quota refuses.
+        """
         refusals = [self._refusal(key) for key, _ in copies]
         kept = [index for index, refusal in enumerate(refusals) if refusal is None]
         size_bytes = max([size for _, size in copies], default=0) + MESSAGE_BYTES
-        started: Promise[dict[int, Promise[int]]] = self._pace(
-            [key for key, _ in copies] or [""],
-            size_bytes,
-            lambda: resolved(dict(zip(kept, store(kept), strict=True))),
-        )
+
+        def store_kept() -> Promise[dict[int, Promise[int]]]:
+            """Resolve to the result of each accepted copy, by its index."""
+            return resolved(dict(zip(kept, store(kept), strict=True)))
+
+        keys = [key for key, _ in copies]
+        started = self._pace(keys or [""], size_bytes, store_kept)
         return [
             rejected(refusal) if refusal else started.and_then(itemgetter(index))
             for index, refusal in enumerate(refusals)
@@ -131,7 +159,8 @@ class Meter:
     def admit(self, key: str, size_bytes: int) -> None:
         """Count a message of a connection. Raises LimitReached."""
         self.count_message(key, size_bytes)
-        if error := self._refusal(key):
+        error = self._refusal(key)
+        if error:
             raise error
 
     def count_message(self, key: str, size_bytes: int) -> None:
@@ -141,13 +170,17 @@ class Meter:
         return self._usage.storage_refusal(key)
 
     def _count_published(self, keys: Sequence[str], size_bytes: int) -> None:
+        """Count a publish, and pause the connection if that puts the rate in debt."""
         wait_ns = self._count(PUBLISH_RATE, keys, size_bytes)
         if wait_ns < NS_PER_MS or self._slow_down is None:
             return
-        if wait_ns > RECHECK_NS and self._slow_reads is None:  # a Kafka client must be told the whole time
+        # A long pause is made in steps. But a gateway with `slow_reads` gets all of it at once, because a Kafka
+        # client must be told its whole throttle time.
+        if wait_ns > RECHECK_NS and self._slow_reads is None:
             if self._paused is None:
                 self._broker.tasks.spawn("quota pause", self._keep_paused, self._slow_down)
-            self._paused, wait_ns = (self._clock.monotonic_ns() + wait_ns, keys[0]), RECHECK_NS
+            self._paused = (self._clock.monotonic_ns() + wait_ns, keys[0])
+            wait_ns = RECHECK_NS
         self._slow_down(wait_ns // NS_PER_MS)
 
     async def _keep_paused(self, slow_down: Callable[[int], None]) -> None:
@@ -155,13 +188,16 @@ class Meter:
         while True:
             await self._clock.sleep_ms(RECHECK_NS // 4 // NS_PER_MS)
             until_ns, key = self._paused or (0, "")
-            left_ns = min(until_ns - self._clock.monotonic_ns(), self._debt(PUBLISH_RATE, key)[0], RECHECK_NS)
+            pause_left_ns = until_ns - self._clock.monotonic_ns()
+            debt_ns, _, _ = self._debt(PUBLISH_RATE, key)
+            left_ns = min(pause_left_ns, debt_ns, RECHECK_NS)
             if left_ns < NS_PER_MS:
                 self._paused = None
                 return
             slow_down(left_ns // NS_PER_MS)
 
     def _pace(self, keys: Sequence[str], size_bytes: int, store: Callable[[], Promise[T]]) -> Promise[T]:
+        """Count a publish and call `store`. If there is no connection to pause, first wait out the debt."""
         if self._slow_down is not None:
             self._count_published(keys, size_bytes)
             return store()
@@ -223,14 +259,15 @@ class Meter:
             is_paid = await self._wait_for_credit(key, began_ns + WAIT_NS_MAX, lambda: result.abandoned)
             begin(self._clock.monotonic_ns() - began_ns, not is_paid)
 
-        if self._debt(CONSUME_RATE, key)[0] < NS_PER_MS:
-            begin(0, False)
+        debt_ns, _, _ = self._debt(CONSUME_RATE, key)
+        if debt_ns < NS_PER_MS:
+            begin(waited_ns=0, is_in_debt=False)
         else:
             self._broker.tasks.spawn("quota read", begin_later)
         return result
 
     def count_consumed(self, key: str, size_bytes: int) -> bool:
-        """Return whether the consume rate is in debt."""
+        """Count bytes that were read, and return whether the consume rate is now in debt."""
         wait_ms = self._count(CONSUME_RATE, [key], size_bytes) // NS_PER_MS if size_bytes else 0
         if wait_ms and self._slow_reads is not None:
             self._slow_reads(wait_ms)
@@ -240,7 +277,7 @@ class Meter:
         """Count what a consumer was sent, and lease it nothing more while the rate is in debt."""
 
         async def resume(held: Attachment) -> None:
-            await self._wait_for_credit(key, 1 << 63, lambda: held.closed)
+            await self._wait_for_credit(key, NO_DEADLINE_NS, lambda: held.closed)
             if not held.closed:
                 held.set_over_quota(False)
 
@@ -249,37 +286,43 @@ class Meter:
             self._broker.tasks.spawn("quota consumer", resume, attachment)
 
     async def _wait_for_credit(self, key: str, until_ns: int, is_gone: Callable[[], bool]) -> bool:
-        while (wait_ns := self._debt(CONSUME_RATE, key)[0]) >= NS_PER_MS:
+        """Wait until the consume rate has no debt. Return False if time runs out or the reader leaves first."""
+        while True:
+            wait_ns, _, _ = self._debt(CONSUME_RATE, key)
+            if wait_ns < NS_PER_MS:
+                return True
             now_ns = self._clock.monotonic_ns()
             if now_ns >= until_ns or is_gone():
                 return False
             await self._clock.sleep_until(min(until_ns, now_ns + min(wait_ns, RECHECK_NS)))
-        return True
 
     # Rates
 
     def _count(self, quota: str, keys: Sequence[str], size_bytes: int) -> int:
-        """Return the debt in nanoseconds. All keys are in one namespace."""
-        now_ns, longest_ns = self._clock.monotonic_ns(), 0
+        """Add bytes to the rates, and return the longest debt in nanoseconds. All keys are in one namespace."""
+        now_ns = self._clock.monotonic_ns()
+        longest_ns = 0
         for holder, rate in self._rates_of(quota, keys[0]):
-            if wait_ns := rate.add(size_bytes, now_ns):
+            wait_ns = rate.add(size_bytes, now_ns)
+            if wait_ns:
                 longest_ns = max(longest_ns, wait_ns)
                 for key in keys:
                     self._usage.record_slowdown(holder, quota, unpinned(key), now_ns)
         return longest_ns
 
     def _debt(self, quota: str, key: str) -> tuple[int, Holder, Rate]:
+        """Return the longer of the user's and the namespace's debts in nanoseconds, with its holder and rate."""
         now_ns = self._clock.monotonic_ns()
         return max((rate.wait_ns(now_ns), holder, rate) for holder, rate in self._rates_of(quota, key))
 
     def _rates_of(self, quota: str, key: str) -> list[tuple[Holder, Rate]]:
         if self._revision != self._usage.revision or len(self._rates) >= KEYS_CACHED:
-            self._rates, self._revision = {}, self._usage.revision
+            self._rates = {}
+            self._revision = self._usage.revision
         rates = self._rates.get((quota, key))
         if rates is None:
-            rates = self._rates[quota, key] = [
-                (each, self._usage.rate(each, quota)) for each in self._holders(key)
-            ]
+            rates = [(holder, self._usage.rate(holder, quota)) for holder in self._holders(key)]
+            self._rates[quota, key] = rates
         return rates
 
     def _holders(self, key: str) -> tuple[Holder, Holder]:

@@ -1,4 +1,7 @@
-"""A session's access to mirrors, which only administrators have."""
+"""A session's access to mirrors, which only administrators have.
+
+A *mirror* is a `plait mirror` process, which copies queues and topics from or to another broker.
+"""
 
 from __future__ import annotations
 
@@ -13,8 +16,10 @@ class SessionMirrors(GuardedService):
     """Covers all namespaces, whichever the session uses."""
 
     def run(self, encoded: Buffer) -> Promise[bytes]:
+        """Run one encoded operation of the mirror protocol. Audit those that start or finish a mirror."""
         self._guard.require_administrator("mirror another broker")
-        match operation := decode_operation(encoded):
+        operation = decode_operation(encoded)
+        match operation:
             case ClaimName(claim) if not claim.replaces:
                 audited = self._guard.log(
                     f"mirror {claim.route.direction} another broker", claim.name, url=claim.route.url
@@ -29,5 +34,8 @@ class SessionMirrors(GuardedService):
             return audited.follow(self._broker.mirrors.run(operation))
 
     def set_connection_name(self, name: str) -> None:
-        """A mirror names its Redis connection after its run. That grants no permission."""
+        """Take the id of a mirror's run from the name of its Redis connection.
+
+        The connection may then change the streams that this run has locked. It still needs the usual permissions.
+        """
         self._guard.mirror_run = name.removeprefix(CONNECTION_PREFIX)

@@ -1,4 +1,4 @@
-"""A session's overview, which has only what the user may see."""
+"""A session's overview of queues, topics, groups and connections, limited to what the user may see."""
 
 from __future__ import annotations
 
@@ -17,7 +17,8 @@ class SessionOverview(GuardedService):
         """Return the queues, topics and groups that the user could also list."""
         guard = self._guard
         guard.require_login()
-        if guard.unrestricted and not (guard.names.prefix or guard.names.escapes):
+        renames = guard.names.prefix or guard.names.escapes  # whether the client's names differ from stored ones
+        if guard.unrestricted and not renames:
             return self._broker.overview.get()
         return spawn(self._broker.tasks, "broker/overview", self._visible())
 
@@ -33,8 +34,12 @@ class SessionOverview(GuardedService):
         guard = self._guard
         guard.require_login()
 
-        def visible(found: list[ConnectionInfo]) -> list[ConnectionInfo]:
-            return found if guard.unrestricted else [each for each in found if each.user == guard.user]
+        def visible(connections: list[ConnectionInfo]) -> list[ConnectionInfo]:
+            return (
+                connections
+                if guard.unrestricted
+                else [connection for connection in connections if connection.user == guard.user]
+            )
 
         return self._broker.overview.connections().map(visible)
 
@@ -42,8 +47,11 @@ class SessionOverview(GuardedService):
         """Like `connections`, for one protocol. A monitoring session gets all of them too."""
         guard = self._guard
         guard.require_login()
-        listed = self._broker.overview.connection_details(protocol)
-        return listed.map(lambda found: [each for each in found if guard.monitors or each.info.user == guard.user])
+
+        def visible(connections: list[ConnectionDetails]) -> list[ConnectionDetails]:
+            return [details for details in connections if guard.monitors or details.info.user == guard.user]
+
+        return self._broker.overview.connection_details(protocol).map(visible)
 
     def close_connection(self, connection: ConnectionInfo, reason: str) -> Promise[None]:
         guard = self._guard
@@ -53,30 +61,30 @@ class SessionOverview(GuardedService):
             return audited.follow(self._broker.overview.close_connection(connection, reason))
 
     async def _visible(self) -> Overview:
-        guard, names, clock = self._guard, self._guard.names, self._broker.overview.clock
-        found = await self._broker.overview.get().wait()
-        destinations = [
-            self._localize(each)
-            async for each in paced(clock, found.destinations)
-            if names.has(each.name) and guard.is_granted(each.name, "any")
-        ]
-        groups = [
-            replace(
-                each,
-                name=names.unqualify(each.name),
-                topics=[*map(names.unqualify, each.topics)],
-                offsets=[replace(row, topic=names.unqualify(row.topic)) for row in each.offsets],
-            )
-            async for each in paced(clock, found.groups)
-            if names.has(each.name) and guard.may_view_group(each.name, each.topics)
-        ]
-        return replace(found, destinations=destinations, groups=groups, traffic={})
+        guard = self._guard
+        names = self._guard.names
+        clock = self._broker.overview.clock
+        overview = await self._broker.overview.get().wait()
+        destinations = []
+        async for destination in paced(clock, overview.destinations):
+            if names.has(destination.name) and guard.is_granted(destination.name, "any"):
+                destinations.append(self._localize(destination))
+        groups = []
+        async for group in paced(clock, overview.groups):
+            if names.has(group.name) and guard.may_view_group(group.name, group.topics):
+                topics = [names.unqualify(topic) for topic in group.topics]
+                offsets = [replace(row, topic=names.unqualify(row.topic)) for row in group.offsets]
+                groups.append(replace(group, name=names.unqualify(group.name), topics=topics, offsets=offsets))
+        return replace(overview, destinations=destinations, groups=groups, traffic={})
 
     def _localize(self, destination: Destination) -> Destination:
-        short = self._guard.names.unqualify
-        subscriptions = [
-            each if each.kind == "redis" else replace(each, name=short(each.name))
-            for each in destination.subscriptions
-            if not self._guard.hides_group(self._guard.names.prefix * (each.kind == "redis") + each.name)
-        ]
-        return replace(destination, name=short(destination.name), subscriptions=subscriptions)
+        """Remove the namespace from the names, and leave out the subscriptions that an ACL hides."""
+        names = self._guard.names
+        subscriptions = []
+        for subscription in destination.subscriptions:
+            if subscription.kind == "redis":  # a Redis group's name is stored without the namespace
+                if not self._guard.hides_group(names.prefix + subscription.name):
+                    subscriptions.append(subscription)
+            elif not self._guard.hides_group(subscription.name):
+                subscriptions.append(replace(subscription, name=names.unqualify(subscription.name)))
+        return replace(destination, name=names.unqualify(destination.name), subscriptions=subscriptions)

@@ -1,4 +1,8 @@
-"""A session's policies. `PolicyAdmin` documents the changes. Reads use this node's catalogue."""
+"""A session's policies, as in RabbitMQ. `PolicyAdmin` documents the changes. Reads use this node's metadata.
+
+Any user with a right in the namespace may list policies. A policymaker may change ordinary ones, and only an
+administrator may change operator policies. `changes` and `_require_routing` check the rights on what is affected.
+"""
 
 from __future__ import annotations
 
@@ -45,13 +49,16 @@ class SessionPolicies(GuardedService):
         return self._definitions.policies.all(self._host)
 
     def put(self, *policies: Policy, imported: bool = False) -> Promise[bool]:
-        """Raises PermissionDenied, and NameInvalid, SettingInvalid or BadRequest for an invalid policy."""
+        """Create or replace policies, and return whether one is new.
+
+        Raises PermissionDenied, and NameInvalid, SettingInvalid or BadRequest for an invalid policy.
+        """
         guard = self._guard
         self._check(policies, imported)
 
         async def put() -> bool:
             if not guard.may_all("configure"):
-                await self.changes(*policies)
+                await self.changes(*policies)  # checks the right on each affected queue
             with ExitStack() as audited:
                 for policy in policies:
                     audited.enter_context(self._log("set policy", policy.name, policy.operator, **_values(policy)))
@@ -80,16 +87,23 @@ class SessionPolicies(GuardedService):
     async def changes(
         self, *put: Policy, deleted: tuple[str, bool] | None = None, imported: bool = False
     ) -> Sequence[Change]:
-        """Return what `put`, or deleting a (name, operator), would change. Raises what that would.
+        """Return how the queues would change with the policies `put`, or without the `deleted` (name, operator).
 
-        A policymaker needs no rights to use RabbitMQ's keys on AMQP queues and streams, as in RabbitMQ.
+        Raises the errors of the real change. An affected queue needs configure permission if a policy has Plait's
+        own settings, or if the queue was not declared over AMQP and may lose messages. Otherwise none is needed,
+        as in RabbitMQ.
         """
-        guard, broker = self._guard, self._broker
-        self.require_manager(deleted is not None and deleted[1])
+        guard = self._guard
+        broker = self._broker
+        deletes_operator_policy = False
+        if deleted is not None:
+            _, deletes_operator_policy = deleted
+        self.require_manager(deletes_operator_policy)
         self._check(put, imported)
-        found = await broker.previews.of_policies(await broker.policies.tried(guard.names.name, put, deleted))
-        is_native = any(native_settings(each.definition) for each in put)
-        async for topic, old, new in paced(broker.overview.clock, found):
+        policies_after = await broker.policies.tried(guard.names.name, put, deleted)
+        changes = await broker.previews.of_policies(policies_after)
+        is_native = any(native_settings(policy.definition) for policy in put)
+        async for topic, old, new in paced(broker.overview.clock, changes):
             needs_right = is_native or (not old.rules.by_amqp and may_discard(old, new or old))
             if needs_right and not guard.may(topic.name, "configure"):
                 name = repr(topic.name) if guard.may_list(topic.name) else f"a {topic.kind} that it cannot list"
@@ -97,7 +111,7 @@ class SessionPolicies(GuardedService):
                     f"configure permission on {name}, which this change of policies would affect",
                     f"narrow the pattern or apply-to, or {GRANT_ADVICE}",
                 )
-        return found
+        return changes
 
     def _check(self, policies: Sequence[Policy], imported: bool) -> None:
         for policy in policies:
@@ -105,7 +119,10 @@ class SessionPolicies(GuardedService):
             check_policy(policy)
             self._require_routing(policy)
             old = self._definitions.policies.get(self._host, policy.name, policy.operator)
-            for key in () if imported else policy.definition:
+            if imported:
+                continue
+            for key in policy.definition:
+                # An obsolete key may be imported, and may stay in a policy that has it, but cannot be added.
                 if key in IMPORTED_KEYS and not (old and key in old.definition):
                     raise SettingInvalid(
                         f"{key!r} is not a recognised policy setting since RabbitMQ 4; leave it out"
@@ -140,18 +157,24 @@ class SessionPolicies(GuardedService):
         self._require_member()
 
     def _require_routing(self, policy: Policy) -> None:
-        """Routing messages elsewhere needs read on the source, which may be any future name, and write there."""
+        """Check a policy that routes messages elsewhere, such as to a dead-letter queue.
+
+        It needs write permission on the target, and read permission on every name, since it may match any future
+        queue.
+        """
         guard = self._guard
         for name, target in policy.definition.items():
-            if (key := name.replace("_", "-")) not in ROUTING_KEYS or target is None:
+            key = name.replace("_", "-")
+            if key not in ROUTING_KEYS or target is None:
                 continue
             if not guard.may_all("read"):
                 guard.refuse(f"read permission on every name ('*'), which a policy with {name} needs")
             if key == "dead-letter":
                 guard.key("write", target)
-            elif key != "dead-letter-routing-key":
+            elif key in ("dead-letter-exchange", "alternate-exchange"):
                 self._exchanges.require("write", target)
-            elif not guard.may_all("write"):  # it also redirects the queues that name another exchange themselves
+            elif not guard.may_all("write"):
+                # A dead-letter routing key also redirects queues that have their own dead-letter exchange.
                 guard.refuse(f"write permission on every name ('*'), which a policy with {name} needs")
 
 

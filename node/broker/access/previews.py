@@ -13,7 +13,8 @@ from node.broker.admin.previews import Change, Preview, summarize
 
 class SessionPreviews(GuardedService):
     async def of_settings(self, name: str, settings: dict[str, Any]) -> Preview:
-        key, settings = self._guard.key("configure", name), self._guard.names.qualify_settings(settings)
+        key = self._guard.key("configure", name)
+        settings = self._guard.names.qualify_settings(settings)
         return await self.of_changes(await self._broker.previews.of_settings(key, settings))
 
     async def of_cluster_settings(self, values: Mapping[str, Any], reset: Sequence[str]) -> Preview:
@@ -24,11 +25,14 @@ class SessionPreviews(GuardedService):
         self._guard.require_administrator("delete a namespace")
         await self._broker.hosts.check_delete(namespace)
         return await self.of_changes(
-            [Change(each, each.settings, None) for each in self._broker.hosts.topics(namespace)]
+            [Change(topic, old=topic.settings, new=None) for topic in self._broker.hosts.topics(namespace)]
         )
 
     async def of_changes(self, changes: Sequence[Change]) -> Preview:
-        """The totals include the queues that the user may not list."""
-        guard, found = self._guard, summarize(await self._broker.previews.count(changes))
-        visible = [each for each in found.queues if guard.may_list(each.name)]
-        return replace(found, queues=[replace(each, name=guard.names.unqualify(each.name)) for each in visible])
+        """Count the affected messages. Queues that the user may not list get no row, but count in the totals."""
+        guard = self._guard
+        preview = summarize(await self._broker.previews.count(changes))
+        visible = [effect for effect in preview.queues if guard.may_list(effect.name)]
+        return replace(
+            preview, queues=[replace(effect, name=guard.names.unqualify(effect.name)) for effect in visible]
+        )

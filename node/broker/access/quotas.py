@@ -34,9 +34,9 @@ class SessionQuotas(GuardedService):
         guard = self._guard
         guard.require_login()
 
-        def is_visible(each: QuotaInfo) -> bool:
-            if each.kind == USER:
-                return guard.unrestricted or each.name == guard.user
-            return self._broker.access.is_member(guard.user, each.name)
+        def is_visible(quota: QuotaInfo) -> bool:
+            if quota.kind == USER:
+                return guard.unrestricted or quota.name == guard.user
+            return self._broker.access.is_member(guard.user, quota.name)
 
-        return self._broker.quotas.with_use().map(lambda found: list(filter(is_visible, found)))
+        return self._broker.quotas.with_use().map(lambda quotas: list(filter(is_visible, quotas)))

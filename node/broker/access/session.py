@@ -65,10 +65,13 @@ class BrokerSession:
         self.limits_reached = broker.access.limits_reached
         self.cluster_id = broker.cluster_id
         self.names = Namespace(namespace, broker.access.is_registered, qualified_names, self.limits_reached)
-        self._guard = guard = Guard(broker.access, principal, self.names, monitoring)
+        guard = Guard(broker.access, principal, self.names, monitoring)
+        self._guard = guard
         self.audit = guard.log
         """Records a change that a gateway composes of ordinary operations."""
-        self.meter = meter = cast(Meter, (broker.new_meter or Meter)(broker, guard))
+        new_meter = broker.new_meter or Meter  # a test broker has its own, which injects faults
+        meter = cast(Meter, new_meter(broker, guard))
+        self.meter = meter
         self.quotas = SessionQuotas(broker, guard)
         self.admin = SessionAdmin(broker, guard)
         self.backup = SessionBackup(broker, guard)
@@ -109,7 +112,7 @@ class BrokerSession:
         self.producers = SessionProducers(broker, guard)
         self._declarations = broker.overview.client_declarations
         self._control = broker.access
-        self._control.listeners[self._guard.reconcile] = None
+        self._control.listeners[self._guard.reconcile] = None  # an ordered set, called when permissions change
 
     def connect(
         self,
@@ -136,7 +139,10 @@ class BrokerSession:
         self._declarations.note(self, qualify(name), qualify(subscription), settings, outcome)
 
     def note_declared_queue(self, name: str) -> None:
-        """Let `plait apply` know of a queue whose deletion would drop this client's publishes without an error."""
+        """Record that this client relies on a queue, so that `plait apply` can warn before it deletes that.
+
+        The client's publishes would otherwise be dropped without an error.
+        """
         self._declarations.add(self, Declared(self.names.qualify(name), "", ()))
 
     def note_earlier_declaration(self, name: str, subscription: str, settings: list[str]) -> None:

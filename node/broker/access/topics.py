@@ -1,4 +1,11 @@
-"""A session's administration of topics, queues and subscriptions. The broker's parts document the operations."""
+"""A session's administration of topics, queues and subscriptions. `node/broker/admin/` documents the operations.
+
+Creating, changing and deleting need configure permission, or the matching Kafka ACL. Subscribing, purging and
+seeking need read permission. Whatever moves messages, such as dead-lettering or a redrive, needs read permission
+on the source and write permission on the target.
+
+The session's `Guard` checks its rights, and turns a client's name into a *key*, which includes the namespace.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +40,8 @@ class SessionAdmin(GuardedService):
     ) -> Promise[TopicInfo]:
         """Create a topic or queue. Declaring one that exists changes nothing, so any right on it is enough."""
         guard = self._guard
-        key, settings = guard.key(right, name), guard.names.qualify_settings(settings)
+        key = guard.key(right, name)
+        settings = guard.names.qualify_settings(settings)
         guard.require_host()
         is_reply_queue = kind == "queue" and settings == REPLY_QUEUE_SETTINGS and reply_queue_owner(key)
         if is_reply_queue and guard.may(key, "read"):
@@ -41,21 +49,25 @@ class SessionAdmin(GuardedService):
         if not (guard.may(key, "create") and _may_dead_letter(guard, key, settings)):
             return guard.localized(self._broker.when_current(lambda: self._declare(kind, key, settings)))
         is_routine = guard.catalogue.topic(key) is not None or bool(settings.get("exclusive"))
-        with guard.log(
-            f"create {kind}", key, settings={} if is_routine else _logged(settings), routine=is_routine
-        ) as audited:
+        logged = {} if is_routine else _logged(settings)
+        with guard.log(f"create {kind}", key, settings=logged, routine=is_routine) as audited:
             created = self._broker.admin.create(kind, key, settings, guard.user, is_local)
             return audited.follow(guard.localized(created))
 
     def _declare(self, kind: str, key: str, settings: dict[str, Any]) -> Promise[TopicInfo]:
+        """Handle a `create` that the user seemed to lack the rights for, now that this node's metadata is current.
+
+        An existing queue or topic is only compared with the settings. For a missing one, the rights are checked
+        again.
+        """
         guard = self._guard
         if guard.catalogue.topic(key) is None:
             guard.require("create", key)
             _require_dead_letter(guard, key, settings)
             with guard.log(f"create {kind}", key, settings=_logged(settings)) as audited:
                 return audited.follow(self._broker.admin.create(kind, key, settings, guard.user))
-        guard.catalogue.check_create(CreateTopic(kind, key, settings, 0))
-        return self._broker.admin.describe(key, True)
+        guard.catalogue.check_create(CreateTopic(kind, key, settings, log_time_ms=0))
+        return self._broker.admin.describe(key, local=True)
 
     def describe(self, name: str, local: bool = False, available: bool = False) -> Promise[TopicInfo]:
         return self._guard.localized(self._broker.admin.describe(self._guard.visible_key(name), local, available))
@@ -63,21 +75,22 @@ class SessionAdmin(GuardedService):
     def resize(self, name: str, partitions: int, replicas: int) -> Promise[TopicInfo]:
         key = self._guard.key("configure" if replicas else "alter", name)
         topic = self._guard.catalogue.topic(key)
-        was = _were(topic and topic.declared, ("partitions", "replicas"))
+        was = _old_values(topic.declared if topic else None, ("partitions", "replicas"))
         with self._guard.log("resize", key, partitions=partitions, replicas=replicas, was=was) as audited:
             return audited.follow(self._guard.localized(self._broker.admin.resize(key, partitions, replicas)))
 
     def change(self, name: str, settings: dict[str, Any], expected: Expected | None = None) -> Promise[TopicInfo]:
         guard = self._guard
-        key, settings = guard.key("alter_configs", name), guard.names.qualify_settings(settings)
+        key = guard.key("alter_configs", name)
+        settings = guard.names.qualify_settings(settings)
         _require_dead_letter(guard, key, settings)
         topic = guard.catalogue.topic(key)
-        with guard.log(
-            "change settings", key, settings=_logged(settings), was=_were(topic and topic.declared, settings)
-        ) as audited:
+        was = _old_values(topic.declared if topic else None, settings)
+        with guard.log("change settings", key, settings=_logged(settings), was=was) as audited:
             return audited.follow(guard.localized(self._broker.admin.change(key, settings, expected)))
 
     def delete_key(self, name: str) -> str:
+        """Check that the user may delete a queue or topic, and return its key."""
         return self._guard.key("delete_any" if self._guard.acl("cluster", "delete") else "delete", name)
 
     def delete(self, name: str, topic_id: int = 0) -> Promise[None]:
@@ -93,21 +106,24 @@ class SessionAdmin(GuardedService):
         def is_visible(key: str) -> bool:
             return guard.names.has(key) and guard.is_granted(key, "any")
 
-        listed = self._broker.admin.names(kind, after_id, is_visible)  # so that a page is empty only at the end
-        return guard.localized(listed.map(lambda found: [each for each in found if is_visible(each.name)]))
+        # The broker filters before it forms a page, so that only the last page is empty. The second filter
+        # covers a right that was revoked while the page was being described.
+        listed = self._broker.admin.names(kind, after_id, is_visible)
+        return guard.localized(listed.map(lambda topics: [topic for topic in topics if is_visible(topic.name)]))
 
     def subscriptions(self, name: str, available: bool = False) -> Promise[list[SubscriptionInfo]]:
         guard = self._guard
 
-        def is_visible(each: SubscriptionInfo) -> bool:
-            return not guard.hides_group(guard.names.qualify(each.subscription))
+        def is_visible(info: SubscriptionInfo) -> bool:
+            return not guard.hides_group(guard.names.qualify(info.subscription))
 
         listed = guard.localized(self._broker.admin.subscriptions(guard.visible_key(name), available))
-        return listed.map(lambda found: [*filter(is_visible, found)])
+        return listed.map(lambda subscriptions: [*filter(is_visible, subscriptions)])
 
 
 class SessionQueues(GuardedService):
     def purge_key(self, name: str) -> str:
+        """Check that the user may purge a queue, and return its key."""
         key = self._guard.key("read", name)
         self._guard.check_acl("topic", "delete", key)
         return key
@@ -122,10 +138,11 @@ class SessionQueues(GuardedService):
 
     def redrive(self, name: str, spec: RedriveSpec) -> Promise[list[RedriveProgress]]:
         """Start a redrive. The session sets `spec.namespace`."""
-        guard, qualify = self._guard, self._guard.names.qualify
+        guard = self._guard
+        qualify = self._guard.names.qualify
         key = guard.key("read", name)
         spec = spec._replace(
-            target=spec.target and guard.key("write", spec.target),
+            target=guard.key("write", spec.target) if spec.target else spec.target,
             origin=qualify(spec.origin),
             namespace=guard.names.prefix,
             subscription=qualify(spec.subscription),
@@ -147,21 +164,29 @@ class SessionQueues(GuardedService):
             return audited.follow(self._guard.localized(self._broker.queues.redrives(key, stop)))
 
     def _require_sources(self, key: str, spec: RedriveSpec) -> None:
-        """Check every source that a message could return to. Headers name it, and a producer can forge them."""
-        guard, catalogue = self._guard, self._guard.catalogue
+        """Check the rights for a redrive that returns dead letters to where they came from.
+
+        A message's headers name its source, and a producer can forge them. So this checks every queue and topic
+        that dead-letters into this queue, unless the redrive is limited to one source queue.
+        """
+        guard = self._guard
+        catalogue = self._guard.catalogue
         if guard.unrestricted:
             return
-        sources = {}
+        sources = {}  # "queue" or "topic", by key
         for topic in catalogue.topics():
-            shared = catalogue.subscriptions.of_topic(topic.topic_id).values()
-            targets = [topic.settings.dead_letter, *(each.settings.dead_letter for each in shared)]
-            if (key in targets or exchange_leads_to(catalogue, topic, key)) and topic.name.startswith(
-                spec.namespace
-            ):
+            subscriptions = catalogue.subscriptions.of_topic(topic.topic_id).values()
+            targets = [topic.settings.dead_letter]
+            targets += [subscription.settings.dead_letter for subscription in subscriptions]
+            dead_letters_here = key in targets or exchange_leads_to(catalogue, topic, key)
+            if dead_letters_here and topic.name.startswith(spec.namespace):
                 sources[topic.name] = topic.kind
-        for source in [spec.origin] if sources.get(spec.origin) == "queue" else sources:
-            # a subscription only receives its own records again, as after a seek
-            guard.require("write" if sources[source] == "queue" else "read", source)
+        if sources.get(spec.origin) == "queue":
+            guard.require("write", spec.origin)
+            return
+        for source, kind in sources.items():
+            # Nothing is written to a topic: its subscription only receives the records again, as after a seek.
+            guard.require("write" if kind == "queue" else "read", source)
 
 
 class SessionSubscriptions(GuardedService):
@@ -173,7 +198,8 @@ class SessionSubscriptions(GuardedService):
 
     def subscribe(self, topic: str, name: str, settings: dict[str, Any]) -> Promise[SubscriptionInfo]:
         guard = self._guard
-        key, name = guard.key("read", topic), guard.group_key(name)
+        key = guard.key("read", topic)
+        name = guard.group_key(name)
         settings = guard.names.qualify_settings(settings)
         if _may_dead_letter(guard, key, settings):
             return guard.localized(self._create(key, name, settings))
@@ -188,26 +214,26 @@ class SessionSubscriptions(GuardedService):
 
     def _settings_of(self, key: str, name: str) -> SubscriptionSettings | None:
         topic = self._guard.catalogue.topic(key)
-        found = self._guard.catalogue.subscriptions.get(topic.topic_id, name) if topic else None
-        return found.settings if found else None
+        subscription = self._guard.catalogue.subscriptions.get(topic.topic_id, name) if topic else None
+        return subscription.settings if subscription else None
 
     def _declare(self, key: str, name: str, settings: dict[str, Any]) -> Promise[SubscriptionInfo]:
         """Confirm an existing subscription for a user who may not write to its dead-letter queue."""
         catalogue = self._guard.catalogue
         topic = catalogue.topic(key)
-        found = catalogue.subscriptions.get(topic.topic_id, name) if topic is not None else None
-        if found is None:
+        subscription = catalogue.subscriptions.get(topic.topic_id, name) if topic is not None else None
+        if subscription is None:
             _require_dead_letter(self._guard, key, settings)
             return self._create(key, name, settings)
-        check_same(name, found.settings, settings)
-        return resolved(convert(describe_subscription(found), SubscriptionInfo))
+        check_same(name, subscription.settings, settings)
+        return resolved(convert(describe_subscription(subscription), SubscriptionInfo))
 
     def change(self, topic: str, name: str, settings: dict[str, Any]) -> Promise[SubscriptionInfo]:
         guard = self._guard
         key, name = self.configure_keys(topic, name, "alter_configs")
         settings = guard.names.qualify_settings(settings)
         _require_dead_letter(guard, key, settings)
-        was = _were(self._settings_of(key, name), settings)
+        was = _old_values(self._settings_of(key, name), settings)
         with guard.log(
             "change subscription", key, subscription=name, settings=_logged(settings), was=was
         ) as audited:
@@ -241,7 +267,8 @@ class SessionSubscriptions(GuardedService):
             await self._broker.subscriptions.seek_offsets(key, name, offsets).wait()
 
     def position(self, topic: str, name: str, known: int, wait_ms: int) -> Promise[Position]:
-        key, name = self._guard.key("read", topic), self._guard.group_key(name)
+        key = self._guard.key("read", topic)
+        name = self._guard.group_key(name)
         return self._guard.watch_poll(key, self._broker.subscriptions.position(key, name, known, wait_ms))
 
     def fetch(
@@ -253,22 +280,27 @@ class SessionSubscriptions(GuardedService):
 
 
 def _may_dead_letter(guard: Guard, source: str, settings: dict[str, Any]) -> bool:
+    """Return whether the user may send dead letters from `source` to the exchange or queue in `settings`."""
     exchange = _exchange_key(guard, source, settings)
-    if exchange is not None and not (guard.may(source, "read") and guard.is_granted(exchange, "write")):
-        return False
-    if exchange is not None and guard.has_denied_writes():  # it could come to route to a denied name
-        return False
+    if exchange is not None:
+        if not (guard.may(source, "read") and guard.is_granted(exchange, "write")):
+            return False
+        if guard.has_denied_writes():  # a later binding could route to a denied name
+            return False
     target = settings.get("dead_letter")
-    return not (isinstance(target, str) and target) or (guard.may(source, "read") and guard.may(target, "write"))
+    if isinstance(target, str) and target:
+        return guard.may(source, "read") and guard.may(target, "write")
+    return True
 
 
 def _require_dead_letter(guard: Guard, source: str, settings: dict[str, Any]) -> None:
-    """Dead-lettering copies messages, so it needs read on the source and write on the target."""
+    """Unless `_may_dead_letter`, raise a PermissionDenied that names the missing right."""
     if not _may_dead_letter(guard, source, settings):
         guard.require("read", source)
         exchange = _exchange_key(guard, source, settings)
         if exchange is not None and not guard.is_granted(exchange, "write"):
-            guard.refuse(f"write permission on exchange {guard.names.owner(exchange)[1]!r:.300}")
+            _, exchange_name = guard.names.owner(exchange)
+            guard.refuse(f"write permission on exchange {exchange_name!r:.300}")
         if exchange is not None and guard.has_denied_writes():
             guard.refuse("write permission on every name that a dead-letter exchange could reach", DENY_ADVICE)
         guard.require("write", settings["dead_letter"])
@@ -282,21 +314,28 @@ def _exchange_key(guard: Guard, source: str, settings: dict[str, Any]) -> str | 
     if settings.get("dead_letter_exchange") is None and "dead_letter_routing_key" not in settings:
         return None
     topic = guard.catalogue.topic(source)
-    current = topic and topic.settings
-    exchange = settings.get("dead_letter_exchange", getattr(current, "dead_letter_exchange", None) or "")
+    current = topic.settings if topic else None
+    current_exchange = getattr(current, "dead_letter_exchange", None) or ""
+    exchange = settings.get("dead_letter_exchange", current_exchange)
     if not isinstance(exchange, str):
         return None
     name = exchange or DEFAULT_EXCHANGE_ALIAS
-    unregistered = settings.get(EXCHANGE_NAMESPACE, getattr(current, EXCHANGE_NAMESPACE, None))
-    if namespace := guard.names.owner(source)[0] or unregistered:
+
+    # The exchange is in the source's namespace. An unregistered namespace is known only from a setting.
+    namespace, _ = guard.names.owner(source)
+    if not namespace:
+        namespace = settings.get(EXCHANGE_NAMESPACE, getattr(current, EXCHANGE_NAMESPACE, ""))
+    if namespace:
         return f"{namespace}.{name}"
+    # In the default namespace, escape a name that would be read as one of another namespace.
     return name if guard.names.owner(name) == ("", name) else ESCAPE + name
 
 
 def _logged(settings: Mapping[str, Any]) -> dict[str, str]:
-    """The values are not validated yet, and may be long."""
+    """Return settings as truncated text for the audit log, because they are not validated yet."""
     return {name: f"{value!s:.1000}" for name, value in settings.items()}
 
 
-def _were(settings: object, names: Iterable[str]) -> dict[str, str]:
+def _old_values(settings: object, names: Iterable[str]) -> dict[str, str]:
+    """Return the current values of the named settings, for the audit log."""
     return _logged({name: getattr(settings, name) for name in names if hasattr(settings, name)})

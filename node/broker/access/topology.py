@@ -1,4 +1,9 @@
-"""A session's view of topics and their leaders. `node/broker/topology.py` documents the operations."""
+"""A session's view of topics and their leaders. `node/broker/topology.py` documents the operations.
+
+Lookups read this node's copy of the *catalogue*, the cluster's replicated metadata. A `TopicView` is returned only
+after a check of the user's rights, so the methods that take one do not check them again. A *host* is a server,
+which runs one node per shard.
+"""
 
 from __future__ import annotations
 
@@ -78,10 +83,12 @@ class SessionTopology(GuardedService):
         """List the default namespace, and the registered ones in which the user has any right."""
         guard = self._guard
         guard.require_login()
-        found = {host.namespace for host in guard.catalogue.definitions.hosts.all() if host.state != "deleted"}
+        namespaces = {
+            host.namespace for host in guard.catalogue.definitions.hosts.all() if host.state != "deleted"
+        }
         if not guard.unrestricted:
-            found &= {namespace for namespace, _ in self._broker.access.rules(guard.user)}
-        return sorted(found | {""})
+            namespaces &= {namespace for namespace, _ in self._broker.access.rules(guard.user)}
+        return sorted(namespaces | {""})
 
     def through_election(self, attempt: Callable[[], Awaitable[T]]) -> Awaitable[T]:
         return self._broker.topology.through_election(attempt)
@@ -107,11 +114,19 @@ class SessionTopology(GuardedService):
         return None if topic is None else self._if_visible(topic, right)
 
     def topic_by_id(self, topic_id: int, right: Right | None = None) -> TopicView | None:
-        """Raises PermissionDenied without `right`. By default, one that the user may not describe is missing."""
+        """Look up a topic or queue by id.
+
+        If `right` is given and the user lacks it, raise PermissionDenied. Without `right`, a topic that the
+        user may not describe is reported as missing.
+        """
         topic = self._guard.catalogue.topic_by_id(topic_id)
-        view = None if topic is None else self._if_visible(topic, right or "describe")
-        if view is None and right and topic and not topic.internal and self._guard.names.has(topic.name):
-            self._guard.refuse(f"{right} permission on the topic with id {topic_id}", resource="topic")
+        if topic is None:
+            return None
+        view = self._if_visible(topic, right or "describe")
+        if view is None and right:
+            exists_here = not topic.internal and self._guard.names.has(topic.name)
+            if exists_here:
+                self._guard.refuse(f"{right} permission on the topic with id {topic_id}", resource="topic")
         return view
 
     def rules(self, name: str) -> Rules | None:
@@ -133,7 +148,12 @@ class SessionTopology(GuardedService):
         pacer = self.pacer()
         await pacer.admit(catalogue.topic_count)
         topics = list(catalogue.topics(kind))
-        return [view async for topic in pacer.each(topics) if (view := self._if_visible(topic, right))]
+        views = []
+        async for topic in pacer.each(topics):
+            view = self._if_visible(topic, right)
+            if view is not None:
+                views.append(view)
+        return views
 
     def has_topics(self) -> bool:
         """Return whether the user has any right on some topic or queue."""
@@ -191,7 +211,8 @@ class SessionTopology(GuardedService):
         return {node.node_id: (node.host_id, names.get(node.host_id, "")) for node in nodes}
 
     def default_replicas(self) -> int:
-        return min(len(set(self.active_nodes().values())), self._guard.catalogue.settings.default_replicas)
+        host_count = len(set(self.active_nodes().values()))
+        return min(host_count, self._guard.catalogue.settings.default_replicas)
 
     def endpoints(self, listener: str) -> list[Endpoint]:
         self._guard.require_login()
@@ -227,25 +248,37 @@ class SessionTopology(GuardedService):
         return self._broker.topology.skippable(topic.groups)
 
     def replication_factor(self, topic: TopicView, partition: int) -> int:
-        """Return the number of replicas that was asked for, which is 2 also where Plait adds a third."""
+        """Return the replication factor to show: the requested one, but no more than the partition has.
+
+        Plait may keep three replicas where two were requested. The result is then still 2.
+        """
         assignment = self._guard.catalogue.assignment(topic.groups[partition])
         if assignment is None:
             return 0
-        return min(assignment.requested or topic.settings.replicas or REPLICAS_MAX, len(assignment.voters))
+        requested = assignment.requested or topic.settings.replicas
+        return min(requested or REPLICAS_MAX, len(assignment.voters))
 
     def moving(self) -> list[tuple[TopicView, int]]:
         """List the partitions whose replicas are moving, of the topics and queues that the user may see."""
         self._guard.require_login()
         catalogue = self._guard.catalogue
-        partitions = filter(None, map(catalogue.partition_of, catalogue.assignments.unsettled))
-        return [(view, number) for topic, number in partitions if (view := self._if_visible(topic, "describe"))]
+        moving = []
+        for group in catalogue.assignments.unsettled:
+            partition = catalogue.partition_of(group)
+            if partition is None:
+                continue
+            topic, number = partition
+            view = self._if_visible(topic, "describe")
+            if view is not None:
+                moving.append((view, number))
+        return moving
 
     def move(self, topic: TopicView, partition: int) -> tuple[list[int], list[int]] | None:
         """Return a partition's nodes before and after the requested move that is in progress, if any."""
         assignment = self._guard.catalogue.assignment(topic.groups[partition])
         if assignment is None or assignment.origin is None:
             return None
-        return [each.node for each in assignment.origin.placements], assignment.nodes
+        return [placement.node for placement in assignment.origin.placements], assignment.nodes
 
     def check_may_move(self) -> None:
         self._guard.require_administrator("move replicas")
@@ -273,10 +306,11 @@ class SessionTopology(GuardedService):
         pacer = self.pacer()
         sizes: dict[str, dict[int, int]] = {}
         for topic in await self.topics(right="describe"):
-            groups = pacer.each(enumerate(topic.groups))
-            sizes[topic.name] = {
-                number: size async for number, group in groups if (size := size_of(group)) is not None
-            }
+            sizes[topic.name] = {}
+            async for number, group in pacer.each(enumerate(topic.groups)):
+                size_bytes = size_of(group)
+                if size_bytes is not None:
+                    sizes[topic.name][number] = size_bytes
         return sizes
 
     def coordinator(self, name: str, listener: str) -> int:
@@ -299,5 +333,11 @@ class SessionTopology(GuardedService):
 
 
 def _view(name: str, topic: Topic) -> TopicView:
-    overlaid = (topic.declared, inherited(topic.overlay)) if topic.overlay else (None, ())
-    return TopicView(name, topic.topic_id, topic.kind, topic.settings, topic.groups, topic.created_ms, *overlaid)
+    declared = None
+    inherited_names: tuple[str, ...] = ()
+    if topic.overlay:  # a policy or a cluster default applies
+        declared = topic.declared
+        inherited_names = inherited(topic.overlay)
+    return TopicView(
+        name, topic.topic_id, topic.kind, topic.settings, topic.groups, topic.created_ms, declared, inherited_names
+    )

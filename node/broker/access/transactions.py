@@ -27,6 +27,7 @@ class SessionTransactions(GuardedService):
     def __init__(self, broker: Broker, guard: Guard) -> None:
         super().__init__(broker, guard)
         self._begun: dict[str, TransactionKey] = {}
+        """The transactions that this session began, by id with namespace. They need no check of their owner."""
 
     def begin(self, name: str, timeout_ms: int, attempt: int = 0) -> Promise[ProducerEpoch]:
         name = self._name(name)
@@ -48,17 +49,18 @@ class SessionTransactions(GuardedService):
         """Add partitions to publish to or acknowledge in. Those requests check the specific right."""
         guard = self._guard
         joined = [(guard.names.qualify(name), number) for name, number in partitions]
-        for name in dict(joined):
+        for name in dict(joined):  # each name once
             if not guard.may(name, "read"):
                 guard.require("write", name)
-        return self._in(key, lambda stored: self._broker.transactions.join(stored, joined))
+        return self._run_in_transaction(key, lambda stored: self._broker.transactions.join(stored, joined))
 
     def acknowledge(
         self, key: TransactionKey, name: str, partition: int, subscription: str, items: Sequence[Sequence[int]]
     ) -> Promise[Settled]:
-        name, subscription = self._guard.key("read", name), self._guard.group_key(subscription)
+        name = self._guard.key("read", name)
+        subscription = self._guard.group_key(subscription)
         self._guard.require_own_producer(key.producer_id)
-        return self._in(
+        return self._run_in_transaction(
             key, lambda stored: self._broker.transactions.acknowledge(stored, name, partition, subscription, items)
         )
 
@@ -72,65 +74,73 @@ class SessionTransactions(GuardedService):
         positions: Sequence[tuple[int, int]],
         seek_epoch: int,
     ) -> Promise[None]:
-        name, subscription = self._guard.key("read", name), self._guard.group_key(subscription)
+        name = self._guard.key("read", name)
+        subscription = self._guard.group_key(subscription)
         self._guard.require_own_producer(key.producer_id)
         arguments = subscription, member, generation, name, positions, seek_epoch
-        return self._in(key, lambda stored: self._broker.transactions.commit(stored, *arguments))
+        return self._run_in_transaction(key, lambda stored: self._broker.transactions.commit(stored, *arguments))
 
     def end(self, key: TransactionKey, committed: bool) -> Promise[Decision]:
+        """Commit or abort. Aborting a transaction that another session began is audited."""
+
         def end(stored: TransactionKey) -> Promise[Decision]:
             if committed or self._begun.get(stored.name) == stored:
                 return self._broker.transactions.end(stored, committed)
             with self._guard.log("abort transaction", stored.name) as audited:
                 return audited.follow(self._broker.transactions.end(stored, committed))
 
-        return self._in(key, end)
+        return self._run_in_transaction(key, end)
 
     def names(self) -> Promise[list[TransactionInfo]]:
         guard = self._guard
         guard.require_login()
 
-        def visible(found: list[TransactionInfo]) -> list[TransactionInfo]:
+        def visible(transactions: list[TransactionInfo]) -> list[TransactionInfo]:
             return [
-                each
-                for each in found
-                if guard.names.has(each.name)
-                and guard.may_use_transaction(each.name, each.user or None, "describe")
+                transaction
+                for transaction in transactions
+                if guard.names.has(transaction.name)
+                and guard.may_use_transaction(transaction.name, transaction.user or None, "describe")
             ]
 
         return guard.localized(self._broker.transactions.names().map(visible))
 
     def describe(self, name: str) -> Promise[TransactionInfo]:
         described = self._broker.transactions.describe(self._guard.transaction_key(name, "describe"))
-        return self._guard.localized(described.map(lambda found: self._require(found, "describe")))
+        return self._guard.localized(described.map(lambda info: self._require(info, "describe")))
 
     def _name(self, name: str) -> str:
         return self._guard.transaction_key(name)
 
-    def _in(self, key: TransactionKey, request: Callable[[TransactionKey], Promise[T]]) -> Promise[T]:
+    def _run_in_transaction(
+        self, key: TransactionKey, request: Callable[[TransactionKey], Promise[T]]
+    ) -> Promise[T]:
+        """Add the namespace to a transaction's key, and run `request` with it if the user may use it."""
         stored = replace(key, name=self._name(key.name))
         if self._begun.get(stored.name) == stored:
             return request(stored)
         return self._after_check(stored.name, lambda: request(stored))
 
     def _after_check(self, name: str, request: Callable[[], Promise[T]], is_begin: bool = False) -> Promise[T]:
+        """Ask the coordinator who owns a transaction, and run `request` unless the user may not use it."""
         if self._guard.unrestricted:
             return request()
 
         async def run() -> T:
             try:
-                found = await self._broker.transactions.describe(name).wait()
+                info = await self._broker.transactions.describe(name).wait()
             except NotFound:
                 pass
             else:
-                if not (is_begin and found.state in (STATES[COMMITTED], STATES[ABORTED])):
-                    self._require(found)
+                reuses_ended_id = is_begin and info.state in (STATES[COMMITTED], STATES[ABORTED])
+                if not reuses_ended_id:
+                    self._require(info)
             return await request().wait()
 
         return spawn(self._broker.tasks, "broker/transaction", run())
 
-    def _require(self, found: TransactionInfo, operation: str = "write") -> TransactionInfo:
-        if not self._guard.may_use_transaction(found.name, found.user or None, operation):
-            name = self._guard.names.unqualify(found.name)
+    def _require(self, info: TransactionInfo, operation: str = "write") -> TransactionInfo:
+        if not self._guard.may_use_transaction(info.name, info.user or None, operation):
+            name = self._guard.names.unqualify(info.name)
             self._guard.refuse(f"write permission on {name!r}, the id of another user's transaction")
-        return found
+        return info

@@ -1,4 +1,8 @@
-"""A session's virtual hosts, by the names that AMQP clients use. Reads use this node's catalogue."""
+"""A session's virtual hosts, by the names that AMQP clients use. Only administrators may change them.
+
+Each virtual host is a namespace, and its limits are that namespace's quotas. As in RabbitMQ, a negative limit
+means no limit. It is kept in `VirtualHost.unlimited`, only to be shown again.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +25,7 @@ class SessionHosts(GuardedService):
         return self._guard.catalogue.definitions.hosts.named(vhost)
 
     def of(self, namespace: str) -> VirtualHost:
-        """An unregistered namespace has the defaults."""
+        """Return a namespace's virtual host, or one with default settings if the namespace is not registered."""
         return self._guard.catalogue.definitions.hosts.of_namespace(namespace) or VirtualHost(namespace, namespace)
 
     def put(self, vhost: str, fields: Mapping[str, Any], create: bool = False) -> Promise[bool]:
@@ -33,19 +37,21 @@ class SessionHosts(GuardedService):
         return host.unlimited | {name: quotas[quota] for name, quota in LIMITS.items() if quota in quotas}
 
     async def set_limits(self, host: VirtualHost, limits: Mapping[str, int | None]) -> None:
-        """None removes a limit, and a negative one is only stored. Raises SettingInvalid."""
+        """Change some limits. None removes one. Raises SettingInvalid."""
         with self._guard.administer("limit a virtual host", host.vhost, limits=limits):
             quotas = quotas_of(limits)
-            unlimited = {
-                name: value for name, value in {**host.unlimited, **limits}.items() if value and value < 0
-            }
-            await self._broker.hosts.put(host.vhost, {"unlimited": unlimited}, False).wait()
+            merged = {**host.unlimited, **limits}
+            unlimited = {name: value for name, value in merged.items() if value and value < 0}
+            await self._broker.hosts.put(host.vhost, {"unlimited": unlimited}, create=False).wait()
             await self._broker.quotas.change(NAMESPACE, host.namespace, quotas).wait()
 
 
 def quotas_of(limits: Mapping[str, int | None]) -> dict[str, int | None]:
-    """Raises SettingInvalid."""
-    for name in sorted(limits.keys() - LIMITS):
-        raise SettingInvalid(f"there is no limit {name!r:.60}; use {' or '.join(LIMITS)}")
-    check_quotas(NAMESPACE, "", {LIMITS[name]: value and abs(value) for name, value in limits.items()})
-    return {LIMITS[name]: None if value and value < 0 else value for name, value in limits.items()}
+    """Convert a virtual host's limits to quotas, with None for no limit. Raises SettingInvalid."""
+    unknown = sorted(limits.keys() - LIMITS)
+    if unknown:
+        raise SettingInvalid(f"there is no limit {unknown[0]!r:.60}; use {' or '.join(LIMITS)}")
+    quotas = {LIMITS[name]: value for name, value in limits.items()}
+    # A negative limit is stored too, so its magnitude must be in a quota's range.
+    check_quotas(NAMESPACE, "", {quota: abs(value) if value else value for quota, value in quotas.items()})
+    return {quota: None if value and value < 0 else value for quota, value in quotas.items()}

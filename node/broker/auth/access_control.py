@@ -1,4 +1,9 @@
-"""A node's view of who may do what."""
+"""A node's view of who may do what.
+
+A user's rules come from its own grants and Kafka ACLs, and from the ACLs of `User:*` (EVERYONE). They are compiled
+on first use, and dropped whenever users, permissions or namespaces change in the *catalogue*, the cluster's
+replicated metadata.
+"""
 
 from __future__ import annotations
 
@@ -40,6 +45,7 @@ class AccessControl:
         self.enforced = enforced
         """Returns whether authentication is on."""
         self.listeners: dict[Callable[[], None], None] = {}
+        """An ordered set with one callback for each open session."""
         self.limits_reached = limits_reached
         """Where sessions record the refusals of limits that belong to no partition."""
         self.audit = AuditLog(clock)
@@ -69,8 +75,11 @@ class AccessControl:
             self.check_current()
             self.audit.denied(who, f"no permission in virtual host {virtual_host!r}")
             raise PermissionDenied(f"user {who.user!r} has no permission in virtual host {virtual_host!r}")
-        is_missing = host is None and namespace and (self.enforced() or self.is_registered(namespace))
-        if is_missing or (host is not None and host.state != "open"):
+        if host is not None:
+            is_missing = host.state != "open"
+        else:
+            is_missing = namespace != "" and (self.enforced() or self.is_registered(namespace))
+        if is_missing:
             raise NotFound(f"vhost {virtual_host} not found")
         return namespace
 
@@ -80,21 +89,24 @@ class AccessControl:
         return not restricted or (namespace, "any") in self.rules(user)
 
     def is_administrator(self, user: str) -> bool:
-        found = self.catalogue.definitions.users.get(user)
-        return found is not None and ADMINISTRATOR in found.tags
+        account = self.catalogue.definitions.users.get(user)
+        return account is not None and ADMINISTRATOR in account.tags
 
     def has_tag(self, user: str, tag: str) -> bool:
-        found = self.catalogue.definitions.users.get(user)
-        return found is not None and tag in found.tags
+        account = self.catalogue.definitions.users.get(user)
+        return account is not None and tag in account.tags
 
     def rules(self, user: str) -> Rules:
         rules = self._rules.get(user)
         if rules is None:
-            rules, acls = {}, {}
+            rules = {}
+            acls = {}
             for namespace, granted in self._permissions(user):
-                acls[namespace] = compiled = compile_acls(split_rules(granted.acls))
-                rules |= {(namespace, right): each for right, each in compile_rights(granted, compiled).items()}
-            self._rules[user], self._acls[user] = rules, {name: each for name, each in acls.items() if each}
+                acls[namespace] = compile_acls(split_rules(granted.acls))
+                for right, patterns in compile_rights(granted, acls[namespace]).items():
+                    rules[namespace, right] = patterns
+            self._rules[user] = rules
+            self._acls[user] = {namespace: compiled for namespace, compiled in acls.items() if compiled}
         return rules
 
     def acls(self, user: str) -> dict[str, Acls]:
@@ -104,15 +116,26 @@ class AccessControl:
         return self._acls[user]
 
     def _permissions(self, user: str) -> Iterator[tuple[str, Permissions]]:
-        """`User:*` denies every user, but allows only those for whom its namespace is the default."""
-        users, hosts = self.catalogue.definitions.users, self.catalogue.definitions.hosts
-        if (found := users.get(user)) is None or ADMINISTRATOR in found.tags:
+        """Yield each namespace with the user's permissions there, including the ACLs of `User:*`.
+
+        Its deny rules apply to every user. Its allow rules apply only in the user's default namespace.
+        """
+        users = self.catalogue.definitions.users
+        hosts = self.catalogue.definitions.hosts
+        account = users.get(user)
+        if account is None or ADMINISTRATOR in account.tags:
             return
-        home = hosts.of_namespace(found.namespace)
-        for host, granted in (({home.name: NO_PERMISSIONS} if home else {}) | users.permissions_of(user)).items():
+        by_host: dict[str, Permissions] = {}
+        default_host = hosts.of_namespace(account.namespace)
+        if default_host:  # `User:*` applies there even if the user has no permissions of its own
+            by_host[default_host.name] = NO_PERMISSIONS
+        by_host.update(users.permissions_of(user))
+        for host, granted in by_host.items():
             namespace = hosts.find(host).namespace
-            shared = split_rules((users.permissions(EVERYONE, host) or NO_PERMISSIONS).acls)
-            shared = [each for each in shared if namespace == found.namespace or each.startswith(DENY)]
+            of_everyone = users.permissions(EVERYONE, host) or NO_PERMISSIONS
+            shared = split_rules(of_everyone.acls)
+            if namespace != account.namespace:
+                shared = [acl for acl in shared if acl.startswith(DENY)]
             yield namespace, replace(granted, acls="\n".join(split_rules(granted.acls) + shared))
 
     def is_reserved(self, namespace: str, group: str) -> bool:
@@ -122,5 +145,7 @@ class AccessControl:
             definitions = self.catalogue.definitions
             host = definitions.hosts.of_namespace(namespace)
             granted = definitions.users.permissions_in(host.name) if host is not None else []
-            rules = self._reserved[namespace] = [rule for each in granted for rule in compile_grant(each, "group")]
+            rules = [rule for permissions in granted for rule in compile_grant(permissions, "group")]
+            self._reserved[namespace] = rules
+        # A match that takes too much work returns None. To be safe, that reserves the group.
         return any(rule.matches(group) is not False for rule in rules)

@@ -1,4 +1,4 @@
-"""What a login remembers of its password or token, and what follows from that."""
+"""The password or token with which a connection logged in, kept so that it can be checked again later."""
 
 from __future__ import annotations
 
@@ -27,6 +27,7 @@ class UsedToken(NamedTuple):
 
 
 def selects_user(credential: UsedPassword | UsedToken | None, user: str, accounts: Accounts, now_ms: int) -> bool:
+    """Return whether a credential would log in as `user` under `accounts`. None stands for a certificate."""
     match credential:
         case UsedToken(token):
             return token.user_under(accounts.issuers.by_name.values()) == user
@@ -37,6 +38,7 @@ def selects_user(credential: UsedPassword | UsedToken | None, user: str, account
 
 
 def with_holder(principal: Principal, token: Token) -> Principal:
+    """Add the identity of a token's holder to a principal, for the audit log."""
     return replace(
         principal,
         subject=shown_claim(token.claims, "sub"),
@@ -46,6 +48,7 @@ def with_holder(principal: Principal, token: Token) -> Principal:
 
 
 def why_no_user(token: Token) -> str:
+    """Return the error message for a valid token that maps to no user."""
     issuer = token.issuer
     claim = issuer.claim_in(token.claims)
     why = f"the token's {issuer.user_claim} is {claim!r:.300}, which selects no existing user"

@@ -20,7 +20,7 @@ class _Discovery(msgspec.Struct):
 
 
 async def download_key_set(issuer: Issuer, from_web: Download, from_kubernetes: Download) -> bytes:
-    """Raises BadRequest.
+    """Return the issuer's JSON Web Key Set. Raises BadRequest.
 
     For Kubernetes, neither the issuer's URL nor its `jwks_uri` is contacted. Pods often cannot reach those hosts,
     and the pod's token is only for the API server.
@@ -29,10 +29,10 @@ async def download_key_set(issuer: Issuer, from_web: Download, from_kubernetes: 
     location = DISCOVERY_PATH if issuer.kubernetes else issuer.url.removesuffix("/") + DISCOVERY_PATH
     try:
         with trio.move_on_after(FETCH_S):
-            found = msgspec.json.decode(await download(location), type=_Discovery)
-            if not issuer.issues(found.issuer):
-                raise BadRequest(f"the provider's tokens name it {found.issuer!r:.300}; use that URL")
-            location = KUBERNETES_KEYS_PATH if issuer.kubernetes else found.jwks_uri
+            discovery = msgspec.json.decode(await download(location), type=_Discovery)
+            if not issuer.issues(discovery.issuer):
+                raise BadRequest(f"the provider's tokens name it {discovery.issuer!r:.300}; use that URL")
+            location = KUBERNETES_KEYS_PATH if issuer.kubernetes else discovery.jwks_uri
             return await download(location)
         raise OSError(f"no response came within {FETCH_S} s")
     except (OSError, ValueError, RecursionError, msgspec.MsgspecError) as error:

@@ -1,6 +1,6 @@
 """Administration of token issuers, and the fetching of their keys (`Broker.issuers`).
 
-Fetched keys are committed to the catalogue, so every node checks tokens while a provider is down.
+Fetched keys are committed to the cluster's metadata, so every node checks tokens while a provider is down.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 LOGIN_WAIT_S = 3
 """How long a login with an unknown key waits for a fetch."""
 REFRESH_MS = 5 * 60_000
-"""The interval at which the catalogue's leader fetches, so that withdrawn keys stop working."""
+"""The interval at which the metadata's leader fetches keys, so that withdrawn keys stop working."""
 NEEDS_EXTRA = "tokens need PyJWT on every node: pip install 'plait[oidc]'"
 
 _logger = structlog.get_logger("plait.auth")
@@ -60,15 +60,23 @@ class IssuerService(BrokerService):
         check_keeps_mappings(old, new, claim_is_user)
         if old is not None and not is_forced:
             check_no_fallthrough(old, new)
-        await self._metadata.submit_nowait(PutIssuer(new.to_fields(), 0)).wait()
+        await self._metadata.submit_nowait(PutIssuer(new.to_fields(), log_time_ms=0)).wait()
 
     def _expands_by_default(self, old: Issuer | None, new: Issuer) -> bool:
-        """A claim keeps its meaning, so that repeating a request after an upgrade lets no new tokens in."""
+        """Return the default of `expand_claim`, which reads the user claim as a nested path or a list of scopes.
+
+        An unchanged claim keeps its setting, so that repeating a request after an upgrade lets no new tokens in.
+        """
         if old is not None and old.user_claim == new.user_claim:
             return old.expand_claim
         return can_expand(new.user_claim) and self._catalogue.features >= LEVEL_9
 
     async def with_keys(self, fields: dict[str, Any], key_set: bytes) -> dict[str, Any]:
+        """Return an issuer's fields with its keys, from `key_set` or else from the provider.
+
+        If the fetch fails, keys that were fetched earlier from the same provider stay. Otherwise raises
+        BadRequest.
+        """
         issuer = issuer_from(fields | {"fetches_keys": not key_set})
         if issuer.kubernetes and key_set:
             raise BadRequest("an issuer's keys are either given or fetched from Kubernetes; nothing was changed")
@@ -79,8 +87,12 @@ class IssuerService(BrokerService):
         try:
             keys = await (self._parse(key_set) if key_set else self._fetch(issuer))
         except BadRequest as error:
-            if key_set or old is None or not (old.fetches_keys and old.issues(issuer.url)):
-                raise BadRequest(f"{error.message}; nothing was changed") from None
+            failure = BadRequest(f"{error.message}; nothing was changed")
+            if key_set or old is None:
+                raise failure from None
+            has_fetched_before = old.fetches_keys and old.issues(issuer.url)
+            if not has_fetched_before:
+                raise failure from None
             _logger.warning("issuer keys not refreshed", issuer=issuer.name, why=error.message)
             keys = old.keys
         return replace(issuer, keys=keys).to_fields()
@@ -101,7 +113,7 @@ class IssuerService(BrokerService):
 
     @spawned("delete issuer")
     async def delete(self, name: str) -> None:
-        await self._metadata.submit_nowait(DeleteIssuer(name, 0)).wait()
+        await self._metadata.submit_nowait(DeleteIssuer(name, log_time_ms=0)).wait()
 
     async def read(self, text: str) -> Token:
         """Parse a token, and fetch its key if that may be new. Raises AuthenticationFailed."""
@@ -123,6 +135,7 @@ class IssuerService(BrokerService):
         return Token(text, self._table.by_name.values())
 
     def _admit_fetch(self, token: Token) -> bool:
+        """Return whether the rate limit lets a token that no known key verifies cause a fetch."""
         for removed in sorted(self._fetch_limits.keys() - self._table.by_name.keys()):
             del self._fetch_limits[removed]
         limit = self._fetch_limits.setdefault(token.issuer.name, FetchLimit())
@@ -130,10 +143,14 @@ class IssuerService(BrokerService):
         return limit.admit_wrong_signature(now_ms) if token.keys else limit.admit_unknown_key(token.key_id, now_ms)
 
     def refresh_due(self) -> None:
-        if self._metadata.replica.ready and (now_ns := self._clock.monotonic_ns()) >= self._refresh_at_ns:
+        """On the metadata's leader, fetch every issuer's keys if REFRESH_MS have passed."""
+        if not self._metadata.replica.ready:
+            return
+        now_ns = self._clock.monotonic_ns()
+        if now_ns >= self._refresh_at_ns:
             self._refresh_at_ns = now_ns + REFRESH_MS * NS_PER_MS
-            for each in self._table.by_name.values():
-                self._start_fetch(each)
+            for issuer in self._table.by_name.values():
+                self._start_fetch(issuer)
 
     def _start_fetch(self, issuer: Issuer) -> None:
         if issuer.fetches_keys and issuer.name not in self._fetches:
@@ -142,8 +159,11 @@ class IssuerService(BrokerService):
 
     async def _refresh(self, issuer: Issuer) -> None:
         try:
-            if (keys := await self._fetch(issuer)) != issuer.keys:
-                await self._metadata.submit_nowait(SetIssuerKeys(issuer.name, issuer.revision, keys, 0)).wait()
+            keys = await self._fetch(issuer)
+            if keys != issuer.keys:
+                await self._metadata.submit_nowait(
+                    SetIssuerKeys(issuer.name, issuer.revision, keys, log_time_ms=0)
+                ).wait()
                 _logger.info("issuer keys changed", issuer=issuer.name, keys=[key.get("kid") for key in keys])
         except PlaitError as error:
             _logger.warning("issuer keys not refreshed", issuer=issuer.name, why=error.message)
@@ -164,7 +184,9 @@ class IssuerService(BrokerService):
         return await self._tasks.offload("auth", lambda: signing_keys(key_set))
 
     async def _load_library(self) -> bool:
-        self._has_library = self._has_library or await self._tasks.offload("auth", _import_library)
+        """Import PyJWT in a thread, and return whether it is installed."""
+        if not self._has_library:
+            self._has_library = await self._tasks.offload("auth", _import_library)
         return self._has_library
 
 

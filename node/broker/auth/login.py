@@ -2,6 +2,9 @@
 
 A password, token or certificate selects an existing user. The login then lasts until the user's epoch changes,
 the credential expires, or its token no longer selects that user.
+
+A user's *epoch* changes when its logins must end, as after a new password or `plait user disconnect`. A node that
+cannot confirm that its copy of the users is current refuses with Unavailable, so that the client retries.
 """
 
 from __future__ import annotations
@@ -38,7 +41,7 @@ _logger = structlog.get_logger("plait.auth")
 EXPIRY_GRACE_MS = 1_000
 """Lets a renewal that was sent just in time arrive."""
 TOKEN = re.compile(r"e[wy][\w=-]{10,}\.[\w=-]+\.[\w=-]*", re.ASCII)
-"""The look of a JSON Web Token."""
+"""Matches text that has the form of a JSON Web Token."""
 USER_CHARACTERS_MAX = 256
 """A longer name, which no user has, is truncated in logs and rate limits."""
 CATCH_UP_S = 0.5
@@ -56,11 +59,13 @@ class Authenticator(BrokerService):
         self.failures = {"credentials": 0, "anonymous": 0, "throttled": 0}
         """Refused logins by reason."""
         self.accounts = self._catalogue.accounts
-        self.tasks, self.clock, self.issuers = context.tasks, context.clock, issuers
+        self.tasks = context.tasks
+        self.clock = context.clock
+        self.issuers = issuers
         self.logins: dict[Login, None] = {}
         """The completed logins of open connections."""
         self.expiring: dict[Login, int] = {}
-        """Those of them that end at a time."""
+        """The wall-clock time in milliseconds at which a login ends, for those that do."""
         self._audit = audit
         self._throttle = LoginThrottle(self._valid_hashes)
         self._is_enabled_here = False
@@ -68,13 +73,15 @@ class Authenticator(BrokerService):
         self._hashing = trio.Lock()
         self._passwords = PlainPasswords(context)
         self._queue = trio.Lock()
-        self._arrivals = self._caught_up = 0
-        """How many logins have arrived, and how many of them before the last read barrier began."""
+        self._arrivals = 0
+        """How many logins have called `catch_up`."""
+        self._caught_up = 0
+        """How many of them the last read barrier has answered. `_is_current` is its result."""
         self._is_current = False
 
     @property
     def required(self) -> bool:
-        """Whether clients must log in: the cluster says so, or this node is about to make it say so."""
+        """Whether clients must log in: authentication is on, or this node is about to turn it on."""
         return self._is_enabled_here or self.accounts.enabled
 
     @property
@@ -105,7 +112,8 @@ class Authenticator(BrokerService):
 
     def close_expired(self) -> None:
         due_ms = self._clock.wall_ms() - EXPIRY_GRACE_MS
-        for login in [each for each, ends_ms in self.expiring.items() if ends_ms <= due_ms]:
+        expired = [login for login, ends_ms in self.expiring.items() if ends_ms <= due_ms]
+        for login in expired:
             login.revalidate()
 
     async def find_access_key(self, key_id: str) -> AccessKey | None:
@@ -152,15 +160,20 @@ class Authenticator(BrokerService):
 
         Logins that arrive together share one barrier. They leave one at a time, so other clients run in between.
         """
-        number = self._arrivals = self._arrivals + 1
+        self._arrivals += 1
+        number = self._arrivals
         async with self._queue:
             if self._caught_up < number:
-                arrivals, is_current = self._arrivals, False
+                arrivals = self._arrivals
+                is_current = False
                 with trio.move_on_after(CATCH_UP_S), suppress(PlaitError):
                     if not self._metadata.has_confirmed_changes():
                         await self._metadata.read_barrier()
                     is_current = True
-                self._caught_up, self._is_current = arrivals if is_current else self._arrivals, is_current
+                # Success covers the logins that arrived before the barrier began. A failure covers all that
+                # are waiting, so that none of them waits for a second timeout.
+                self._caught_up = arrivals if is_current else self._arrivals
+                self._is_current = is_current
             return self._is_current
 
     def check_enabled(self) -> None:
@@ -173,12 +186,14 @@ class Authenticator(BrokerService):
         """Return the hashes that stand for `password`, or none if it is wrong. Raises LimitReached."""
         async with self._hashing:  # one at a time, so that parallel connections get no extra guesses
             self.check_rate(who, **details)
-            if not (hashes := await self._passwords.verify(who.user, password)):
+            hashes = await self._passwords.verify(who.user, password)
+            if not hashes:
                 self.record_failure(who, "credentials", **details)
             return hashes
 
     def check_rate(self, who: Principal, **details: str) -> None:
-        if wait_ms := self._throttle.wait_ms(who.source, who.user[:USER_CHARACTERS_MAX], self._now_ms()):
+        wait_ms = self._throttle.wait_ms(who.source, who.user[:USER_CHARACTERS_MAX], self._now_ms())
+        if wait_ms:
             self.log_failure(who, "throttled", **details)
             raise LimitReached(
                 "too many failed logins from this address; check the user name and password, and try again later",
@@ -188,18 +203,20 @@ class Authenticator(BrokerService):
 
     def record_failure(self, who: Principal, reason: str, **details: str) -> None:
         """Log a failure that may be a guess, and count it toward the rate limits."""
-        user, now_ms = who.user[:USER_CHARACTERS_MAX], self._now_ms()
+        user = who.user[:USER_CHARACTERS_MAX]
+        now_ms = self._now_ms()
         if not self._throttle.wait_ms(who.source, user, now_ms):
             self._throttle.failed(who.source, user, now_ms)
         self.log_failure(who, reason, **details)
 
     def log_failure(self, who: Principal, reason: str, **details: str) -> None:
         self.failures[reason] += 1
+        # A token that was sent as the user name must not reach the log.
         user = "" if TOKEN.match(who.user) else who.user[:USER_CHARACTERS_MAX].encode(errors="replace").decode()
         self._audit.refused_login(replace(who, user=user), reason, **details)
 
     def log_new_holder(self, before: Principal, who: Principal) -> None:
-        """An open session keeps its first token's subject in the audit log."""
+        """Audit a renewal with another subject's token, because the session's entries keep the first subject."""
         self._audit.request(who, "renew another subject's login", before.subject).end()
 
     def record_success(self, who: Principal) -> None:
@@ -207,7 +224,10 @@ class Authenticator(BrokerService):
         _logger.debug("logged in", user=who.user, source=who.source)
 
     def _valid_hashes(self, user: str) -> list[list[str]]:
-        return [self.accounts.valid_hashes(user, self._clock.wall_ms(), each) for each in (MECHANISM, SHA_512)]
+        return [
+            self.accounts.valid_hashes(user, self._clock.wall_ms(), mechanism)
+            for mechanism in (MECHANISM, SHA_512)
+        ]
 
     def _now_ms(self) -> int:
         return self._clock.monotonic_ns() // 1_000_000
@@ -275,13 +295,16 @@ class Login:
         While authentication is off, the client stays anonymous. Its password must still be right, because the
         broker's proof depends on it. Raises AuthenticationFailed, BadRequest, LimitReached or Unavailable.
         """
-        auth, scram, self._scram = self._auth, self._scram, None
+        auth = self._auth
+        scram = self._scram
+        self._scram = None
         if scram is None:
             raise BadRequest("no login is in progress on this connection")
-        auth.check_rate(who := self._as(scram.user))  # here, so that parallel connections get no extra guesses
+        who = self._principal_named(scram.user)
+        auth.check_rate(who)  # at the proof, not the challenge, so that parallel connections get no extra guesses
         stored, server_final = scram.verify(client_final)
         if not stored:
-            # Only the log says so, because the client must not learn that the user exists.
+            # Only the log mentions an imported hash, because the client must not learn that the user exists.
             details = {"fix": SCRAM_FIX} if is_imported(auth.accounts.password_hash(who.user)) else {}
             auth.record_failure(who, "credentials", **details)
             raise self._wrong_password(who.user)
@@ -304,9 +327,11 @@ class Login:
         if not TOKEN.fullmatch(password):
             if not await self._try_password(user, password):
                 raise self._wrong_password(user)
-        elif why := await self._try_token(password):
+            return
+        why = await self._try_token(password)
+        if why:
             with suppress(LimitReached):
-                if await self._try_password(user, password, why=why):  # a password may have that look
+                if await self._try_password(user, password, why=why):  # a password can look like a token
                     return
             raise self._refusal(why)
 
@@ -316,7 +341,8 @@ class Login:
             self.skip()
             return
         await self._catch_up()
-        if why := await self._try_token(text):
+        why = await self._try_token(text)
+        if why:
             raise self.refuse(why, self.principal.user)
 
     async def check_certificate(self, names: tuple[str, ...]) -> None:
@@ -328,7 +354,7 @@ class Login:
     def try_certificate(self, names: tuple[str, ...]) -> bool:
         """Like `check_certificate`, at once and without a refusal, for a client that may still send a password."""
         accounts = self._auth.accounts
-        user = next(filter(accounts.exists, names), None)
+        user = next((name for name in names if accounts.exists(name)), None)
         if user is None or not accounts.enabled:
             return False
         self._admit(user, None)
@@ -342,24 +368,24 @@ class Login:
         self.refuse(f"the client sent more than {bytes_max:,} bytes before its login; a token may be too large")
 
     def refuse(self, why: str, user: str = "") -> PlaitError:
-        """Log a refusal that is no guess of a password, and return its error."""
-        self._auth.log_failure(self._as(user), "credentials", why=why)
+        """Log a refusal that does not count as a guessed password, and return its error."""
+        self._auth.log_failure(self._principal_named(user), "credentials", why=why)
         return self._refusal(why)
 
     def revalidate(self) -> None:
         """Close the connection if the login has ended, and otherwise note when it will."""
         if self._is_closed:
             return
-        auth, ends_ms = self._auth, self._ends_ms()
+        auth = self._auth
+        ends_ms = self._ends_ms()
         reason = self._why_revoked()
         if ends_ms is None:
             auth.expiring.pop(self, None)
         elif ends_ms + EXPIRY_GRACE_MS > auth.clock.wall_ms():
             auth.expiring[self] = ends_ms
         else:
-            reason = (
-                f"the {'token' if self.has_token else 'old password'} of user {self.principal.user!r} has expired"
-            )
+            expired = "token" if self.has_token else "old password"
+            reason = f"the {expired} of user {self.principal.user!r} has expired"
         if reason:
             _logger.info("login ended", user=self.principal.user, source=self.principal.source, reason=reason)
             self.close()
@@ -381,9 +407,13 @@ class Login:
         self._auth.expiring.pop(self, None)
 
     def _why_revoked(self) -> str:
-        accounts, user, credential = self._auth.accounts, self.principal.user, self._credential
+        """Return why the login is no longer valid, or ""."""
+        accounts = self._auth.accounts
+        user = self.principal.user
+        credential = self._credential
         if not user:
             return "authentication was turned on" if self.required else ""
+        # A cluster with older nodes has no epochs, so there a changed hash must end the login.
         follows_hash = self.ends_with_password or not self._auth.has_epochs
         is_replaced = (
             follows_hash and isinstance(credential, UsedPassword) and not self._is_valid(user, credential)
@@ -401,18 +431,22 @@ class Login:
         return ""
 
     def _ends_ms(self) -> int | None:
-        accounts, credential = self._auth.accounts, self._credential
+        """Return when the login's token expires, or the grace period of its rotated password ends, or None."""
+        accounts = self._auth.accounts
+        credential = self._credential
         if isinstance(credential, UsedToken):
             issuer = accounts.issuers.by_name.get(self.principal.issuer)
             return credential.expires_ms if issuer is not None and issuer.close_on_expiry else None
         old = accounts.old_passwords.get(self.principal.user)
-        return (
-            old.until_ms if old and credential and old.hashes[credential.mechanism] in credential.hashes else None
-        )
+        if old is None or credential is None:
+            return None
+        used_old_password = old.hashes[credential.mechanism] in credential.hashes
+        return old.until_ms if used_old_password else None
 
     async def _try_password(self, user: str, password: str, **details: str) -> bool:
-        credential = UsedPassword(await self._auth.verify(self._as(user), password, **details))
-        if is_valid := self._is_valid(user, credential):
+        credential = UsedPassword(await self._auth.verify(self._principal_named(user), password, **details))
+        is_valid = self._is_valid(user, credential)
+        if is_valid:
             self._admit(user, credential)
         return is_valid
 
@@ -438,8 +472,9 @@ class Login:
         auth = self._auth
         scram = ScramExchange(await auth.mechanism(mechanism), auth.accounts, auth.clock.wall_ms)
         await self._catch_up()
-        if not (challenge := scram.challenge(client_first)):
-            auth.record_failure(self._as(""), "credentials")
+        challenge = scram.challenge(client_first)
+        if not challenge:
+            auth.record_failure(self._principal_named(""), "credentials")
             raise BadRequest(f"expected a {mechanism} client-first-message without channel binding")
         self._scram = scram
         return challenge
@@ -467,12 +502,12 @@ class Login:
         auth.logins[self] = None
         self.revalidate()
 
-    def _as(self, user: str) -> Principal:
+    def _principal_named(self, user: str) -> Principal:
         return replace(self.principal, user=user)
 
     def _is_valid(self, user: str, password: UsedPassword) -> bool:
         valid = self._auth.accounts.valid_hashes(user, self._auth.clock.wall_ms(), password.mechanism)
-        return any(each in valid for each in password.hashes)
+        return any(used_hash in valid for used_hash in password.hashes)
 
     def _wrong_password(self, user: str) -> PlaitError:
         return self._refusal(f"wrong user name or password for user {user!r:.300}")

@@ -1,4 +1,8 @@
-"""Users' permissions in namespaces."""
+"""Grants and revokes users' permissions in namespaces. The caller has checked that it may.
+
+Permissions are stored per virtual host in the *catalogue*, the cluster's replicated metadata. EVERYONE is Kafka's
+`User:*`. A grant registers its namespace, unless that would *adopt* existing queues whose names have its prefix.
+"""
 
 from __future__ import annotations
 
@@ -37,10 +41,16 @@ class Grant(Struct, frozen=True, omit_defaults=True):
 
     def patterns(self) -> dict[str, str]:
         """Return the stored form of each right that has rules. Raises BadRequest."""
-        return {right: join_rules(rules) for right in GRANTED if (rules := getattr(self, right))}
+        patterns = {}
+        for right in GRANTED:
+            rules = getattr(self, right)
+            if rules:
+                patterns[right] = join_rules(rules)
+        return patterns
 
 
 GRANTED = Grant.__struct_fields__[1:]
+"""The names of the rights: all fields but `namespace`."""
 AclEditor = Callable[[str, str, str, bool], Promise[Any]]
 """Takes a user or EVERYONE, a right, a rule, and whether to remove it."""
 
@@ -65,16 +75,24 @@ class PermissionAdmin(BrokerService):
     def grants_of(self, user: str) -> list[Grant]:
         """Return a user's permissions from the local catalogue."""
         hosts = self._catalogue.definitions.users.permissions_of(user)
-        return [found for host in hosts if (found := self.grant_in(user, host))]
+        grants = [self.grant_in(user, host) for host in hosts]
+        return [grant for grant in grants if grant is not None]
 
     def grant_in(self, user: str, host: str) -> Grant | None:
         definitions = self._catalogue.definitions
-        if (each := definitions.users.permissions(user, host)) is None:
+        stored = definitions.users.permissions(user, host)
+        if stored is None:
             return None
         return Grant(
             definitions.hosts.find(host).namespace,
-            *map(split_rules, (each.read, each.write, each.configure)),
-            *(split_rules(rules) or () for rules in (each.view, each.group, each.create, each.acls)),
+            read=split_rules(stored.read),
+            write=split_rules(stored.write),
+            configure=split_rules(stored.configure),
+            # An empty tuple is the default, which responses omit.
+            view=split_rules(stored.view) or (),
+            group=split_rules(stored.group) or (),
+            create=split_rules(stored.create) or (),
+            acls=split_rules(stored.acls) or (),
         )
 
     @spawned("grant")
@@ -84,7 +102,7 @@ class PermissionAdmin(BrokerService):
             raise BadRequest("a grant needs a read, write or configure pattern, such as '*'; nothing was changed")
         await self._find_user(user)
         if grant.namespace:
-            await self._hosts.create_namespace(grant.namespace, False).wait()
+            await self._hosts.create_namespace(grant.namespace, adopt=False).wait()
         return await self._change(user, grant, remove=False)
 
     @spawned("set permissions")
@@ -94,7 +112,9 @@ class PermissionAdmin(BrokerService):
         await self._find_user(user)
         host = self._hosts.find(grant.namespace).name
         is_new = self._catalogue.definitions.users.permissions(user, host) is None
-        await self._metadata.submit_nowait(SetPermissions(host, user, configure, write, read, 0)).wait()
+        await self._metadata.submit_nowait(
+            SetPermissions(host, user, configure, write, read, log_time_ms=0)
+        ).wait()
         return is_new
 
     @spawned("revoke")
@@ -106,10 +126,11 @@ class PermissionAdmin(BrokerService):
         host = self._hosts.find(grant.namespace).name
         held = self.grant_in(user, host)
         shared = self.grant_in(EVERYONE, host)
-        if held and shared and _allow_rules(shared.acls) and len(_allow_rules(held.acls)) < len(held.acls):
-            # Its deny rules stay, or it would gain what `User:*` may do.
+        everyone_has_rights = shared is not None and bool(_allow_rules(shared.acls))
+        if held and everyone_has_rights and any(acl.startswith(DENY) for acl in held.acls):
+            # The user's deny rules stay, or the revocation would give it what `User:*` may do.
             return await self._change(user, replace(held, acls=_allow_rules(held.acls)), remove=True)
-        await self._metadata.submit_nowait(ClearPermissions(host, user, 0)).wait()
+        await self._metadata.submit_nowait(ClearPermissions(host, user, log_time_ms=0)).wait()
         return self.grants_of(user)
 
     def effects_on_others(self, user: str, grant: Grant, remove: bool, everything: bool = False) -> list[str]:
@@ -122,19 +143,20 @@ class PermissionAdmin(BrokerService):
     @spawned("change ACL")
     async def change_acl(self, user: str, namespace: str, acl: str, remove: bool) -> None:
         """Add or remove an ACL of EVERYONE or of a user, who is created if needed."""
-        host, rule = self._hosts.find(namespace).name, join_rules([acl])
-        command: ChangeAcls | ChangeRights = ChangeAcls(host, user, remove, rule, 0)
-        if fits_level_7([acl]) and self._catalogue.accounts.exists(user):
-            command = ChangeRights(host, user, remove, {"acls": rule}, 0)
+        host = self._hosts.find(namespace).name
+        rule = join_rules([acl])
+        command: ChangeAcls | ChangeRights = ChangeAcls(host, user, remove, rule, log_time_ms=0)
+        if fits_level_7([acl]) and self._catalogue.accounts.exists(user):  # use a command that older nodes know
+            command = ChangeRights(host, user, remove, {"acls": rule}, log_time_ms=0)
         await self._metadata.submit_nowait(command).wait()
 
     @spawned("set default namespace")
     async def set_default_namespace(self, user: str, namespace: str) -> None:
-        """Register the namespace if that adopts nothing. The user's connections are closed."""
+        """Set a user's default namespace, and register it if needed. This closes the user's connections."""
         await self._find_user(user)
         if namespace:
-            await self._hosts.create_namespace(namespace, False).wait()
-        await self._metadata.submit_nowait(SetDefaultNamespace(user, namespace, 0)).wait()
+            await self._hosts.create_namespace(namespace, adopt=False).wait()
+        await self._metadata.submit_nowait(SetDefaultNamespace(user, namespace, log_time_ms=0)).wait()
 
     async def _find_user(self, user: str) -> None:
         await self._metadata.read_barrier()
@@ -142,11 +164,13 @@ class PermissionAdmin(BrokerService):
             raise NotFound(f"there is no user {user!r:.300}; nothing was changed: create the user first")
 
     async def _change(self, user: str, grant: Grant, remove: bool) -> list[Grant]:
-        host, patterns = self._hosts.find(grant.namespace).name, grant.patterns()
-        command: ChangeRights | ChangePermissions = ChangeRights(host, user, remove, patterns, 0)
-        if patterns.keys() <= set(older := ("configure", "write", "read")):  # works below feature level 7
+        host = self._hosts.find(grant.namespace).name
+        patterns = grant.patterns()
+        command: ChangeRights | ChangePermissions = ChangeRights(host, user, remove, patterns, log_time_ms=0)
+        older = ("configure", "write", "read")
+        if set(patterns).issubset(older):  # use the command that nodes below feature level 7 know
             configure, write, read = (patterns.get(right, "") for right in older)
-            command = ChangePermissions(host, user, remove, configure, write, read, 0)
+            command = ChangePermissions(host, user, remove, configure, write, read, log_time_ms=0)
         await self._metadata.submit_nowait(command).wait()
         return self.grants_of(user)
 

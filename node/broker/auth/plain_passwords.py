@@ -1,9 +1,14 @@
-"""Checks passwords that clients send as they are, and completes the stored hashes from them."""
+"""Checks passwords that clients send in plain text, and uses them to upgrade the stored hashes.
+
+A password is accepted only if it matches one of the user's currently valid hashes. A stored hash may lack what
+SCRAM needs, as after an import from RabbitMQ. The *completed* hash has that, and replaces it in the background.
+"""
 
 from __future__ import annotations
 
 import hmac
 from functools import partial
+from typing import NamedTuple
 
 import structlog
 
@@ -16,40 +21,56 @@ from plait.wire.errors import PlaitError
 _logger = structlog.get_logger("plait.auth")
 
 
+class _Verified(NamedTuple):
+    digest: bytes
+    """A fast, keyed digest of the password."""
+    completed_hash: str
+
+
 class PlainPasswords(BrokerService):
     def __init__(self, context: BrokerContext) -> None:
         super().__init__(context)
-        self.verified: dict[str, tuple[bytes, str]] = {}
-        """By stored hash: a keyed digest of its password, which saves hashing it again, and the completed hash."""
+        self.verified: dict[str, _Verified] = {}
+        """The passwords that have matched, by stored hash. This spares later logins the slow hash."""
         self._accounts = self._catalogue.accounts
         self._upgrading: set[str] = set()
 
     async def verify(self, user: str, password: str) -> tuple[str, ...]:
-        """Return the user's hash of `password` and the one that may replace it, or nothing if it is wrong."""
-        accounts, verified = self._accounts, self.verified
+        """Return the user's stored hash of `password` and its completed hash, or () if the password is wrong."""
+        accounts = self._accounts
         digest = hmac.digest(accounts.decoy_key, password.encode(errors="surrogatepass"), "sha256")
         hashes = accounts.valid_hashes(user, self._clock.wall_ms())
-        known = [each for each in hashes if each in verified and hmac.compare_digest(verified[each][0], digest)]
-        for stored in known or hashes or [""]:
+        for stored in hashes:
+            cached = self.verified.get(stored)
+            if cached is not None and hmac.compare_digest(cached.digest, digest):
+                self._start_upgrade(user, password, stored, cached.completed_hash)
+                return stored, cached.completed_hash
+
+        # A user without a hash is checked against an empty one, so that the timing does not reveal who exists.
+        for stored in hashes or [""]:
             check = partial(completed_hash, password, stored, accounts.upgrade_salt(stored))
-            if completed := verified[stored][1] if known else await self._tasks.offload("auth", check):
-                verified[stored] = digest, completed
-                is_readable = self._catalogue.features >= LEVEL_8 or (
-                    password.isascii() and password.isprintable()
-                )
-                if (
-                    completed != stored == accounts.password_hash(user)
-                    and is_readable
-                    and user not in self._upgrading
-                ):
-                    self._upgrading.add(user)
-                    command = UpgradePassword(user, stored, completed, self._clock.wall_ms())
-                    self._tasks.spawn("upgrade password", self._upgrade, command)
+            completed = await self._tasks.offload("auth", check)
+            if completed:
+                self.verified[stored] = _Verified(digest, completed)
+                self._start_upgrade(user, password, stored, completed)
                 return stored, completed
         return ()
 
+    def _start_upgrade(self, user: str, password: str, stored: str, completed: str) -> None:
+        """Replace the stored hash with the completed one, if that is needed and possible."""
+        if completed == stored or user in self._upgrading:
+            return
+        if stored != self._accounts.password_hash(user):  # an old password, in its grace period
+            return
+        is_plain_ascii = password.isascii() and password.isprintable()
+        if self._catalogue.features < LEVEL_8 and not is_plain_ascii:  # older nodes could not read its hash
+            return
+        self._upgrading.add(user)
+        command = UpgradePassword(user, stored, completed, self._clock.wall_ms())
+        self._tasks.spawn("upgrade password", self._upgrade, command)
+
     async def _upgrade(self, command: UpgradePassword) -> None:
-        """The login does not wait for this. If it fails, the user's next login repeats it."""
+        """Commit the new hash. The login does not wait for this. If it fails, the user's next login repeats it."""
         try:
             await self._metadata.submit(command)
         except PlaitError as error:

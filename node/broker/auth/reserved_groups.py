@@ -1,4 +1,8 @@
-"""Says whom a rule on groups affects besides its holder: the first one refuses a group to all other users."""
+"""Works out how a change of one user's rights on consumer groups affects the other users.
+
+Any user with read permission in a namespace may join its groups. But once some user's `group` pattern matches a
+group, it is *reserved*: only users with a matching pattern may join. So a grant can lock others out.
+"""
 
 from __future__ import annotations
 
@@ -36,15 +40,15 @@ def effects_on_others(
     users = catalogue.definitions.users
     host = catalogue.definitions.hosts.name_of(namespace)
     own = users.permissions(user, host)
-    remaining = [
-        rule
-        for granted in users.permissions_in(host)
-        for rule in _group_rules(granted)
-        if not (remove and granted is own and rule in rules)
-    ]
+    remaining = []  # the patterns that exist both before and after the change
+    for granted in users.permissions_in(host):
+        for rule in _group_rules(granted):
+            is_removed = remove and granted is own and rule in rules
+            if not is_removed:
+                remaining.append(rule)
     effects = []
     for text in rules:
-        group = sample_name(text) or text
+        group = sample_name(text) or text  # one name that stands for all that the pattern matches
         if any(rule == text or _matches(rule, group) for rule in remaining):
             continue
         readers = [reader for reader in excluded_readers(catalogue, namespace, group) if reader != user]
@@ -63,7 +67,11 @@ def _group_rules(granted: Permissions) -> list[str]:
 
 
 def _matches(rule: str, group: str) -> bool:
-    """Names and prefixes are not compiled, because importing ACLs asks about all users' rules for each new one."""
+    """Return whether a pattern matches a group.
+
+    Plain names and prefixes are compared without compiling them. That keeps an import of ACLs fast, which checks
+    every user's patterns for each new one.
+    """
     resource = resource_of(rule)
     if resource is None or rule == "*":
         return any(compiled.matches(group) for compiled in compile_rules(rule))

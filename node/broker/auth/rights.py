@@ -1,4 +1,8 @@
-"""Combines a user's grants and Kafka ACLs in one namespace into the rules of each right."""
+"""Combines a user's grants and Kafka ACLs in one namespace into the rules of each right.
+
+A user has a right on a name if a grant or an allow ACL matches the name, and no deny ACL does. A `Rule` is a
+compiled pattern. Its `matches` returns None if matching takes too much work, and that never gives access.
+"""
 
 from __future__ import annotations
 
@@ -20,18 +24,23 @@ Acls = dict[tuple[str, str], list[tuple[bool, Rule]]]
 CONFIGURE: tuple[Right, ...] = ("create", "delete", "alter", "alter_configs")
 _ANY = ("read", "write", "configure", "view", "create")
 _GRANTED_BY: dict[Right, tuple[str, ...]] = {
-    **dict.fromkeys(CONFIGURE, ("configure",)),
-    **dict.fromkeys(("any", "use", "describe", "describe_configs"), _ANY),
     "create": ("create", "configure"),
+    "delete": ("configure",),
+    "alter": ("configure",),
+    "alter_configs": ("configure",),
+    "any": _ANY,
+    "use": _ANY,
+    "describe": _ANY,
+    "describe_configs": _ANY,
 }
-"""The grants that give a right, if not only the one of the same name."""
+"""The grants that give each right. A right that is not listed comes from the grant of the same name."""
 DENIED_BY: dict[str, tuple[str, ...]] = {
     "configure": CONFIGURE,
     "view": ("describe",),
     "use": ("all",),
     "any": ("describe", "describe_configs"),  # outside Kafka's protocol, a description includes the settings
 }
-"""The operations whose deny rules remove a right, if not the one of the same name."""
+"""The Kafka operations whose deny ACLs remove each right. By default, that is the one of the same name."""
 _FROM_CLUSTER: dict[str, Right] = {"create": "create", "delete": "delete_any", "alter": "move"}
 """The right on every topic that an operation on the cluster gives. As in Kafka, no rule on a topic removes it."""
 _FROM_TOPICS: tuple[Right, ...] = ("read", "write", "configure", "view", "group", *_GRANTED_BY)
@@ -39,7 +48,7 @@ _FROM_TOPICS: tuple[Right, ...] = ("read", "write", "configure", "view", "group"
 
 def compile_acls(stored: Iterable[str]) -> Acls:
     acls: Acls = {}
-    for acl in sorted(map(parse_acl, stored), key=lambda each: each.allows):
+    for acl in sorted(map(parse_acl, stored), key=lambda acl: acl.allows):  # deny rules first
         for rule in compile_rules(acl.glob):
             for operation in acl.operations():
                 acls.setdefault((acl.resource, operation), []).append((acl.allows, rule))
@@ -56,32 +65,66 @@ def decide(acls: Acls, resource: str, operation: str, name: str) -> bool | None:
 
 
 def compile_grant(granted: Permissions, field: str) -> list[Rule]:
+    """Return the rules of one field of `granted`, such as "read", with those of the equivalent ACLs."""
     rules = split_rules(getattr(granted, field)) + rules_from_acls(split_rules(granted.acls), field)
     return compile_rules("\n".join(rules))
 
 
 def compile_rights(granted: Permissions, acls: Acls) -> dict[Right, list[Rule]]:
-    """Deny rules become part of the rules that allow, so that no check can miss them."""
-    grants, rights = {field: compile_grant(granted, field) for field in (*_ANY, "group")}, {}
+    """Return the rules of each right that the user has.
+
+    Deny rules become part of the rules that allow, so that no check can miss them.
+    """
+    grants = {field: compile_grant(granted, field) for field in (*_ANY, "group")}
+    rights = {}
     for right in _FROM_TOPICS:
-        rules = {rule.text: rule for field in _GRANTED_BY.get(right, (right,)) for rule in grants[field]}
-        rules |= {rule.text: rule for allows, rule in acls.get(("topic", right), ()) if allows}
-        operations = DENIED_BY.get(right, (right,))
-        denied = [rule for each in operations for allows, rule in acls.get(("topic", each), ()) if not allows]
-        if kept := [rule for rule in rules.values() if not (denied and _is_covered(rule, denied))]:
-            rights[right] = [_without(rule, denied) if denied else rule for rule in kept]
+        rules = _allow_rules(right, grants, acls)
+        denied = _deny_rules(right, acls)
+        if denied:
+            rules = [_without(rule, denied) for rule in rules if not _is_covered(rule, denied)]
+        if rules:
+            rights[right] = rules
     for operation, right in _FROM_CLUSTER.items():
         if decide(acls, "cluster", operation, CLUSTER):
             rights[right] = compile_rules("*")
     return rights
 
 
+def _allow_rules(right: Right, grants: dict[str, list[Rule]], acls: Acls) -> list[Rule]:
+    """Return the rules of the grants and ACLs that give a right, without duplicates."""
+    by_text = {}
+    for field in _GRANTED_BY.get(right, (right,)):
+        for rule in grants[field]:
+            by_text[rule.text] = rule
+    for allows, rule in acls.get(("topic", right), ()):
+        if allows:
+            by_text[rule.text] = rule
+    return list(by_text.values())
+
+
+def _deny_rules(right: Right, acls: Acls) -> list[Rule]:
+    denied = []
+    for operation in DENIED_BY.get(right, (right,)):
+        denied += [rule for allows, rule in acls.get(("topic", operation), ()) if not allows]
+    return denied
+
+
 def _is_covered(rule: Rule, denied: list[Rule]) -> bool:
-    """Return whether one deny rule removes all of a name or prefix. Only a wildcard matches the added NUL."""
-    pattern = ("", True) if rule.text == "*" else resource_of(rule.text)
-    return pattern is not None and any(each.matches(pattern[0] + "\0" * pattern[1]) for each in denied)
+    """Return whether a rule is for a plain name or a prefix, and a single deny rule removes all of it."""
+    resource = ("", True) if rule.text == "*" else resource_of(rule.text)
+    if resource is None:
+        return False
+    name, is_prefix = resource
+    if is_prefix:
+        name += "\0"  # only a wildcard matches this, and so matches every other name with the prefix too
+    return any(deny_rule.matches(name) for deny_rule in denied)
 
 
 def _without(rule: Rule, denied: list[Rule]) -> Rule:
-    """The result has no text, so that it never counts as a rule for every name."""
-    return Rule("", lambda name: rule.matches(name) and all(each.matches(name) is False for each in denied))
+    """Return a rule that matches what `rule` does, unless a deny rule may match.
+
+    Its text is empty, so that it is never mistaken for "*", which stands for every name.
+    """
+    return Rule(
+        "", lambda name: rule.matches(name) and all(deny_rule.matches(name) is False for deny_rule in denied)
+    )

@@ -1,4 +1,8 @@
-"""The broker's side of a SCRAM exchange, which leaves password hashing to the client."""
+"""The broker's side of a SCRAM exchange, which leaves password hashing to the client.
+
+A proof is accepted only if it matches one of the user's currently valid hashes. An unknown user gets a challenge
+from a *decoy* hash, so that neither the response nor its timing reveals who exists.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +21,8 @@ class ScramExchange:
     def __init__(self, mechanism: Any, accounts: Accounts, now_ms: Callable[[], int]) -> None:
         self.user = ""
         self.mechanism: str = mechanism.name
-        self._accounts, self._now_ms = accounts, now_ms
+        self._accounts = accounts
+        self._now_ms = now_ms
         self._server = mechanism.make_server(self._look_up)
 
     def challenge(self, client_first: str) -> str:
@@ -29,13 +34,16 @@ class ScramExchange:
     def verify(self, client_final: str) -> tuple[str, str]:
         """Return the hash that the client's proof matches and the server-final-message, or two empty strings."""
         _allow_repeated_nonce(self._server, client_final)
-        for stored in (hashes := self._hashes()):
+        hashes = self._hashes()
+        # A user has two hashes during a rotation, and a hash has keys for each Unicode form of its password.
+        # Each attempt uses up the server's state, so it runs on a copy.
+        for stored in hashes:
             for keys in parse_hash(stored, self.mechanism).keys:
                 server = copy(self._server)
                 server.stored_key, server.server_key = keys
                 if _accepts(server.set_client_final, client_final):
                     return stored, str(server.get_server_final())
-        if not hashes:  # so that the timing is similar
+        if not hashes:  # check against the decoy, to take as long as for a real user
             _accepts(self._server.set_client_final, client_final)
         return "", ""
 
@@ -43,11 +51,14 @@ class ScramExchange:
         return [*filter(is_scram, self._accounts.valid_hashes(self.user, self._now_ms(), self.mechanism))]
 
     def _look_up(self, user: str) -> tuple[bytes, bytes, bytes, int]:
+        """Return what scramp needs for a user's challenge."""
         self.user = user
-        verifier = decoy(self._accounts.decoy_key, user, self.mechanism)  # for every user, for the same reason
-        if hashes := self._hashes():
+        verifier = decoy(self._accounts.decoy_key, user, self.mechanism)  # always computed, for equal timing
+        hashes = self._hashes()
+        if hashes:
             verifier = parse_hash(hashes[0], self.mechanism)
-        return verifier.salt, *verifier.keys[0], verifier.iterations
+        stored_key, server_key = verifier.keys[0]
+        return verifier.salt, stored_key, server_key, verifier.iterations
 
 
 def import_mechanism(name: str) -> Any:

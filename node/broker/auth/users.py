@@ -1,4 +1,8 @@
-"""User administration (`Broker.users`)."""
+"""User administration (`Broker.users`).
+
+A password is stored as a *pair* of SCRAM hashes, for SHA-256 and SHA-512. A `Salting` is the salt and the
+iteration count of one. The caller has checked that the client may make the change.
+"""
 
 from __future__ import annotations
 
@@ -68,9 +72,9 @@ class AccessKeyInfo(Struct, frozen=True):
 class UserAdmin(BrokerService):
     def create(self, name: str, password_hash: str, administrator: bool) -> Promise[None]:
         """Fails with AlreadyExists, NameInvalid, BadRequest or LimitReached."""
-        command = CreateAccount(
-            name, password_hash and check_new_hash(password_hash), administrator, self._clock.wall_ms()
-        )
+        if password_hash:
+            password_hash = check_new_hash(password_hash)
+        command = CreateAccount(name, password_hash, administrator, self._clock.wall_ms())
         return self._spawn("create user", self._create(command))
 
     @spawned("put user")
@@ -88,15 +92,22 @@ class UserAdmin(BrokerService):
         last administrator.
         """
         await self._metadata.read_barrier()
-        if is_new := not self._catalogue.accounts.exists(name):
+        is_new = not self._catalogue.accounts.exists(name)
+        if is_new:
             await self._check_name(name)
         if password is not None:
-            password_hash = password and await self.hash_for(name, password)
+            password_hash = await self.hash_for(name, password) if password else ""
         elif password_hash:
-            (check_hash if is_imported(password_hash) else check_new_hash)(password_hash)
-        kind = PutAccountKeepingLogins if keeps_logins and self._catalogue.features >= LEVEL_8 else PutAccount
+            if is_imported(password_hash):
+                check_hash(password_hash)
+            else:
+                check_new_hash(password_hash)
+        keeps_password = password_hash is None
+        command_type = (
+            PutAccountKeepingLogins if keeps_logins and self._catalogue.features >= LEVEL_8 else PutAccount
+        )
         await self._submit(
-            kind(name, password_hash or "", password_hash is None, list(tags), self._clock.wall_ms())
+            command_type(name, password_hash or "", keeps_password, list(tags), self._clock.wall_ms())
         )
         return is_new
 
@@ -122,7 +133,10 @@ class UserAdmin(BrokerService):
 
     @spawned("rotate password")
     async def rotate_password(self, name: str, password_hash: str, keep_old_ms: int) -> None:
-        """The hash must be made with `saltings`. Fails with NotFound, BadRequest or InUse."""
+        """Set a new password, and accept the old one for `keep_old_ms` more.
+
+        The hash must be made with `saltings`. Fails with NotFound, BadRequest or InUse.
+        """
         await self._submit(RotatePassword(name, password_hash, keep_old_ms, self._clock.wall_ms()))
 
     @spawned("disconnect user")
@@ -139,14 +153,16 @@ class UserAdmin(BrokerService):
     async def credentials(self) -> dict[str, dict[str, int]]:
         """Return the iterations of each SCRAM verifier, by user and mechanism."""
         await self._metadata.read_barrier()
-        return {
-            user.name: {
+        iterations = {}
+        for user in self._catalogue.definitions.users.all():
+            hashes = {MECHANISM: user.password, SHA_512: user.password_sha512}
+            iterations[user.name] = {
                 mechanism: parse_hash(stored, mechanism).iterations
-                for mechanism, stored in ((MECHANISM, user.password), (SHA_512, user.password_sha512))
+                for mechanism, stored in hashes.items()
                 if is_scram(stored)
             }
-            for user in self._catalogue.definitions.users.all()
-        }
+
+        return iterations
 
     def set_administrator(self, name: str, administrator: bool) -> Promise[None]:
         """Promote or demote a user. Fails with NotFound, or InUse for the last administrator."""
@@ -193,6 +209,7 @@ class UserAdmin(BrokerService):
         def work() -> str:
             if current is None or not completed_hash(password, stored, sha256.salt):
                 return hash_pair(password, sha256, sha512)
+            # The password is unchanged. Keep its SHA-256 hash, and compute the other with its current salt.
             kept = current[SHA_512]
             return join_pair(stored, hash_spellings(spellings(password), kept.salt, kept.iterations, SHA_512))
 
@@ -203,11 +220,14 @@ class UserAdmin(BrokerService):
         return check_new_hash(pair, accounts.saltings(name) if accounts.exists(name) else None)
 
     async def _check_name(self, name: str) -> None:
-        if name != "*" or not self._catalogue.accounts.exists(name):
-            await self._tasks.offload("auth", partial(check_new_name, name))
+        if name == "*" and self._catalogue.accounts.exists(name):  # created before that name was reserved
+            return
+        await self._tasks.offload("auth", partial(check_new_name, name))
 
     async def _submit(self, command: AccountCommand) -> None:
-        if given := getattr(command, "password_hash", ""):
+        """Commit a command, with any password hash in a form that the oldest node can read."""
+        given = getattr(command, "password_hash", "")
+        if given:
             command = replace(command, password_hash=readable_at(self._catalogue.features, given))
         await self._metadata.submit(command)
 
@@ -217,10 +237,13 @@ def check_new_name(name: str) -> None:
     check_short_text("user name", name, 1)
     if name == "*":
         raise NameInvalid("user name '*' means every user in Kafka's ACLs; choose another name")
-    if (normal := normalize(name)) != name:  # SCRAM normalizes the name, so this user could never log in
+    normal = normalize(name)
+    if normal != name:  # SCRAM normalizes the name, so this user could never log in
         fix = f"use {normal!r}" if normal else "remove emoji and other characters that it prohibits"
         raise NameInvalid(f"user name {name!a} is not in SASLprep form; {fix}")
 
 
 def _login(password_hash: str) -> str:
-    return "scram" if is_scram(password_hash) else "imported" if password_hash else "none"
+    if is_scram(password_hash):
+        return "scram"
+    return "imported" if password_hash else "none"

@@ -1,4 +1,7 @@
-"""A session's classic consumer groups. `ClassicGroupService` documents the operations."""
+"""A session's classic consumer groups. `ClassicGroupService` documents the operations.
+
+The session's `Guard` checks its rights, and turns a client's name into a *key*, which includes the namespace.
+"""
 
 from __future__ import annotations
 
@@ -25,26 +28,28 @@ class SessionClassicGroups(GuardedService):
         return self._broker.classic_groups.issue_id(self._key(group), member_id)
 
     def join(self, group: str, member_id: str, is_new: bool, profile: MemberProfile) -> Promise[Joined]:
-        guard, key, names = self._guard, self._key(group), profile.topics
-        if guard.is_granted(key, "group"):  # as in Kafka, the member still reads its other topics
+        guard = self._guard
+        key = self._key(group)
+        names = profile.topics
+        if guard.is_granted(key, "group"):
+            # As in Kafka, an unreadable topic does not fail the join. It is only left out.
             names = [name for name in names if guard.may(guard.names.qualify(name), "read")]
         profile = structs.replace(profile, topics=[guard.key("read", name) for name in names])
         return self._if_readable(key, lambda: self._broker.classic_groups.join(key, member_id, is_new, profile))
 
     def sync(self, group: str, caller: Caller, assignments: dict[str, Assignment]) -> Promise[Synced]:
         qualify = self._guard.names.qualify
-        qualified = {
-            member_id: Assignment(
-                each.opaque, {qualify(name): numbers for name, numbers in each.partitions.items()}
-            )
-            for member_id, each in assignments.items()
-        }
+        qualified = {}
+        for member_id, assignment in assignments.items():
+            partitions = {qualify(name): numbers for name, numbers in assignment.partitions.items()}
+            qualified[member_id] = Assignment(assignment.opaque, partitions)
         return self._broker.classic_groups.sync(self._key(group), caller, qualified)
 
     def heartbeat(self, group: str, caller: Caller) -> Promise[None]:
         return self._broker.classic_groups.heartbeat(self._key(group), caller)
 
     def leave(self, group: str, members: list[tuple[str, str | None]]) -> Promise[list[str]]:
+        """Remove (member id, instance id) pairs. An instance id alone is no secret, so it needs a check."""
         key = self._key(group)
         if all(member_id for member_id, _ in members):
             return self._broker.classic_groups.leave(key, members)
@@ -61,7 +66,7 @@ class SessionClassicGroups(GuardedService):
         def check(report: GroupReport | None) -> GroupReport | None:
             if report is not None and not self._may_view(report):
                 self._guard.refuse(f"read permission on every topic of group {group!r}")
-            return report and self._localize(report)
+            return None if report is None else self._localize(report)
 
         return self._broker.classic_groups.describe(self._guard.viewed_group_key(group)).map(check)
 
@@ -70,9 +75,9 @@ class SessionClassicGroups(GuardedService):
         guard.require_login()
         reports = await self._broker.classic_groups.coordinated_here().wait()
         return [
-            self._localize(each)
-            async for each in self._broker.topology.pacer().each(reports)
-            if guard.names.has(each.name) and (guard.acl("cluster", "describe") or self._may_view(each))
+            self._localize(report)
+            async for report in self._broker.topology.pacer().each(reports)
+            if guard.names.has(report.name) and (guard.acl("cluster", "describe") or self._may_view(report))
         ]
 
     def _key(self, group: str) -> str:
@@ -80,30 +85,43 @@ class SessionClassicGroups(GuardedService):
 
     def _localize(self, report: GroupReport) -> GroupReport:
         unqualify = self._guard.names.unqualify
-        return replace(report, name=unqualify(report.name), topics=[unqualify(each) for each in report.topics])
+        return replace(report, name=unqualify(report.name), topics=[unqualify(topic) for topic in report.topics])
 
     def _may_view(self, report: GroupReport) -> bool:
-        """One topic with offsets is enough, so that a commit in another one does not hide the group."""
-        guard, key = self._guard, report.name
+        """Return whether the user may see a group, which needs an ACL or a right on all subscribed topics.
+
+        If there are none, one topic with committed offsets is enough. Otherwise another user could hide the group
+        by committing an offset in some other topic.
+        """
+        guard = self._guard
+        key = report.name
         if guard.acl("group", "describe", key):
             return True
-        if report.topics or not (stored := self._stored_topics(report)):
-            return guard.may_view_group(key, report.topics)
-        return any(guard.may_view_group(key, [topic]) for topic in stored)
+        if not report.topics:
+            stored = self._topics_with_offsets(report)
+            if stored:
+                return any(guard.may_view_group(key, [topic]) for topic in stored)
+        return guard.may_view_group(key, report.topics)
 
-    def _stored_topics(self, report: GroupReport) -> list[str]:
+    def _topics_with_offsets(self, report: GroupReport) -> list[str]:
         return [topic.name for topic in map(self._guard.catalogue.topic_by_id, report.topic_ids) if topic]
 
     def _if_readable(self, key: str, request: Callable[[], Promise[T]], deletes: bool = False) -> Promise[T]:
+        """Run a request if the user has a right on the group, or else may read all of the group's topics."""
         guard = self._guard
-        if guard.unrestricted or (
-            guard.acl("group", "delete", key) if deletes else guard.is_granted(key, "group")
-        ):
+        if guard.unrestricted:
+            return request()
+        has_group_right = guard.acl("group", "delete", key) if deletes else guard.is_granted(key, "group")
+        if has_group_right:
             return request()
         promise: Promise[T] = Promise()
 
         def check(report: GroupReport | None) -> None:
-            topics = report.topics + (self._stored_topics(report) if deletes else []) if report else []
+            if report is None:
+                return
+            topics = list(report.topics)
+            if deletes:
+                topics += self._topics_with_offsets(report)
             if not all(guard.may(topic, "read") for topic in topics):
                 guard.refuse(f"read permission on every topic of group {guard.names.unqualify(key)!r}")
 

@@ -1,4 +1,9 @@
-"""A session's Kafka offsets and KIP-848 groups. `KafkaGroups` documents the operations."""
+"""A session's Kafka offsets and KIP-848 groups. `KafkaGroups` documents the operations.
+
+Committing needs read permission on the topic. To see offsets, view permission is enough.
+
+The session's `Guard` checks its rights, and turns a client's name into a *key*, which includes the namespace.
+"""
 
 from __future__ import annotations
 
@@ -7,6 +12,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from cluster.catalogue.topics import Topic
 from cluster.consumer_groups.kafka.consumer_protocol import Heartbeat, MemberStatus
 from cluster.patterns.pattern import Pattern
 from node.broker.access.guard import Guard, GuardedService
@@ -24,11 +30,16 @@ REGEX_CHARACTERS_MAX = 2_000
 class SessionKafkaGroups(GuardedService):
     def __init__(self, broker: Broker, guard: Guard) -> None:
         super().__init__(broker, guard)
-        self._last_match: tuple[object, list[tuple[int, int]]] = (None, [])
+        # Every heartbeat repeats its subscription, so `_match` caches its last result.
+        self._matched_arguments: object = None
+        self._matched_topics: list[tuple[int, int]] = []
 
     def authorize(self, group: str, operation: str) -> None:
         """Raise PermissionDenied for the group, which Kafka reports before the errors of topics."""
-        (self._guard.viewed_group_key if "describe" in operation else self._guard.used_group_key)(group, operation)
+        if "describe" in operation:
+            self._guard.viewed_group_key(group, operation)
+        else:
+            self._guard.used_group_key(group, operation)
 
     def require_topic(self, topic_id: int, views: bool = False) -> str:
         """Return the key of a topic that the user may read, or view. Raises NotFound or PermissionDenied."""
@@ -42,18 +53,19 @@ class SessionKafkaGroups(GuardedService):
     def commit(
         self, group: str, member: str, generation: int, instance_id: str | None, offsets: list[GroupOffset]
     ) -> Promise[None]:
-        for topic_id in {each.topic_id for each in offsets}:
+        for topic_id in {offset.topic_id for offset in offsets}:
             self.require_topic(topic_id)
         return self._broker.kafka_groups.commit(self._key(group), member, generation, instance_id, offsets)
 
     def fetch(self, group: str, topic_ids: list[int] | None) -> Promise[FetchedOffsets]:
-        """Leaves out the topics that the user may not read, or that this node does not know."""
+        """Return committed offsets, except in topics that the user may not view or this node does not know."""
 
-        def readable(found: FetchedOffsets) -> FetchedOffsets:
-            topics = set(filter(self._may_view, {each.topic_id for each in found.offsets}))
+        def readable(fetched: FetchedOffsets) -> FetchedOffsets:
+            fetched_ids = {offset.topic_id for offset in fetched.offsets}
+            visible_ids = {topic_id for topic_id in fetched_ids if self._may_view(topic_id)}
             return FetchedOffsets(
-                [each for each in found.offsets if each.topic_id in topics],
-                [each for each in found.unstable if self._may_view(each[0])],
+                [offset for offset in fetched.offsets if offset.topic_id in visible_ids],
+                [(topic_id, partition) for topic_id, partition in fetched.unstable if self._may_view(topic_id)],
             )
 
         return self._broker.kafka_groups.fetch(self._guard.viewed_group_key(group), topic_ids).map(readable)
@@ -71,12 +83,14 @@ class SessionKafkaGroups(GuardedService):
         return self._broker.kafka_groups.heartbeat(replace(heartbeat, group=key), match)
 
     def describe(self, group: str) -> Promise[GroupDescription | None]:
-        def check(found: GroupDescription | None) -> GroupDescription | None:
-            topics = {topic for member in found.members for topic in member.topic_ids} if found else set()
+        def check(description: GroupDescription | None) -> GroupDescription | None:
+            if description is None:
+                return None
+            topics = {topic_id for member in description.members for topic_id in member.topic_ids}
             if not self._guard.unrestricted and not all(map(self._may_view, topics)):
                 resource = "topic" if self._guard.acl("group", "describe", key) else "group"
                 self._guard.refuse(f"read permission on every topic of group {group!r}", resource=resource)
-            return found
+            return description
 
         key = self._guard.viewed_group_key(group)
         return self._broker.kafka_groups.describe(key).map(check)
@@ -89,28 +103,33 @@ class SessionKafkaGroups(GuardedService):
         return topic is not None and self._guard.may_view(topic.name)
 
     async def _match(self, right: Right, names: list[str], regex: str) -> list[tuple[int, int]]:
-        """A regex matches only the topics that the user may read."""
-        guard, catalogue = self._guard, self._guard.catalogue
-        arguments = (catalogue.version, right, names, regex)
-        if self._last_match[0] != arguments:
-            try:
-                topics = [catalogue.topic(guard.key(right, name)) for name in names]
-            except PermissionDenied as error:
-                raise PermissionDenied(error.message, reason="topic") from None
-            if regex:
-                matches = _compile(regex)
-                topics += [
-                    topic
-                    async for topic in paced(
-                        self._broker.overview.clock, list(catalogue.topics("topic")), ITEMS_PER_CHECK
-                    )
-                    if guard.names.has(topic.name)
-                    and matches(guard.names.unqualify(topic.name))
-                    and guard.may(topic.name, "read")
-                ]
-            streams = (topic for topic in topics if topic and topic.kind == "topic" and not topic.internal)
-            self._last_match = arguments, sorted({(topic.topic_id, len(topic.groups)) for topic in streams})
-        return self._last_match[1]
+        """Resolve a member's subscription to sorted (topic id, partition count) pairs."""
+        guard = self._guard
+        arguments = (guard.catalogue.version, right, names, regex)
+        if arguments == self._matched_arguments:
+            return self._matched_topics
+        try:
+            topics = [guard.catalogue.topic(guard.key(right, name)) for name in names]
+        except PermissionDenied as error:
+            raise PermissionDenied(error.message, reason="topic") from None
+        if regex:
+            topics += await self._readable_topics_matching(regex)
+        streams = (topic for topic in topics if topic and topic.kind == "topic" and not topic.internal)
+        self._matched_topics = sorted({(topic.topic_id, len(topic.groups)) for topic in streams})
+        self._matched_arguments = arguments
+        return self._matched_topics
+
+    async def _readable_topics_matching(self, regex: str) -> list[Topic]:
+        guard = self._guard
+        matches = _compile(regex)
+        all_topics = list(guard.catalogue.topics("topic"))
+        matching = []
+        async for topic in paced(self._broker.overview.clock, all_topics, ITEMS_PER_CHECK):
+            if not guard.names.has(topic.name):  # it is in another namespace
+                continue
+            if matches(guard.names.unqualify(topic.name)) and guard.may(topic.name, "read"):
+                matching.append(topic)
+        return matching
 
 
 def _compile(regex: str) -> Callable[[str], object]:

@@ -1,4 +1,9 @@
-"""A session's share groups and group configs. `ShareGroups` documents the operations."""
+"""A session's share groups and group configs. `ShareGroups` documents the operations.
+
+A share group (KIP-932) has a shared subscription in each of its topics.
+
+The session's `Guard` checks its rights, and turns a client's name into a *key*, which includes the namespace.
+"""
 
 from __future__ import annotations
 
@@ -27,6 +32,7 @@ class SessionShareGroups(GuardedService):
         return self._broker.share_groups.configs(self._key(group))
 
     def lease_ms(self, config: GroupConfig, topic: TopicView) -> int:
+        """Return the record lock's duration: the group's, or else the cluster's default, or else the topic's."""
         default = self._guard.catalogue.settings.share_lease_ms if topic.kind == "topic" else None
         return int(config.overrides.get("share.record.lock.duration.ms", default or topic.settings.lease_ms))
 
@@ -38,7 +44,9 @@ class SessionShareGroups(GuardedService):
 
     def check_configs(self, group: str, values: Mapping[str, str | None]) -> None:
         """Raise unless the values are valid, and the user has configure or group permission on the name."""
-        guard, groups, key = self._guard, self._broker.share_groups, self._guard.names.qualify(group)
+        guard = self._guard
+        groups = self._broker.share_groups
+        key = self._guard.names.qualify(group)
         if not guard.check_acl("group", "alter_configs", key):
             if not guard.is_granted(guard.group_key(group), "group"):
                 guard.require("configure", key)
@@ -54,13 +62,18 @@ class SessionShareGroups(GuardedService):
             return audited.follow(self._broker.share_groups.configure(key, values))
 
     async def heartbeat(self, group: str, member: ShareMember) -> list[Place]:
-        """Also subscribes the group to the member's topics. A refused topic has the reason "topic"."""
-        guard, key = self._guard, self._key(group)
+        """Send a member's heartbeat, subscribe the group to its topics, and return its assignment.
+
+        If a topic is refused, the PermissionDenied has the reason "topic".
+        """
+        guard = self._guard
+        key = self._key(group)
         if member.topics is not None:
             member = replace(member, topics=[self._topic_key(key, name) for name in member.topics])
         places = await self._broker.share_groups.heartbeat(key, member).wait()
         for place in places:
-            topic = guard.catalogue.topic(self._topic_key(key, guard.names.unqualify(place.topic)))
+            topic_key = self._topic_key(key, guard.names.unqualify(place.topic))  # the right may have been revoked
+            topic = guard.catalogue.topic(topic_key)
             if topic is not None and not topic.internal and guard.may(topic.name, "read"):
                 await self._broker.share_groups.subscribe(key, topic)
         return self._localize(places)
@@ -68,29 +81,34 @@ class SessionShareGroups(GuardedService):
     async def describe(
         self, group: str, operation: str = "describe", with_members: bool = False
     ) -> ShareGroup | None:
-        """For any other `operation`, the group must be empty. Leaves out the topics that the user may not view."""
-        guard, must_be_empty = self._guard, operation != "describe"
+        """Describe a group, without the topics that the user may not view. Return None if it does not exist.
+
+        A caller that is about to change the group passes that `operation`. The group must then have no members.
+        """
+        guard = self._guard
+        must_be_empty = operation != "describe"
         key = guard.used_group_key(group, operation) if must_be_empty else guard.viewed_group_key(group)
         unqualify = self._guard.names.unqualify
         if self._guard.catalogue.features < LEVEL_7:
             return None
-        found = await self._broker.share_groups.describe(key, must_be_empty).wait()
-        if found is None:
+        described = await self._broker.share_groups.describe(key, must_be_empty).wait()
+        if described is None:
             return None
-        members = found.members if with_members else []
+        members = described.members if with_members else []
         if not guard.acl("group", operation, key):
-            guard.require_group_topics(key, found.topics)
+            guard.require_group_topics(key, described.topics)
         elif members:
-            guard.require_group_topics(key, [each.topic for _, places in members for each in places])
-        topics = [unqualify(each) for each in found.topics if guard.may_view(each)]
-        return ShareGroup(group, topics, found.has_members, [(each, self._localize(at)) for each, at in members])
+            guard.require_group_topics(key, [place.topic for _, places in members for place in places])
+        topics = [unqualify(topic) for topic in described.topics if guard.may_view(topic)]
+        localized_members = [(member, self._localize(places)) for member, places in members]
+        return ShareGroup(group, topics, described.has_members, localized_members)
 
     async def coordinated_here(self) -> list[ShareGroup]:
         self._guard.require_login()
         return [
-            ShareGroup(self._guard.names.unqualify(each.name), [], each.has_members)
-            for each in await self._broker.share_groups.coordinated_here().wait()
-            if self._is_listed(each.name, each.topics)
+            ShareGroup(self._guard.names.unqualify(group.name), [], group.has_members)
+            for group in await self._broker.share_groups.coordinated_here().wait()
+            if self._is_listed(group.name, group.topics)
         ]
 
     def positions(self, group: str, topic: str) -> Promise[dict[int, Position]]:
@@ -100,11 +118,13 @@ class SessionShareGroups(GuardedService):
 
     async def seek(self, group: str, topic: str, partition: int, offset: int) -> None:
         """Restart the group at an offset. Raises NotFound, or WrongKind for a queue."""
-        key, topic_key = self._key(group), self._guard.key("read", topic)
-        if (found := self._guard.catalogue.topic(topic_key)) is None or found.internal:
+        key = self._key(group)
+        topic_key = self._guard.key("read", topic)
+        stored_topic = self._guard.catalogue.topic(topic_key)
+        if stored_topic is None or stored_topic.internal:
             raise NotFound(f"there is no topic {topic!r:.300}; nothing was changed")
         with self._guard.log("seek", topic_key, subscription=key, partition=partition, to=offset):
-            await self._broker.share_groups.subscribe(key, found)
+            await self._broker.share_groups.subscribe(key, stored_topic)
             await self._broker.subscriptions.seek(topic_key, key, True, partition, offset, None).wait()
 
     async def delete_offsets(self, group: str, topic: str) -> None:
@@ -113,22 +133,23 @@ class SessionShareGroups(GuardedService):
 
     async def _unsubscribe(self, key: str, topic_key: str) -> None:
         catalogue = self._guard.catalogue
-        found = catalogue.topic(topic_key)
-        subscription = found and catalogue.subscriptions.get(found.topic_id, key)
-        if subscription and not subscription.settings.isolation:
+        topic = catalogue.topic(topic_key)
+        subscription = catalogue.subscriptions.get(topic.topic_id, key) if topic else None
+        if subscription and not subscription.settings.isolation:  # only share groups set an isolation level
             raise WrongKind(f"a share group did not create {key}; use `plait subscription delete`")
         with self._guard.log("delete subscription", topic_key, subscription=key):
             await self._broker.subscriptions.unsubscribe(topic_key, key, True).wait()
 
     async def delete(self, group: str) -> None:
         """Raises NotFound, or InUse if the group has members."""
-        found = await self.describe(group, "delete")
-        if found is None:
+        described = await self.describe(group, "delete")
+        if described is None:
             raise NotFound(f"group {group} does not exist; nothing was deleted")
         key = self._guard.names.qualify(group)
         topics = self._broker.share_groups.topics_by_group().get(key, [])
-        for topic in () if self._guard.acl("group", "delete", key) else topics:
-            self._guard.require("read", topic)
+        if not self._guard.acl("group", "delete", key):
+            for topic in topics:
+                self._guard.require("read", topic)
         for topic in topics:
             with suppress(NotFound):
                 await self._unsubscribe(key, topic)
@@ -147,4 +168,4 @@ class SessionShareGroups(GuardedService):
         return self._guard.names.has(key) and (is_allowed or self._guard.may_view_group(key, topics))
 
     def _localize(self, places: list[Place]) -> list[Place]:
-        return [replace(each, topic=self._guard.names.unqualify(each.topic)) for each in places]
+        return [replace(place, topic=self._guard.names.unqualify(place.topic)) for place in places]

@@ -1,4 +1,7 @@
-"""A session's access to topic partitions as logs. `TopicLogs` documents the operations."""
+"""A session's access to topic partitions as logs. `TopicLogs` documents the operations.
+
+The session's `Guard` checks its rights, and turns a client's name into a *key*, which includes the namespace.
+"""
 
 from __future__ import annotations
 
@@ -15,18 +18,20 @@ from replication.runtime.promise import Promise
 
 class SessionLogs(MeteredService):
     async def fetch_many(self, fetches: Sequence[PartitionFetch], options: FetchOptions) -> None:
-        """Replaces each fetch's name with its key."""
+        """Set each fetch's `result` to its records or its error. Its `name` is replaced with the key."""
         names = [fetch.name for fetch in fetches]
         self._authorize(fetches, names)
         meter = self._meter
-        for fetch in fetches if meter.limits else ():
-            if fetch.result is None:
-                options = replace(options, max_bytes=meter.read_bytes_max(fetch.name, options.max_bytes))
+        if meter.limits:
+            for fetch in fetches:
+                if fetch.result is None:
+                    options = replace(options, max_bytes=meter.read_bytes_max(fetch.name, options.max_bytes))
         await self._broker.logs.fetch_many(fetches, options)
         self._authorize(fetches, names)  # the permission may have been revoked during the wait
-        for fetch in fetches if meter.limits else ():
-            if isinstance(fetch.result, Fetched):
-                meter.count_consumed(fetch.name, sum(map(len, fetch.result.batches)))
+        if meter.limits:
+            for fetch in fetches:
+                if isinstance(fetch.result, Fetched):
+                    meter.count_consumed(fetch.name, sum(map(len, fetch.result.batches)))
 
     def locate(self, name: str, partition: int, at: str | int, uncommitted: bool) -> Promise[Located]:
         key = self._guard.key("describe", name)

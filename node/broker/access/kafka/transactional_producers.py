@@ -24,14 +24,14 @@ class SessionProducers(GuardedService):
         self._guard.transaction_key(name, operation)
 
     async def init(self, name: str, timeout_ms: int, held: ProducerEpoch) -> ProducerEpoch:
-        return await self._broker.producers.init(self._name(name), timeout_ms, held, self._guard.user)
+        return await self._broker.producers.init(self._checked_name(name), timeout_ms, held, self._guard.user)
 
     async def add_partitions(self, key: TransactionKey, partitions: Sequence[tuple[str, int]]) -> None:
         added = [(self._guard.key("write", name), number) for name, number in partitions]
-        await self._broker.producers.add_partitions(self._key(key), added)
+        await self._broker.producers.add_partitions(self._checked_key(key), added)
 
     async def add_group(self, key: TransactionKey, group: str) -> None:
-        await self._broker.producers.add_group(self._key(key), self._guard.used_group_key(group))
+        await self._broker.producers.add_group(self._checked_key(key), self._guard.used_group_key(group))
 
     def join_partition(
         self, key: TransactionKey, name: str, number: int, is_added: bool = False
@@ -46,10 +46,10 @@ class SessionProducers(GuardedService):
     async def commit(
         self, key: TransactionKey, committer: Committer, offsets: list[GroupOffset], joins: bool = False
     ) -> None:
-        """`joins` says to add the group to the transaction first, as protocol 2 does."""
+        """Commit offsets in a transaction. With `joins`, first add the group to it, as KIP-890 clients expect."""
         guard = self._guard
         key, owner = self._remote_key(key)
-        for topic_id in {each.topic_id for each in offsets}:
+        for topic_id in {offset.topic_id for offset in offsets}:
             topic = guard.catalogue.topic_by_id(topic_id)
             if topic is None:
                 guard.refuse(f"read permission on the topic with id {topic_id}")
@@ -60,44 +60,51 @@ class SessionProducers(GuardedService):
         await self._broker.producers.commit(key, committer, offsets)
 
     async def end(self, key: TransactionKey, committed: bool) -> None:
-        await self._broker.producers.end(self._key(key), committed)
+        await self._broker.producers.end(self._checked_key(key), committed)
 
     async def end_epoch(self, key: TransactionKey, committed: bool) -> ProducerEpoch | None:
-        return await self._broker.producers.end_epoch(self._key(key), committed, self._guard.user)
+        return await self._broker.producers.end_epoch(self._checked_key(key), committed, self._guard.user)
 
     def describe(self, name: str) -> ProducerStatus | None:
-        found = self._broker.producers.describe(self._guard.transaction_key(name, "describe"))
-        if found is None:
+        status = self._broker.producers.describe(self._guard.transaction_key(name, "describe"))
+        if status is None:
             return None
-        self._require(found.name, found.user, "describe")
-        return self._localize(found)
+        self._require(status.name, status.user, "describe")
+        return self._localize(status)
 
     async def led_here(self) -> list[ProducerStatus]:
         self._guard.require_login()
         return [
-            self._localize(each)
-            async for each in self._broker.topology.pacer().each(await self._broker.producers.led_here())
-            if self._guard.names.has(each.name)
-            and self._guard.may_use_transaction(each.name, each.user, "describe")
+            self._localize(producer)
+            async for producer in self._broker.topology.pacer().each(await self._broker.producers.led_here())
+            if self._guard.names.has(producer.name)
+            and self._guard.may_use_transaction(producer.name, producer.user, "describe")
         ]
 
     def of_partition(self, name: str, number: int) -> list[PartitionProducer]:
         return self._broker.producers.of_partition(self._guard.key("read", name), number)
 
-    def _key(self, key: TransactionKey) -> TransactionKey:
-        return replace(key, name=self._name(key.name))
+    def _checked_key(self, key: TransactionKey) -> TransactionKey:
+        return replace(key, name=self._checked_name(key.name))
 
     def _remote_key(self, key: TransactionKey) -> tuple[TransactionKey, str | None]:
-        """Check a key away from its coordinator, by its producer id. Also return the owner that it must have."""
+        """Authorize a transaction on a node that may not be its coordinator, and so cannot look up its owner.
+
+        Return its key with the namespace, and the user whom the coordinator must find as the owner, if that
+        matters.
+        """
         guard = self._guard
         guard.require_own_producer(key.producer_id)
         name, owner = guard.transaction_owner(key.name)
         return replace(key, name=name), owner
 
-    def _name(self, name: str) -> str:
+    def _checked_name(self, name: str) -> str:
+        """On the coordinator, check that the user may use a transactional id. Return it with its namespace."""
         key = self._guard.transaction_key(name)
-        if not self._guard.unrestricted and (owner := self._broker.producers.owner(key)) is not None:
-            self._require(key, owner)
+        if not self._guard.unrestricted:
+            owner = self._broker.producers.owner(key)
+            if owner is not None:
+                self._require(key, owner)
         return key
 
     def _require(self, key: str, owner: str, operation: str = "write") -> None:
@@ -105,7 +112,7 @@ class SessionProducers(GuardedService):
             name = self._guard.names.unqualify(key)
             self._guard.refuse(f"write permission on {name!r}, the id of another user's transaction")
 
-    def _localize(self, found: ProducerStatus) -> ProducerStatus:
-        short = self._guard.names.unqualify
-        partitions = [(short(name), number) for name, number in found.partitions]
-        return replace(found, name=short(found.name), partitions=partitions)
+    def _localize(self, status: ProducerStatus) -> ProducerStatus:
+        unqualify = self._guard.names.unqualify
+        partitions = [(unqualify(name), number) for name, number in status.partitions]
+        return replace(status, name=unqualify(status.name), partitions=partitions)

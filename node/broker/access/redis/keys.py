@@ -1,6 +1,10 @@
 """A session's Redis keys. `node/broker/redis/keys.py` and `strings.py` document the operations.
 
 Strings need the read and write permissions of their names. Creating, deleting or expiring a topic needs configure.
+
+A Redis stream is a topic.
+
+The session's `Guard` checks its rights, and turns a client's name into a *key*, which includes the namespace.
 """
 
 from __future__ import annotations
@@ -38,7 +42,10 @@ class SessionKeys(GuardedService):
         guard.require_login()
         for topic in self._broker.keys.topics_from(topic_id):
             is_visible = guard.names.has(topic.name) and guard.is_granted(topic.name, "any")
-            if is_visible and (state := self._broker.keys.peek(topic.name)):
+            if not is_visible:
+                continue
+            state = self._broker.keys.peek(topic.name)
+            if state:
                 yield guard.names.unqualify(topic.name), state
 
     @property
@@ -47,27 +54,28 @@ class SessionKeys(GuardedService):
 
     def check(self, operation: Operation) -> None:
         """Raise the PlaitError with which `run` refuses an operation on strings."""
-        guard, action = self._guard, operation.action
-        reads = (
-            action in ("get", "add", "add_float") or operation.wants_previous or "equal" in operation.conditions
-        )
-        for name in () if guard.unrestricted else operation.names:
-            key = guard.visible_key(name, "use") if action == "stat" else guard.names.qualify(name)
-            if action not in ("get", "stat"):
-                guard.require("write", key)
-            if action == "delete":
-                guard.check_acl("topic", "delete", key)
-            if reads:
-                guard.require("read", key)
-        self._broker.strings.check(self._stored(operation))
+        guard = self._guard
+        if not guard.unrestricted:
+            action = operation.action
+            returns_value = action in ("get", "add", "add_float") or operation.wants_previous
+            compares_value = "equal" in operation.conditions
+            for name in operation.names:
+                key = guard.visible_key(name, "use") if action == "stat" else guard.names.qualify(name)
+                if action not in ("get", "stat"):
+                    guard.require("write", key)
+                if action == "delete":
+                    guard.check_acl("topic", "delete", key)
+                if returns_value or compares_value:
+                    guard.require("read", key)
+        self._broker.strings.check(self._with_namespace(operation))
 
     async def run(self, operations: Sequence[Operation]) -> Outcomes:
-        for each in operations:
-            self.check(each)
+        for operation in operations:
+            self.check(operation)
         await self._broker.keys.announce_removals()  # a topic of the name may have been deleted since `refresh`
-        return await self._broker.strings.run(list(map(self._stored, operations)))
+        return await self._broker.strings.run(list(map(self._with_namespace, operations)))
 
-    def _stored(self, operation: Operation) -> Operation:
+    def _with_namespace(self, operation: Operation) -> Operation:
         prefix = string_prefix(self._guard.names.name)
         return replace(operation, names=[prefix + name for name in operation.names]) if prefix else operation
 
@@ -78,11 +86,9 @@ class SessionKeys(GuardedService):
         cursor, stored = await self._broker.strings.scan(cursor, count)
         prefix = string_prefix(guard.names.name)
         names = (name.removeprefix(prefix) for name in stored if name.startswith(prefix))
-        return cursor, [
-            name
-            for name in names
-            if not name.startswith(NAMESPACE_MARK) and guard.is_granted(guard.names.qualify(name), "any")
-        ]
+        # The default namespace has no prefix, so the strings of the others are still among these.
+        own_names = (name for name in names if not name.startswith(NAMESPACE_MARK))
+        return cursor, [name for name in own_names if guard.is_granted(guard.names.qualify(name), "any")]
 
     async def count(self, database: int) -> int:
         self._guard.require_administrator("count all strings")
@@ -101,8 +107,9 @@ class SessionKeys(GuardedService):
         key = self._guard.key("configure", name)
         topic = self._guard.catalogue.topic(key)
         if topic is None or topic.topic_id != topic_id:
+            # Another client has deleted it. Answer only once the other nodes know that too.
             refreshed = spawn(self._broker.tasks, "broker/keys-refresh", self.refresh())
-            return refreshed.map(lambda _: False)  # waits until the other nodes know too
+            return refreshed.map(lambda _: False)
         with self._guard.log("delete", key) as audited:
             return audited.follow(self._broker.keys.delete_topic(topic))
 

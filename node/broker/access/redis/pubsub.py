@@ -56,7 +56,7 @@ class SessionPubSub(MeteredService):
         return counts
 
     def when_subscribed(self) -> Promise[None] | None:
-        """Resolve once the publishes through every node reach the subscriptions. Return None if they do."""
+        """Return a promise that resolves once every node knows the subscriptions, or None if they already do."""
         return self._broker.pubsub.interest.when_known()
 
     def unsubscribe(self, kind: SubscriptionKind, name: bytes) -> None:
@@ -85,9 +85,12 @@ class SessionPubSub(MeteredService):
     def count(self, kind: SubscriptionKind, names: Sequence[bytes] | None) -> Promise[Counter[bytes]]:
         """Count subscribers by name, leaving out the names on which the user has no right."""
         self._guard.require_login()
-        return self._broker.pubsub.count(self._guard.names.name, kind, names).map(
-            lambda counts: Counter({n: c for n, c in counts.items() if self._guard.may(self._key(n), "any")})
-        )
+
+        def visible(counts: Counter[bytes]) -> Counter[bytes]:
+            allowed = [name for name in counts if self._guard.may(self._key(name), "any")]
+            return Counter({name: counts[name] for name in allowed})
+
+        return self._broker.pubsub.count(self._guard.names.name, kind, names).map(visible)
 
     def _deliver(self, kind: SubscriptionKind, name: bytes, channel: bytes, message: bytes) -> bool:
         """Check each message, because a pattern can match any channel and a permission can be revoked."""
@@ -96,6 +99,7 @@ class SessionPubSub(MeteredService):
         return self._client(kind, name, channel, message)
 
     def _key(self, channel: bytes) -> str:
+        """Return the channel's name with the namespace's prefix, which `qualify` omits for an empty name."""
         return self._guard.names.qualify(_text(channel)) or self._guard.names.prefix
 
 

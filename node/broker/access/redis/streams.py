@@ -1,4 +1,7 @@
-"""A session's access to topics as Redis streams. node/rpc/redis/streams.py documents the operations."""
+"""A session's access to topics as Redis streams. node/rpc/redis/streams.py documents the operations.
+
+The session's `Guard` checks its rights, and turns a client's name into a *key*, which includes the namespace.
+"""
 
 from __future__ import annotations
 
@@ -50,7 +53,12 @@ class SessionStreams(MeteredService):
         key = self._guard.key("read", name)
         page = self._broker.streams.call(key, request)
         if self._meter.limits:
-            page.then(lambda done: _count(self._meter, key, done.value.entries if done.value else ()))
+
+            def count_page(done: Promise[Page]) -> None:
+                entries = done.value.entries if done.value else ()
+                _count_consumed(self._meter, key, entries)
+
+            page.then(count_page)
         return page.map(authorize) if wait_ms else page
 
     def describe(self, name: str, with_entries: bool = True) -> Promise[StreamInfo]:
@@ -61,7 +69,8 @@ class SessionStreams(MeteredService):
         return self._broker.streams.call(self._guard.changed_stream_key("configure", name), DeleteEntriesRpc(ids))
 
     def trim(self, name: str, trim: Trim) -> Promise[int]:
-        self._guard.log("trim", key := self._guard.changed_stream_key("configure", name), routine=True)
+        key = self._guard.changed_stream_key("configure", name)
+        self._guard.log("trim", key, routine=True)
         return self._broker.streams.call(key, TrimStreamRpc(trim))
 
     def set_id(self, name: str, last_id: int, entries_added: int | None, max_deleted_id: int) -> Promise[str]:
@@ -80,21 +89,25 @@ class SessionStreamGroups(MeteredService):
     """The consumer groups of streams, which need read permission on the stream."""
 
     def open(self, name: str, group: bytes) -> StreamGroupHandle:
-        """Each request of the handle checks the permission."""
+        """Return a handle for a group. Each request through the handle checks the permissions again."""
         group_name = group.decode(errors="replace")
 
         def key(is_read_only: bool) -> str:
-            self._guard.group_key(group_name)
+            self._guard.group_key(group_name)  # raises if the group is reserved for other users
             return self._guard.key("read", name) if is_read_only else self._guard.changed_stream_key("read", name)
 
-        count = partial(_count, self._meter, self._guard.names.qualify(name))
+        count = partial(_count_consumed, self._meter, self._guard.names.qualify(name))
         return self._broker.stream_groups.open(key, group, count)
 
     async def describe(self, name: str) -> GroupsInfo:
         guard = self._guard
         now_ms, groups = await self._broker.stream_groups.describe(guard.viewed_key(name))
-        keyed = ((guard.names.qualify(each.name.decode(errors="replace")), each) for each in groups)
-        return GroupsInfo(now_ms, [each for key, each in keyed if not guard.hides_group(key)])
+        visible = []
+        for group in groups:
+            group_key = guard.names.qualify(group.name.decode(errors="replace"))
+            if not guard.hides_group(group_key):
+                visible.append(group)
+        return GroupsInfo(now_ms, visible)
 
     def check_may_destroy(self, group: bytes) -> None:
         self._guard.subscription_key(group.decode(errors="replace"), "delete")
@@ -108,10 +121,11 @@ class SessionStreamAdmin(GuardedService):
         if group is not None:
             self._guard.key("read", name)
             self._guard.group_key(group.decode(errors="replace"))
-        key, outcomes = self._guard.changed_stream_key("configure", name), []
-        for at in range(0, len(ids), STEP_ENTRIES):
+        key = self._guard.changed_stream_key("configure", name)
+        outcomes = []
+        for start in range(0, len(ids), STEP_ENTRIES):
             request_id = self._broker.stream_groups.next_request()
-            request = DeleteReferencedRpc(request_id, int(ref), group, ids[at : at + STEP_ENTRIES])
+            request = DeleteReferencedRpc(request_id, int(ref), group, ids[start : start + STEP_ENTRIES])
             outcomes += await self._broker.streams.call(key, request).wait()
         return outcomes
 
@@ -123,6 +137,6 @@ class SessionStreamAdmin(GuardedService):
         return self._broker.streams.call(self._guard.key("read", name), DescribeIdempotenceRpc())
 
 
-def _count(meter: Meter, key: str, entries: Iterable[StreamEntry]) -> None:
+def _count_consumed(meter: Meter, key: str, entries: Iterable[StreamEntry]) -> None:
     if meter.limits:
         meter.count_consumed(key, sum(map(entry_bytes, entries)))
