@@ -23,4 +23,8 @@ class AckTotals:
 
     def end_overview(self, *, is_complete: bool) -> None:
         """Forget the keys that a complete overview did not have."""
-        self._before, self._latest = self._latest if is_complete else self._before | self._latest, {}
+        if is_complete:
+            self._before = self._latest
+        else:
+            self._before |= self._latest
+        self._latest = {}

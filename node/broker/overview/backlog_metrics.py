@@ -6,6 +6,7 @@ Incomplete figures are left out, because a backlog that is too low would silence
 from __future__ import annotations
 
 from heapq import nlargest
+from typing import NamedTuple
 
 from node.broker.overview.collector import ClusterOverview
 from node.broker.overview.results import Destination, Subscription, largest, stable_kind, total
@@ -18,27 +19,33 @@ ROWS_MAX = 500
 OVERVIEW_WAIT_MS = 4_000
 """How long a scrape waits for new figures. It is well below Prometheus' default scrape timeout of 10 s."""
 
-Row = tuple[tuple[str, ...], Destination | Subscription]
+
+class Row(NamedTuple):
+    labels: tuple[str, ...]
+    figures: Destination | Subscription
 
 
 async def put_backlogs(page: Page, overviews: ClusterOverview) -> None:
-    if (recent := await overviews.recent(OVERVIEW_WAIT_MS)) is None:
+    recent = await overviews.recent(OVERVIEW_WAIT_MS)
+    if recent is None:
         return
     overview, age_ms = recent
     page.put(metrics.CLUSTER_AGE, age_ms / 1_000)
     queues: list[Row] = []
     subscriptions: list[Row] = []
-    for each in overview.destinations:
-        if each.kind == "queue" and not each.unavailable_partitions:
-            queues.append(((each.name,), each))
-        for found in each.subscriptions:
-            if found.complete and not each.unavailable_partitions:
+    for destination in overview.destinations:
+        if destination.unavailable_partitions:
+            continue
+        if destination.kind == "queue":
+            queues.append(Row(labels=(destination.name,), figures=destination))
+        for subscription in destination.subscriptions:
+            if subscription.complete:
                 # A group counts as "stream" with or without members, so that its series outlives them.
-                kind = stable_kind(found.kind)
-                subscriptions.append(((each.name, found.name, kind), found))
-    page.put(metrics.UNAVAILABLE, sum(each.unavailable_partitions for each in overview.destinations))
+                labels = (destination.name, subscription.name, stable_kind(subscription.kind))
+                subscriptions.append(Row(labels, subscription))
+    page.put(metrics.UNAVAILABLE, sum(destination.unavailable_partitions for destination in overview.destinations))
     _put_rows(page, metrics.QUEUE, queues)
-    _put_dead_letter_queues(page, [each for each in overview.destinations if each.is_dead_letter_queue])
+    _put_dead_letter_queues(page, [queue for queue in overview.destinations if queue.is_dead_letter_queue])
     _put_rows(page, metrics.SUBSCRIPTION, subscriptions)
     for group in nlargest(ROWS_MAX, overview.groups, key=lambda group: group.lag or 0):
         _put(page, metrics.GROUP_LAG, group.lag, group.name)
@@ -46,31 +53,42 @@ async def put_backlogs(page: Page, overviews: ClusterOverview) -> None:
 
 
 def _put_rows(page: Page, family: metrics.BacklogMetrics, rows: list[Row]) -> None:
+    """Give the ROWS_MAX largest backlogs their own series, and combine the rest under the label OTHER."""
     other = (OTHER,) * len(family.backlog.labels)
-    rows.sort(key=lambda row: (row[0] == other, -(row[1].backlog or 0)))
-    shown = min(ROWS_MAX, sum(labels != other for labels, _ in rows))  # a queue can be named like the sum
-    for labels, found in rows[:shown]:
-        _put(page, family.backlog, found.backlog, *labels)
-        _put(page, family.age, _seconds(found.oldest_age_ms), *labels)
-        _put(page, family.leased, found.leased, *labels)
-        _put(page, family.consumers, found.consumers, *labels)
-        _put(page, family.consumed, found.consumed, *labels)
-        _put(page, family.acked, found.acked, *labels)
-        _put(page, family.dead_letters, found.dead_letters, *labels)
-        for code in dict.fromkeys(reason.code for reason in found.stuck):
+    # A queue that is itself named OTHER always goes into the combined series.
+    named_like_other = [row for row in rows if row.labels == other]
+    ranked = [row for row in rows if row.labels != other]
+    ranked.sort(key=lambda row: row.figures.backlog or 0, reverse=True)
+    for labels, figures in ranked[:ROWS_MAX]:
+        _put(page, family.backlog, figures.backlog, *labels)
+        _put(page, family.age, _seconds(figures.oldest_age_ms), *labels)
+        _put(page, family.leased, figures.leased, *labels)
+        _put(page, family.consumers, figures.consumers, *labels)
+        _put(page, family.consumed, figures.consumed, *labels)
+        _put(page, family.acked, figures.acked, *labels)
+        _put(page, family.dead_letters, figures.dead_letters, *labels)
+        for code in dict.fromkeys(reason.code for reason in figures.stuck):
             page.put(family.stuck, 1, *labels, code)
-    if rest := [found for _, found in rows[shown:]]:
-        _put(page, family.backlog, total(found.backlog for found in rest), *other)
-        awaited = [each for each in rest if not (isinstance(each, Destination) and each.is_dead_letter_queue)]
-        _put(page, family.age, _seconds(largest(found.oldest_age_ms for found in awaited)), *other)
+    rest = [row.figures for row in ranked[ROWS_MAX:] + named_like_other]
+    if rest:
+        _put(page, family.backlog, total(figures.backlog for figures in rest), *other)
+        # Messages are meant to grow old in a dead-letter queue, so its age must not raise an alert.
+        awaited = [figures for figures in rest if not _is_dead_letter_queue(figures)]
+        _put(page, family.age, _seconds(largest(figures.oldest_age_ms for figures in awaited)), *other)
+
+
+def _is_dead_letter_queue(figures: Destination | Subscription) -> bool:
+    return isinstance(figures, Destination) and figures.is_dead_letter_queue
 
 
 def _put_dead_letter_queues(page: Page, queues: list[Destination]) -> None:
-    filled = [(each.name, each.backlog) for each in queues if each.backlog]
-    shown = dict(nlargest(ROWS_MAX, (each for each in filled if each[0] != OTHER), key=lambda each: each[1]))
-    for name, records in shown.items():
-        page.put(metrics.DEAD_LETTER_QUEUE, records, name)
-    if rest := sum(records for name, records in filled if name not in shown):
+    backlogs = {queue.name: queue.backlog for queue in queues if queue.backlog}
+    names = (name for name in backlogs if name != OTHER)
+    shown = nlargest(ROWS_MAX, names, key=lambda name: backlogs[name])
+    for name in shown:
+        page.put(metrics.DEAD_LETTER_QUEUE, backlogs[name], name)
+    rest = sum(backlogs.values()) - sum(backlogs[name] for name in shown)
+    if rest:
         page.put(metrics.DEAD_LETTER_QUEUE, rest, OTHER)
 
 

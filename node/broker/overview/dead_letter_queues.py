@@ -1,4 +1,13 @@
-"""Finds the queues in which messages are meant to wait without a consumer: dead-letter queues and retry queues."""
+"""Finds the queues in which messages are meant to wait without a consumer: dead-letter queues and retry queues.
+
+Such a queue should not be reported as stuck with "no_consumers". It gets one of these codes instead:
+
+- DEAD_LETTERS: it receives dead letters, and keeps them.
+- RETRY_DELAY: it receives dead letters, and passes them on when their TTL ends.
+- MAY_DELAY: it receives ordinary messages, and dead-letters them when their TTL ends.
+
+All of this follows from the settings and bindings in the *catalogue*, the cluster's replicated metadata.
+"""
 
 from __future__ import annotations
 
@@ -25,14 +34,16 @@ class DeadLetterQueues:
         self._catalogue = catalogue
         self._clock = clock
         self._codes: dict[str, str] = {}
-        self._version = self._expires_ns = -1
+        self._version = -1  # of the catalogue, when `_codes` was computed
+        self._expires_ns = -1
 
     async def codes(self) -> dict[str, str]:
         """Return the code that replaces "no_consumers" for each such queue."""
         version = self._catalogue.version
         if version != self._version and self._clock.monotonic_ns() >= self._expires_ns:
             queues = list(self._catalogue.topics("queue"))
-            self._codes, self._version = await _Search(self._catalogue, self._clock).run(queues), version
+            self._codes = await _Search(self._catalogue, self._clock).run(queues)
+            self._version = version
             self._expires_ns = self._clock.monotonic_ns() + len(queues) * CACHE_NS_PER_QUEUE
         return self._codes
 
@@ -45,41 +56,67 @@ class _Search:
         self._clock = clock
         self._exchanges = catalogue.definitions.exchanges
         self._reachable: dict[tuple[str, str], frozenset[str]] = {}
+        """By namespace and exchange, the queues that its bindings lead to with any routing key."""
         self._on_a_route: set[tuple[str, str]] = set()
         """The virtual host and name of each exchange that dead letters can pass."""
 
     async def run(self, queues: list[Topic]) -> dict[str, str]:
-        catalogue = self._catalogue
-        sources: defaultdict[Route, list[str]] = defaultdict(list)
+        """Return the code of each queue that needs no consumer, by name."""
+        sources: defaultdict[Route, list[str]] = defaultdict(list)  # the queues that dead-letter along each route
         async for queue in paced(self._clock, queues):
-            if route := self._route(queue):
+            route = self._route(queue)
+            if route:
                 sources[route].append(queue.name)
         targets = {route: await self._targets(route) async for route in paced(self._clock, sources)}
-        routed: set[str] = set()
-        for found in {found for route, found in targets.items() if len(sources[route]) > 1}:
-            routed |= found
-        async for route in paced(self._clock, sources):
-            if len(sources[route]) == 1:  # a queue that requeues to itself is not a dead-letter queue
-                routed |= targets[route] - {*sources[route]}
-        of_sns = set(self._exchanges.attributes.values_of("dead_letter"))
+        routed = await self._fed_by_other_queues(sources, targets)
+        sns_targets = set(self._exchanges.attributes.values_of("dead_letter"))
+
         codes = {}
         async for queue in paced(self._clock, queues):
-            name, settings = queue.name, queue.settings
-            assert isinstance(settings, QueueSettings)
-            is_named = catalogue.dead_letter_sources(name) or catalogue.subscriptions.dead_letter_sources(name)
-            route = self._route(queue)
-            expires = settings.message_ttl_ms is not None and settings.expired == "dead-letter"
-            if not (is_named or name in of_sns or (name in routed and not self._has_publishers(name))):
-                if expires and (route or settings.dead_letter):
-                    codes[name] = MAY_DELAY
-                continue
-            # A policy for all queues also gives the dead-letter queue an exchange, which leads back to it.
-            passes_on = settings.dead_letter or (route and targets[route] and name not in targets[route])
-            if not passes_on:
-                codes[name] = DEAD_LETTERS
-            elif expires:
-                codes[name] = RETRY_DELAY
+            name = queue.name
+            is_named_target = self._is_named_as_target(name) or name in sns_targets
+            gets_dead_letters = is_named_target or (name in routed and not self._has_publishers(name))
+            code = self._code(queue, gets_dead_letters, targets)
+            if code:
+                codes[name] = code
         return codes
+
+    async def _fed_by_other_queues(
+        self, sources: dict[Route, list[str]], targets: dict[Route, frozenset[str]]
+    ) -> set[str]:
+        """Return the queues to which an exchange may route the dead letters of another queue."""
+        routed: set[str] = set()
+        # Many routes can have the same large set of targets, so each distinct set is added only once.
+        shared_targets = {names for route, names in targets.items() if len(sources[route]) > 1}
+        for names in shared_targets:
+            routed |= names
+        async for route in paced(self._clock, sources):
+            if len(sources[route]) == 1:  # a queue that requeues to itself is not a dead-letter queue
+                routed |= targets[route] - set(sources[route])
+        return routed
+
+    def _is_named_as_target(self, name: str) -> bool:
+        """Return whether the `dead_letter` setting of a queue or subscription names this queue."""
+        catalogue = self._catalogue
+        return bool(catalogue.dead_letter_sources(name) or catalogue.subscriptions.dead_letter_sources(name))
+
+    def _code(self, queue: Topic, gets_dead_letters: bool, targets: dict[Route, frozenset[str]]) -> str:
+        """Return a queue's code, or "" if it needs a consumer."""
+        settings = queue.settings
+        assert isinstance(settings, QueueSettings)
+        route = self._route(queue)
+        dead_letters_on_expiry = settings.message_ttl_ms is not None and settings.expired == "dead-letter"
+        if not gets_dead_letters:
+            has_target = route or settings.dead_letter
+            return MAY_DELAY if dead_letters_on_expiry and has_target else ""
+
+        passes_on = bool(settings.dead_letter)
+        if route and not passes_on:
+            # A policy for all queues also gives the dead-letter queue an exchange, which leads back to it.
+            passes_on = bool(targets[route]) and queue.name not in targets[route]
+        if not passes_on:
+            return DEAD_LETTERS
+        return RETRY_DELAY if dead_letters_on_expiry else ""
 
     def _route(self, queue: Topic) -> Route | None:
         settings = queue.settings
@@ -96,20 +133,23 @@ class _Search:
         namespace, exchange, key = route
         if (namespace, exchange) not in self._reachable:
             self._reachable[namespace, exchange] = await self._follow_bindings(namespace, exchange)
-        found = None if key is None else find_destinations(self._catalogue, namespace, exchange, [key], {})
-        if found is None or found.reads_headers:
+        matched = None if key is None else find_destinations(self._catalogue, namespace, exchange, [key], {})
+        if matched is None or matched.reads_headers:
             return self._reachable[namespace, exchange]
-        return frozenset(each.name for each in found.topics)
+        return frozenset(topic.name for topic in matched.topics)
 
     async def _follow_bindings(self, namespace: str, start: str) -> frozenset[str]:
         queues = set[str]()
-        async for each in paced(self._clock, reachable_bindings(self._catalogue, namespace, start)):
-            self._on_a_route.add((each.host, each.source))
-            if each.to == "queue":
-                queues.add(each.destination)
+        async for binding in paced(self._clock, reachable_bindings(self._catalogue, namespace, start)):
+            self._on_a_route.add((binding.host, binding.source))
+            if binding.to == "queue":
+                queues.add(binding.destination)
         return frozenset(queues)
 
     def _has_publishers(self, queue: str) -> bool:
-        """A queue that another exchange also feeds is a work queue, to which delayed messages return."""
+        """Return whether an exchange that carries no dead letters also feeds a queue.
+
+        It is then a work queue, to which delayed messages return.
+        """
         bindings = self._exchanges.bindings.to_queue(queue)
-        return any((each.host, each.source) not in self._on_a_route for each in bindings)
+        return any((binding.host, binding.source) not in self._on_a_route for binding in bindings)

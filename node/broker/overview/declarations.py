@@ -1,4 +1,7 @@
-"""What this node's connected clients have declared, so that `plait apply` does not change it by surprise."""
+"""What this node's connected clients have declared, so that `plait apply` does not change it by surprise.
+
+The *catalogue* is the cluster's replicated metadata.
+"""
 
 from __future__ import annotations
 
@@ -9,15 +12,19 @@ from cluster.catalogue.machine import Catalogue
 from replication.runtime.promise import Promise
 
 PER_SESSION_MAX = 1_024
-"""A session's further declarations go to one table for all sessions, so that the catalogue bounds the memory."""
+"""The most declarations that are kept for each session.
+
+// Further ones go to a table that all sessions share. It has one entry per queue, topic or subscription, which
+bounds its size.
+"""
 
 
 class Declared(NamedTuple):
     topic: str
-    """The key of a queue or topic."""
+    """The name of a queue or topic, with its namespace's prefix."""
     subscription: str
     settings: tuple[str, ...]
-    """Their names. The values are those in the catalogue."""
+    """The names of the settings that the client gave. Their values are those in the catalogue."""
 
     def settings_in(self, catalogue: Catalogue) -> object | None:
         """Return the declared settings of the queue, topic or subscription, or None if it does not exist."""
@@ -47,7 +54,7 @@ class ClientDeclarations:
         self._by_session.setdefault(session, set())
 
         def on_done(_: Promise[Any]) -> None:
-            if outcome.error is None and session in self._by_session:
+            if outcome.error is None and session in self._by_session:  # the session may have closed meanwhile
                 self.add(session, Declared(topic, subscription, tuple(sorted(settings))))
 
         outcome.then(on_done)
@@ -66,7 +73,10 @@ class ClientDeclarations:
             self._shared.clear()
 
     def all(self) -> list[Declared]:
-        return sorted(set(self._shared.values()).union(*self._by_session.values()))
+        declarations = set(self._shared.values())
+        for of_session in self._by_session.values():
+            declarations |= of_session
+        return sorted(declarations)
 
     def add(self, session: Hashable, declared: Declared) -> None:
         declarations = self._by_session.setdefault(session, set())
@@ -77,6 +87,7 @@ class ClientDeclarations:
             self._share(declared)
 
     def _share(self, declared: Declared) -> None:
+        """Merge a declaration into the shared table. Whenever that has doubled, drop what no longer exists."""
         if len(self._shared) >= self._prune_at_size:
             self._shared = {key: kept for key, kept in self._shared.items() if kept.settings_in(self._catalogue)}
             self._prune_at_size = max(PER_SESSION_MAX, 2 * len(self._shared))

@@ -12,6 +12,7 @@ from cluster.catalogue.machine import COORDINATOR_TOPIC, Catalogue
 from node.broker.overview.results import Traffic
 from node.coordinator.group_coordinator import CoordinatorState
 from node.delivery.lease_owners import is_connection
+from node.partition.actor import Partition
 from node.partition.delivery_report import (
     DeliveryReport,
     age_ms,
@@ -47,7 +48,9 @@ class PartitionReport(NamedTuple):
     under_replicated: bool
     disk_full: bool
     shared: dict[str, DeliveryReport]
+    """By name, the subscriptions that consume like a queue. A queue has one, QUEUE_SUBSCRIPTION."""
     redis: dict[bytes, DeliveryReport]
+    """The Redis consumer groups, by name."""
     ages_ms: dict[int, int]
     """The age of the record at each requested offset."""
     limits: Sequence[str] = ()
@@ -58,10 +61,10 @@ class PartitionReport(NamedTuple):
     archived_bytes: int = 0
 
 
+# How many fields the nodes of older releases know. They refuse a report with more.
 LEVEL_6_GROUP_FIELDS = GroupReport._fields.index("committed_ms")
 LEVEL_7_FIELDS = PartitionReport._fields.index("archived_bytes")
 LEVEL_6_FIELDS = PartitionReport._fields.index("limits")
-"""Older nodes refuse a report with more fields."""
 
 
 class LeaderReports:
@@ -74,11 +77,14 @@ class LeaderReports:
 
     async def groups(self) -> dict[int, list[GroupReport]]:
         """Report the consumer groups of each coordinator partition, by Raft group."""
-        topic, reports = self._catalogue.topic(COORDINATOR_TOPIC), {}
-        for group in topic.groups if topic is not None else ():
+        topic = self._catalogue.topic(COORDINATOR_TOPIC)
+        if topic is None:
+            return {}
+        reports = {}
+        for group in topic.groups:
             coordinator = self._replicas.coordinator(group)
             if coordinator is not None and coordinator.group is not None and self._leads(coordinator.group):
-                reports[group] = [each async for each in self._report_groups(coordinator.state)]
+                reports[group] = [report async for report in self._report_groups(coordinator.state)]
         return reports
 
     async def readers(self, topic_id: int) -> list[str]:
@@ -86,8 +92,13 @@ class LeaderReports:
 
         Native groups are left out: released clients expect them among the subscriptions only after a commit.
         """
-        groups = (each for found in (await self.groups()).values() for each in found if each.protocol == "kafka")
-        return [each.name for each in groups if each.members and topic_id in each.offsets]
+        names = []
+        by_coordinator = await self.groups()
+        for reports in by_coordinator.values():
+            for report in reports:
+                if report.protocol == "kafka" and report.members and topic_id in report.offsets:
+                    names.append(report.name)
+        return names
 
     async def partitions(self, offsets: Mapping[int, Iterable[int]]) -> dict[int, PartitionReport]:
         """Report partitions by Raft group, with the ages of the records at `offsets`."""
@@ -96,42 +107,53 @@ class LeaderReports:
         async for partition in paced(self._clock, self._replicas.all_partitions()):
             if partition.failure is not None or not self._leads(partition.group):
                 continue
-            state, group, now_ns = partition.state, partition.group, self._clock.monotonic_ns()
+            state = partition.state
+            group = partition.group
+            now_ns = self._clock.monotonic_ns()
             now_ms = partition.log_time_ms(now_ns)
             try:
                 redis = await report_redis_groups(partition, now_ms) if state.stream_groups.groups else {}
             except PlaitError:  # the log cannot be read, so the partition counts as unavailable
                 continue
+            acked = {name: subscription.history.acked_records for name, subscription in state.shared.items()}
             reports[group.group] = PartitionReport(
-                state.start_offset,
-                state.next_offset,
-                state.backlog_records(),
-                state.backlog_bytes(),
-                group.lagging(now_ns) > 0,
-                is_disk_full(partition),
-                {name: report_delivery(partition, name, now_ms) for name in state.shared},
-                redis,
-                {offset: age_ms(partition, offset, now_ms) for offset in offsets.get(group.group, ())},
-                partition.limits.codes(),
-                Traffic(
-                    self._node_id,
-                    partition.dispatcher.active_consumer(QUEUE_SUBSCRIPTION) if partition.policy.single else None,
-                    group.term,
-                    partition.dispatcher.delivered_records,
-                    partition.dispatcher.redelivered_records,
-                    sum([each.history.acked_records for each in state.shared.values()]),
-                    sum(map(is_connection, partition.dispatcher.ids())) if partition.number == 0 else 0,
-                ),
-                {name: each.history.acked_records for name, each in state.shared.items()},
-                state.archived_bytes(),
+                start=state.start_offset,
+                end=state.next_offset,
+                records=state.backlog_records(),
+                size_bytes=state.backlog_bytes(),
+                under_replicated=group.lagging(now_ns) > 0,
+                disk_full=is_disk_full(partition),
+                shared={name: report_delivery(partition, name, now_ms) for name in state.shared},
+                redis=redis,
+                ages_ms={offset: age_ms(partition, offset, now_ms) for offset in offsets.get(group.group, ())},
+                limits=partition.limits.codes(),
+                traffic=self._traffic(partition, group.term, acked=sum(acked.values())),
+                acked=acked,
+                archived_bytes=state.archived_bytes(),
             )
         return reports
+
+    def _traffic(self, partition: Partition, term: int, acked: int) -> Traffic:
+        dispatcher = partition.dispatcher
+        active_consumer = dispatcher.active_consumer(QUEUE_SUBSCRIPTION) if partition.policy.single else None
+        attached = 0
+        if partition.number == 0:  # a consumer attaches to every partition, so only the first counts them
+            attached = sum(1 for consumer_id in dispatcher.ids() if is_connection(consumer_id))
+        return Traffic(
+            leader=self._node_id,
+            active_consumer=active_consumer,
+            term=term,
+            delivered=dispatcher.delivered_records,
+            redelivered=dispatcher.redelivered_records,
+            acked=acked,
+            attached=attached,
+        )
 
     def is_up(self, node: int) -> bool:
         return node == self._node_id or self._peers.is_up(node)
 
     def _leads(self, group: Group) -> bool:
-        """An idle leader may not have stepped down yet after losing its quorum."""
+        """Return whether this node leads a group with a quorum. An idle leader is slow to notice losing that."""
         return group.ready and group.has_quorum(self.is_up)
 
     async def _report_groups(self, state: CoordinatorState) -> AsyncIterator[GroupReport]:
@@ -140,14 +162,16 @@ class LeaderReports:
             stored = state.positions
             offsets = {topic_id: dict(stored.positions(name, topic_id)) for topic_id in stored.topic_ids(name)}
             committed_ms = stored.committed_ms(name)
-            if (assigned := state.groups.group(name)) is not None:
+            assigned = state.groups.group(name)  # a native or KIP-848 group, whose partitions the broker assigns
+            classic = state.classic.group(name)
+            if assigned is not None:
                 is_kafka = any(member.kafka for member in assigned.members.values())
                 offsets = {topic_id: {} for topic_id in assigned.partitions} | offsets
                 protocol = "kafka" if is_kafka else "native"
                 yield GroupReport(name, protocol, assigned.state, len(assigned.members), offsets, committed_ms)
-            elif (classic := state.classic.group(name)) is not None and classic.members:
-                topics = filter(None, map(self._catalogue.topic, classic.topics))
-                offsets = {topic.topic_id: {} for topic in topics} | offsets
+            elif classic is not None and classic.members:
+                topics = [self._catalogue.topic(topic_name) for topic_name in classic.topics]
+                offsets = {topic.topic_id: {} for topic in topics if topic is not None} | offsets
                 yield GroupReport(name, "kafka", classic.state, len(classic.members), offsets, committed_ms)
             elif offsets:
                 protocol = "kafka" if stored.is_kafka_group(name) else "native"

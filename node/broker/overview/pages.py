@@ -36,23 +36,36 @@ class Page(Struct, frozen=True):
 
 def page_of(overview: Overview, kind: str, offset: int) -> Page:
     """Return the rows of one kind, or with "" of all kinds, from `offset` on."""
-    selected = (each for each in _entries(overview) if kind in ("", each[0]))
-    found = list(islice(selected, offset, offset + PAGE_ROWS + 1))
-    return Page(overview.time_ms, [_row(*each) for each in found[:PAGE_ROWS]], len(found) > PAGE_ROWS)
+    selected = ((row_kind, item, topic) for row_kind, item, topic in _entries(overview) if kind in ("", row_kind))
+    entries = list(islice(selected, offset, offset + PAGE_ROWS + 1))  # one extra shows whether more follow
+    rows = [_row(row_kind, item, topic) for row_kind, item, topic in entries[:PAGE_ROWS]]
+    return Page(overview.time_ms, rows, more=len(entries) > PAGE_ROWS)
 
 
 def _entries(overview: Overview) -> Iterator[tuple[str, Destination | Subscription | Group, str | None]]:
-    for each in overview.destinations:
-        yield each.kind, each, None
-        for subscription in each.subscriptions:
-            yield stable_kind(subscription.kind), subscription, each.name
+    """Yield (kind, item, a subscription's topic) for every row."""
+    for destination in overview.destinations:
+        yield destination.kind, destination, None
+        for subscription in destination.subscriptions:
+            yield stable_kind(subscription.kind), subscription, destination.name
     for group in overview.groups:
         yield "group", group, None
 
 
-def _row(kind: str, found: Destination | Subscription | Group, topic: str | None) -> Row:
-    if isinstance(found, Group):
-        return Row(kind, found.name, None, None, None, found.lag, None, found.members, None, found.stuck)
-    published = found.published if isinstance(found, Destination) else None
-    figures = found.acked, found.backlog, found.leased, found.consumers, found.oldest_age_ms
-    return Row(kind, found.name, topic, published, *figures, found.stuck)
+def _row(kind: str, item: Destination | Subscription | Group, topic: str | None) -> Row:
+    if isinstance(item, Group):
+        return Row(
+            kind,
+            item.name,
+            topic=None,
+            published=None,
+            acked=None,
+            backlog=item.lag,
+            leased=None,
+            consumers=item.members,
+            oldest_age_ms=None,
+            stuck=item.stuck,
+        )
+    published = item.published if isinstance(item, Destination) else None
+    figures = item.acked, item.backlog, item.leased, item.consumers, item.oldest_age_ms
+    return Row(kind, item.name, topic, published, *figures, item.stuck)

@@ -1,4 +1,8 @@
-"""The results of `Broker.overview`. A figure is None if any part of it is unknown."""
+"""The results of `Broker.overview`. A figure is None if any part of it is unknown.
+
+A record is *leased* while a consumer holds it unacknowledged. A *shared* subscription consumes a topic like a
+queue. A `Stuck` is a reason why messages are not moving.
+"""
 
 from __future__ import annotations
 
@@ -152,14 +156,20 @@ class ConnectionDetails(Struct, frozen=True):
 
 def total(figures: Iterable[int | None]) -> int | None:
     """Return the sum, or None if any figure is unknown."""
-    found = list(figures)
-    return None if None in found else sum(filter(None, found))
+    result = 0
+    for figure in figures:
+        if figure is None:
+            return None
+        result += figure
+    return result
 
 
 def largest(figures: Iterable[int | None]) -> int | None:
     """Return the maximum (0 if there are no figures), or None if any figure is unknown."""
-    found = list(figures)
-    return None if None in found else max(filter(None, found), default=0)
+    values = list(figures)
+    if None in values:
+        return None
+    return max(filter(None, values), default=0)
 
 
 def stable_kind(kind: str) -> str:

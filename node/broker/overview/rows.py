@@ -1,4 +1,10 @@
-"""Combines the reports of a queue's or topic's partitions into one row of the overview."""
+"""Combines the reports of a queue's or topic's partitions into one row of the overview.
+
+A *destination* is a queue or topic. A topic has three kinds of subscriptions: *shared* ones, which consume it like
+a queue; consumer groups and other committed offsets; and Redis groups. A queue has exactly one shared
+subscription. A *code* names a reason why messages are stuck (`stuck.py`). A figure is None if any part of it is
+unknown.
+"""
 
 from __future__ import annotations
 
@@ -28,90 +34,142 @@ def build_destination(
     purpose: str,
     acks: AckTotals,
 ) -> Destination:
-    """`outages` are the codes of the partitions without a report, and `shared` names the shared subscriptions.
+    """Build the row of a queue or topic, with its subscriptions.
 
-    `purpose` is the queue's code from `DeadLetterQueues`, if it has one.
+    `outages` has the codes of the partitions without a report, and `shared` the names of the shared subscriptions.
+    `groups_complete` says whether every coordinator has reported its groups. `purpose` is the code of a
+    dead-letter or delay queue, or "".
     """
-    present = [each for each in reports if each is not None]
-    paused = is_paused(topic)
-    codes = [*outages, *["disk_full"] * any(each.disk_full for each in present), *["paused"] * paused]
-    codes += [code for each in present for code in each.limits] + restore_codes(topic)
+    present = [report for report in reports if report is not None]
+    codes = _destination_codes(topic, present, outages)
     is_queue = topic.kind == "queue"
-    reported = [(n, topic.groups[n], each) for n, each in enumerate(reports) if each is not None]
-    rows = []
-    for name in [QUEUE_SUBSCRIPTION] if is_queue else sorted(shared):
-        acked = [
-            acks.advance((raft_group, "shared", name), each.acked[name], term=each.traffic.term)
-            for _, raft_group, each in reported
-            if each.traffic and name in each.acked
-        ]
-        found = [each and each.shared.get(name) for each in reports]
-        rows.append(_subscription(name, "shared", reports, found, codes, acked))
+    shared_names = [QUEUE_SUBSCRIPTION] if is_queue else sorted(shared)
+    rows = [_shared_subscription(topic, name, reports, codes, acks) for name in shared_names]
     for group in groups:
-        committed = group.offsets[topic.topic_id]
-        lags = [each and _lag(each, committed.get(n, 0), group.members) for n, each in enumerate(reports)]
-        kind = "group" if group.members else "stream"
-        read = {n: min(max(committed.get(n, 0), 0), each.end) for n, _, each in reported}  # any may be committed
-        acked = [acks.advance((raft, "stream", group.name), read[n], floor=r.start) for n, raft, r in reported]
-        reasons = codes + _unattended(group, lags, time_ms)
-        rows.append(_subscription(group.name, kind, reports, lags, reasons, acked))
-    for key, report in sorted(present[0].redis.items()) if present else ():
-        rows.append(_subscription(key.decode(errors="backslashreplace"), "redis", present[:1], [report], codes))
+        rows.append(_group_subscription(topic, group, reports, codes, acks, time_ms))
+    if present:
+        stream = present[0]  # a Redis stream has only one partition
+        for name, delivery in sorted(stream.redis.items()):
+            rows.append(
+                _subscription(name.decode(errors="backslashreplace"), "redis", [stream], [delivery], codes)
+            )
+
     available = len(present) == len(reports)
-    # Stands for the figures of subscriptions that may exist but were not reported.
-    missing: list[int | None] = [] if available and (is_queue or groups_complete) else [None]
+    has_all_rows = available and (is_queue or groups_complete)
     return Destination(
         name=topic.name,
         kind=topic.kind,
         partitions=len(reports),
         replicas=replicas,
-        records=sum([each.records for each in present]) if available else None,
-        backlog=largest([each.backlog for each in rows] + missing),
-        size_bytes=sum([each.size_bytes for each in present]) if available else None,
-        leased=total([each.leased for each in rows]) if available else None,
-        delayed=largest([each.delayed for each in rows]) if available else None,
-        consumers=total([each.consumers for each in rows] + missing),
-        published=sum([each.end for each in present]) if available else None,
-        consumed=total([each.consumed for each in rows] + missing),
-        oldest_age_ms=largest([each.oldest_age_ms for each in rows] + missing),
-        dead_letters=total([each.dead_letters for each in rows]) if available else None,
-        paused=paused,
+        records=sum([report.records for report in present]) if available else None,
+        backlog=largest([row.backlog for row in rows]) if has_all_rows else None,
+        size_bytes=sum([report.size_bytes for report in present]) if available else None,
+        leased=total([row.leased for row in rows]) if available else None,
+        delayed=largest([row.delayed for row in rows]) if available else None,
+        consumers=total([row.consumers for row in rows]) if has_all_rows else None,
+        published=sum([report.end for report in present]) if available else None,
+        consumed=total([row.consumed for row in rows]) if has_all_rows else None,
+        oldest_age_ms=largest([row.oldest_age_ms for row in rows]) if has_all_rows else None,
+        dead_letters=total([row.dead_letters for row in rows]) if available else None,
+        paused=is_paused(topic),
         unavailable_partitions=len(reports) - len(present),
-        under_replicated_partitions=sum([each.under_replicated for each in present]),
+        under_replicated_partitions=len([report for report in present if report.under_replicated]),
         stuck=with_purpose(rows[0].stuck, purpose, rows[0].acked) if is_queue else explain(codes),
         subscriptions=[] if is_queue else rows,
-        archived_bytes=sum([each.archived_bytes for each in present]),
+        archived_bytes=sum([report.archived_bytes for report in present]),
         is_dead_letter_queue=purpose == DEAD_LETTERS,
-        acked=total([each.acked for each in rows] + missing),
+        acked=total([row.acked for row in rows]) if has_all_rows else None,
     )
 
 
 def sum_traffic(reports: Reports) -> Traffic | None:
-    found = [each.traffic for each in reports if each is not None and each.traffic is not None]
-    if len(found) < len(reports):
+    """Add up the partitions' delivery counts, or return None if one has not reported them."""
+    partitions = [report.traffic for report in reports if report is not None and report.traffic is not None]
+    if len(partitions) < len(reports):
         return None
-    counts = map(sum, zip(*[each[2:] for each in found], strict=True))
-    return Traffic(found[0].leader, found[0].active_consumer, *counts)
+    if len(partitions) == 1:
+        return partitions[0]
+    return Traffic(
+        leader=partitions[0].leader,
+        active_consumer=partitions[0].active_consumer,
+        term=sum([traffic.term for traffic in partitions]),  # so it changes with any partition's leader
+        delivered=sum([traffic.delivered for traffic in partitions]),
+        redelivered=sum([traffic.redelivered for traffic in partitions]),
+        acked=sum([traffic.acked for traffic in partitions]),
+        attached=sum([traffic.attached for traffic in partitions]),
+    )
 
 
 def group_offsets(topic: Topic, reports: Reports, group: GroupReport) -> list[GroupOffset]:
     committed = group.offsets[topic.topic_id]
-    return [
-        GroupOffset(topic.name, n, committed.get(n), each.end, _lag(each, committed.get(n, 0), 0).backlog)
-        if each is not None
-        else GroupOffset(topic.name, n, committed.get(n), None, None)
-        for n, each in enumerate(reports)
-    ]
+    offsets = []
+    for partition, report in enumerate(reports):
+        end = None
+        lag = None
+        if report is not None:
+            end = report.end
+            lag = _lag(report, committed.get(partition, 0), members=0).backlog
+        offsets.append(GroupOffset(topic.name, partition, committed.get(partition), end, lag))
+    return offsets
+
+
+def _destination_codes(topic: Topic, reports: list[PartitionReport], outages: Iterable[str]) -> list[str]:
+    """Return the codes that apply to a whole queue or topic, and so to each of its subscriptions."""
+    codes = list(outages)
+    if any(report.disk_full for report in reports):
+        codes.append("disk_full")
+    if is_paused(topic):
+        codes.append("paused")
+    for report in reports:
+        codes += report.limits
+    return codes + restore_codes(topic)
+
+
+def _shared_subscription(
+    topic: Topic, name: str, reports: Reports, codes: list[str], acks: AckTotals
+) -> Subscription:
+    acked = []
+    for partition, report in enumerate(reports):
+        if report is not None and report.traffic and name in report.acked:
+            key = (topic.groups[partition], "shared", name)
+            acked.append(acks.advance(key, report.acked[name], term=report.traffic.term))
+    deliveries = [None if report is None else report.shared.get(name) for report in reports]
+    return _subscription(name, "shared", reports, deliveries, codes, acked)
+
+
+def _group_subscription(
+    topic: Topic, group: GroupReport, reports: Reports, codes: list[str], acks: AckTotals, time_ms: int
+) -> Subscription:
+    """Build the row of a consumer group. Records count as acknowledged when its committed offset passes them."""
+    committed = group.offsets[topic.topic_id]
+    lags: list[DeliveryReport | None] = []
+    acked = []
+    for partition, report in enumerate(reports):
+        if report is None:
+            lags.append(None)
+            continue
+        offset = committed.get(partition, 0)
+        lags.append(_lag(report, offset, group.members))
+        read_up_to = min(max(offset, 0), report.end)  # a client can commit an offset outside the partition
+        key = (topic.groups[partition], "stream", group.name)
+        acked.append(acks.advance(key, read_up_to, floor=report.start))
+    kind = "group" if group.members else "stream"
+    return _subscription(group.name, kind, reports, lags, codes + _unattended(group, lags, time_ms), acked)
 
 
 def _lag(partition: PartitionReport, offset: int, members: int) -> DeliveryReport:
+    """Describe a group's lag in one partition in the same form as a shared subscription's backlog."""
     lag = max(0, partition.end - max(offset, partition.start))
-    return DeliveryReport(lag, 0, 0, members, partition.ages_ms.get(offset, 0), [])
+    age_ms = partition.ages_ms.get(offset, 0)
+    return DeliveryReport(backlog=lag, leased=0, delayed=0, consumers=members, oldest_age_ms=age_ms, stuck=[])
 
 
 def _unattended(group: GroupReport, lags: Sequence[DeliveryReport | None], time_ms: int) -> list[str]:
-    """Return the codes for lag that nobody works on. Only its commits show a reader that joins no group."""
-    ages_ms = [each.oldest_age_ms or 0 for each in lags if each is not None and each.backlog]
+    """Return the codes for a group whose lag no consumer seems to work on.
+
+    A reader need not join the group, so a recent commit counts as activity even without members.
+    """
+    ages_ms = [lag.oldest_age_ms or 0 for lag in lags if lag is not None and lag.backlog]
     if not ages_ms:
         return []
     idle_ms = min(time_ms - group.committed_ms, max(ages_ms))
@@ -128,27 +186,44 @@ def _subscription(
     codes: list[str],
     acked: Sequence[int] = (),
 ) -> Subscription:
-    """Redis groups and nodes below feature level 7 have no `acked` totals, so `consumed` stands in."""
-    present = [each for each in reports if each is not None]
-    consumers = max([each.consumers for each in present], default=0)  # a consumer attaches to every partition
-    stuck = explain([*codes, *(code for each in present for code in each.stuck)], consumers)
-    backlogs = [each.backlog if each is not None else None for each in reports]
+    """Combine one subscription's `reports` and `acked` totals, which are by partition.
+
+    Redis groups and older nodes have no such totals, so all records that have left the backlog count instead.
+    """
+    present = [report for report in reports if report is not None]
+    consumers = max([report.consumers for report in present], default=0)  # a consumer attaches to every partition
+    own_codes = [code for report in present for code in report.stuck]
+    stuck = explain(codes + own_codes, consumers)
+    backlogs = [report.backlog if report is not None else None for report in reports]
     if len(present) < len(reports):
-        return Subscription(name, kind, None, None, None, None, None, None, backlogs, False, stuck, None)
-    backlog = sum([each.backlog for each in present])
-    consumed = sum([each.end for each in partitions if each is not None]) - backlog
+        return Subscription(
+            name=name,
+            kind=kind,
+            backlog=None,
+            leased=None,
+            delayed=None,
+            consumers=None,
+            consumed=None,
+            oldest_age_ms=None,
+            partition_backlogs=backlogs,
+            complete=False,
+            stuck=stuck,
+            dead_letters=None,
+        )
+    backlog = sum([report.backlog for report in present])
+    consumed = sum([partition.end for partition in partitions if partition is not None]) - backlog
     return Subscription(
         name=name,
         kind=kind,
         backlog=backlog,
-        leased=sum([each.leased for each in present]),
-        delayed=sum([each.delayed for each in present]),
+        leased=sum([report.leased for report in present]),
+        delayed=sum([report.delayed for report in present]),
         consumers=consumers,
         consumed=consumed,
-        oldest_age_ms=largest([each.oldest_age_ms for each in present]),
+        oldest_age_ms=largest([report.oldest_age_ms for report in present]),
         partition_backlogs=backlogs,
         complete=True,
         stuck=stuck,
-        dead_letters=sum([each.dead_letters for each in present]),
+        dead_letters=sum([report.dead_letters for report in present]),
         acked=sum(acked) if len(acked) == len(reports) else consumed,
     )

@@ -1,4 +1,8 @@
-"""The reasons why a queue, topic or subscription is stuck, in the words that `describe` and the console show."""
+"""The reasons why a queue, topic or subscription is stuck, in the words that `describe` and the console show.
+
+Partitions report short *codes*, such as "disk_full". A space and a cause may follow a code. `explain` merges them,
+drops those that others make irrelevant, and looks up their texts in `_REASONS`, which has the most serious first.
+"""
 
 from __future__ import annotations
 
@@ -49,7 +53,7 @@ _STALLED = f"{STALLED_MS // 1000} s"
 _STALLS = frozenset({"prefetch_full", "blocked_group", "unacknowledged", "redelivering", "open_transaction"})
 """The reasons that do not apply while any partition makes progress."""
 _LIMITS = {"limit_reached": ":", "backpressure": ":", "quota": ";"}
-"""The codes that are shown once for each limit, with what ends the limit's name in the cause."""
+"""The codes that are shown once per limit. Their cause begins with the limit's name, up to this character."""
 _REASONS = (
     Stuck(
         "no_quorum",
@@ -185,34 +189,52 @@ _REASONS = (
 
 
 def explain(codes: Iterable[str], consumers: int = 0) -> list[Stuck]:
-    """Combine the codes of several partitions, most serious first. `consumers` is nonzero if any has one."""
-    causes: dict[str, dict[str, str]] = {}  # by code; one for each limit
-    for code, _, cause in (each.partition(" ") for each in codes):
-        causes.setdefault(code, {})[cause.partition(_LIMITS[code])[0] if code in _LIMITS else ""] = cause
+    """Turn the codes of several partitions into reasons. `consumers` is nonzero if any partition has one."""
+    causes: dict[str, dict[str, str]] = {}  # by code, and then by the limit's name or ""
+    for text in codes:
+        code, _, cause = text.partition(" ")
+        limit = ""
+        if code in _LIMITS:
+            limit, _, _ = cause.partition(_LIMITS[code])
+        causes.setdefault(code, {})[limit] = cause
     if not causes:
         return []
-    found = set(causes)
-    if consumers:  # a pull consumer need not visit every partition
-        found.discard("no_consumers")
-    if PROGRESS in found:
-        found -= _STALLS
-    if "paused" in found:
-        found -= {"prefetch_full", "rate_limited", "redelivering"}
-    if found & {"prefetch_full", "blocked_group"}:
-        found.discard("unacknowledged")
-    reasons = [
-        replace(each, message=f"{each.message} Cause: {cause}") if cause else each
-        for each in _REASONS
-        if each.code in found
-        for cause in causes[each.code].values()
-    ]
-    if UNREAD in found:
-        reasons = [_UNREAD if each.code == _UNREAD.code else each for each in reasons]
-    if OF_SUBSCRIPTION in found:
-        reasons = [replace(each, advice=_RESUME) if each.code == "paused" else each for each in reasons]
-    if NO_MAJORITY in found:
-        return [replace(each, advice=_RECOVER) if each.code == "no_quorum" else each for each in reasons]
+
+    relevant = _relevant_codes(causes, consumers)
+    reasons = []
+    for reason in _REASONS:
+        if reason.code in relevant:
+            for cause in causes[reason.code].values():
+                reasons.append(replace(reason, message=f"{reason.message} Cause: {cause}") if cause else reason)
+    if UNREAD in relevant:
+        reasons = _in_place_of_no_consumers(reasons, _UNREAD)
+    if OF_SUBSCRIPTION in relevant:  # it is a subscription that is paused, and not a queue
+        reasons = _with_advice(reasons, "paused", _RESUME)
+    if NO_MAJORITY in relevant:
+        reasons = _with_advice(reasons, "no_quorum", _RECOVER)
     return reasons
+
+
+def _relevant_codes(codes: Iterable[str], consumers: int) -> set[str]:
+    """Drop the codes that another partition disproves, or that only follow from another code."""
+    relevant = set(codes)
+    if consumers:  # a pull consumer need not visit every partition
+        relevant.discard("no_consumers")
+    if PROGRESS in relevant:
+        relevant -= _STALLS
+    if "paused" in relevant:
+        relevant -= {"prefetch_full", "rate_limited", "redelivering"}
+    if "prefetch_full" in relevant or "blocked_group" in relevant:
+        relevant.discard("unacknowledged")
+    return relevant
+
+
+def _with_advice(reasons: list[Stuck], code: str, advice: str) -> list[Stuck]:
+    return [replace(reason, advice=advice) if reason.code == code else reason for reason in reasons]
+
+
+def _in_place_of_no_consumers(reasons: list[Stuck], replacement: Stuck) -> list[Stuck]:
+    return [replacement if reason.code == "no_consumers" else reason for reason in reasons]
 
 
 def with_purpose(reasons: list[Stuck], purpose: str, acked: int | None) -> list[Stuck]:
@@ -220,9 +242,9 @@ def with_purpose(reasons: list[Stuck], purpose: str, acked: int | None) -> list[
     if not purpose:
         return reasons
     if purpose == MAY_DELAY and acked:  # a work queue that has lost its consumers
-        return [replace(each, advice=_UNLESS_DELAY) if each.code == "no_consumers" else each for each in reasons]
+        return _with_advice(reasons, "no_consumers", _UNLESS_DELAY)
     reason = _DELAY_QUEUE if purpose == MAY_DELAY else explain([purpose])[0]
-    return [reason if each.code == "no_consumers" else each for each in reasons]
+    return _in_place_of_no_consumers(reasons, reason)
 
 
 def is_paused(topic: Topic) -> bool:
@@ -230,14 +252,18 @@ def is_paused(topic: Topic) -> bool:
 
 
 def restore_codes(topic: Topic) -> list[str]:
-    return [] if topic.restore is None else ["restoring" if topic.is_loading else "expiry_paused"]
+    if topic.restore is None:
+        return []
+    return ["restoring"] if topic.is_loading else ["expiry_paused"]
 
 
 def explain_stats(
     topic: Topic, partitions: Sequence[PartitionStats], shared: str | None, more_codes: Sequence[str] = ()
 ) -> list[Stuck]:
-    """Explain a queue or shared subscription from its leaders' statistics, or with None the topic itself."""
-    codes = [*["paused"] * is_paused(topic), *more_codes, *restore_codes(topic)]
+    """Return the reasons that the leaders' statistics show for the subscription `shared`, or for the topic."""
+    codes = ["paused"] if is_paused(topic) else []
+    codes += more_codes
+    codes += restore_codes(topic)
     for stats in partitions:
         if stats.partition["failure"]:
             codes.append("no_quorum" if stats.is_unavailable else "no_leader")
@@ -246,4 +272,5 @@ def explain_stats(
         codes += stats.partition.get("limits", ())
         if shared is not None:
             codes += stats.stuck.get(shared, ())
-    return explain(codes, sum(shared in stats.attended for stats in partitions))
+    with_consumers = [stats for stats in partitions if shared in stats.attended]
+    return explain(codes, consumers=len(with_consumers))
