@@ -1,4 +1,10 @@
-"""The broker facade and the types in its interface. Gateways import them from here."""
+"""The broker facade and the types in its interface. Gateways import them from here.
+
+A gateway (Kafka, AMQP, Redis and so on) logs a client in through `auth`, and opens a `BrokerSession` for it
+(`access`). The session resolves names, checks rights and applies quotas. It then calls a service of the `Broker`
+(`facade`), which changes the cluster's metadata, or sends a request to a partition's leader. Begin with
+`access/session.py` and `facade.py`.
+"""
 
 from cluster.auth.principal import ANONYMOUS
 from cluster.model.redis_key_commands import ChangeKeys

@@ -22,7 +22,8 @@ REFUSALS_LOGGED = 10
 """Maximum refusals of one kind that a node logs in REFUSALS_WINDOW_S. The next entry counts the others."""
 REFUSALS_WINDOW_S = 10
 KINDS_MAX = 10_000
-REQUESTS_KEPT, REFUSALS_KEPT = 1_000, 200
+REQUESTS_KEPT = 1_000
+REFUSALS_KEPT = 200
 """Entries in memory, for the console. They are kept apart, so that refusals cannot displace changes."""
 TEXT_CHARACTERS_MAX = 300
 RUNNING = "running"
@@ -64,13 +65,14 @@ class AuditedRequest:
             self.end(error)
 
     def follow(self, promise: Promise[T]) -> Promise[T]:
+        """Log the outcome when `promise` completes, instead of at the end of the `with` block."""
         self._is_following = True
         if self._entry is not None:
             promise.then(lambda done: self.end(done.error))
         return promise
 
     def end(self, error: BaseException | None = None) -> None:
-        """Only an error's code is logged, because its text may repeat a pasted secret."""
+        """Log the outcome. Only an error's code is logged, because its text may repeat a pasted secret."""
         if self._entry is None:
             return
         if error is None:
@@ -85,7 +87,7 @@ class AuditedRequest:
             user=who.user,
             source=who.source,
             protocol=who.protocol,
-            **_holder(who),
+            **_token_fields(who),
             action=self._entry.action,
             target=self._entry.target,
             request=self._number,
@@ -107,8 +109,8 @@ class AuditLog:
     def request(self, who: Principal, action: str, target: object = "", **fields: object) -> AuditedRequest:
         """Record a request that is allowed and about to run.
 
-        With `routine=True`, it is a program's ordinary work: only a user's are logged, at a limited rate, and
-        without an outcome.
+        `routine=True` marks an application's ordinary work, such as declaring a temporary queue. That is logged
+        only for a logged-in user, at a limited rate and without an outcome.
         """
         if fields.pop("routine", False):
             if who.user:
@@ -122,7 +124,7 @@ class AuditLog:
         return AuditedRequest(who, entry, number)
 
     def denied(self, who: Principal, reason: str, action: str = "request", target: str = "") -> None:
-        suppressed = self._count((who.user, who.subject))
+        suppressed = self._count_refusal((who.user, who.subject))
         if suppressed is not None:
             self._refusals.append(self._entry(who, action, target, reason, REFUSED))
             _logger.warning(
@@ -130,7 +132,7 @@ class AuditLog:
                 user=who.user,
                 source=who.source,
                 protocol=who.protocol,
-                **_holder(who),
+                **_token_fields(who),
                 action=action,
                 target=target[:TEXT_CHARACTERS_MAX],
                 reason=reason,
@@ -138,7 +140,7 @@ class AuditLog:
             )
 
     def refused_login(self, who: Principal, reason: str, **details: str) -> None:
-        suppressed = self._count((who, reason, *details.values()))
+        suppressed = self._count_refusal((who, reason, *details.values()))
         if suppressed is not None:
             self._refusals.append(self._entry(who, "log in", "", ": ".join((reason, *details.values())), REFUSED))
             _logger.warning(
@@ -146,7 +148,7 @@ class AuditLog:
                 user=who.user,
                 source=who.source,
                 protocol=who.protocol,
-                **_holder(who),
+                **_token_fields(who),
                 action="log in",
                 target="",
                 reason=reason,
@@ -171,13 +173,15 @@ class AuditLog:
             outcome=outcome,
         )
 
-    def _count(self, kind: object) -> int | None:
+    def _count_refusal(self, kind: object) -> int | None:
         """Return None if a refusal is not to be logged, and otherwise how many were left out before it."""
-        now_ns, suppressed = self._clock.monotonic_ns(), 0
+        now_ns = self._clock.monotonic_ns()
+        suppressed = 0
         until_ns, count = self._windows.get(kind, (0, 0))
         if now_ns >= until_ns:
             suppressed = max(0, count - REFUSALS_LOGGED)
-            until_ns, count = now_ns + REFUSALS_WINDOW_S * 1_000_000_000, 0
+            until_ns = now_ns + REFUSALS_WINDOW_S * 1_000_000_000
+            count = 0
         if len(self._windows) >= KINDS_MAX:
             self._windows.clear()
         self._windows[kind] = until_ns, count + 1
@@ -190,14 +194,14 @@ def _log_request(who: Principal, action: str, target: object, fields: dict[str, 
         user=who.user,
         source=who.source,
         protocol=who.protocol,
-        **_holder(who),
+        **_token_fields(who),
         action=action,
         target=target,
         **fields,
     )
 
 
-def _holder(who: Principal) -> dict[str, str]:
+def _token_fields(who: Principal) -> dict[str, str]:
     if not who.issuer:
         return {}
     return {"issuer": who.issuer, "subject": who.subject, "subject_name": who.subject_name}

@@ -84,10 +84,13 @@ class Broker:
         siblings: Siblings,
         limits_reached: LimitLog,
     ) -> None:
-        metadata = self._metadata = context.metadata
-        partitioner, visibility = Partitioner(metadata.node_id), metadata.visibility
+        metadata = context.metadata
+        self._metadata = metadata
+        partitioner = Partitioner(metadata.node_id)
+        visibility = metadata.visibility
         self.limits = context.limits
-        self.cluster_id, self.node_id = metadata.cluster_id, metadata.node_id
+        self.cluster_id = metadata.cluster_id
+        self.node_id = metadata.node_id
         self.incarnation = metadata.incarnation
         self.tasks = context.tasks
         self.pressure = forwarder.pressure
@@ -96,14 +99,15 @@ class Broker:
         )
         self.exclusives = exclusives
         self.replies = DirectReplies(context.peers, metadata.node_id)
-        self.topology, self.siblings = topology, siblings
+        self.topology = topology
+        self.siblings = siblings
         self.subscriptions = TopicSubscriptions(context)
         self.overview = ClusterOverview(context, self.access.audit)
         self.usage = QuotaUsage(context, self.overview, limits_reached)
         self.usage.reconcile()
         self.new_meter: Callable[..., object] | None = None
         """Replaces the `Meter` of new sessions, to inject faults."""
-        self.access.listeners[self.usage.reconcile] = None
+        self.access.listeners[self.usage.reconcile] = None  # an ordered set of callbacks
         self.quotas = QuotaAdmin(context, self.usage, visibility)
         self.admin = TopicAdmin(context, partitioner, self.subscriptions, visibility, self.overview, self.quotas)
         self.declared = DeclaredQueues(context, self.admin, exclusives)
@@ -152,7 +156,7 @@ class Broker:
         return self._metadata.has_archive
 
     def when_current(self, request: Callable[[], Promise[T]]) -> Promise[T]:
-        """Call `request` once the local catalogue is up to date."""
+        """Call `request` once this node's copy of the cluster's metadata is up to date."""
 
         async def run() -> T:
             await self._metadata.read_barrier()

@@ -1,4 +1,9 @@
-"""Runs the operations of plait/mirror_protocol/operations.py (`Broker.mirrors`)."""
+"""Runs the operations of plait/mirror_protocol/operations.py (`Broker.mirrors`).
+
+A *mirror* is a `plait mirror` process, which copies queues and topics from or to another broker. One *run* of it
+first *claims* each name in the cluster's metadata, and gets an epoch that fences earlier runs. A topic that it
+copies into is *locked* against other publishers until the mirror *finishes*.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +32,7 @@ from replication.runtime.promise import Promise, rejected
 T = TypeVar("T")
 
 CALLS_MAX = 256
-"""In flight to the partitions, for one claim or finish."""
+"""The most requests to partitions that one claim or finish has in flight."""
 FULL_QUEUE_WAIT_MS = 200
 
 
@@ -46,7 +51,7 @@ class MirrorOperations(BrokerService):
 
     @spawned("mirror")
     async def run(self, operation: Operation[Any]) -> bytes:
-        """Return the encoded result."""
+        """Run one operation, and return its result as MessagePack."""
         await self._metadata.read_barrier()
         check_features(LEVEL_9, self._catalogue.features)
         result: object = None
@@ -55,11 +60,11 @@ class MirrorOperations(BrokerService):
                 result = self._describe_site(user)
             case ops.ListLocal():
                 topics = paced(self._clock, list(self._catalogue.topics()))
-                result = [_local(each) async for each in topics if not each.internal]
+                result = [_local(topic) async for topic in topics if not topic.internal]
             case ops.ListMirrors(known_version):
                 result = self._list(known_version)
             case ops.Inspect(name):
-                result = await self._inspect(self._resolver.find(name, ""))
+                result = await self._inspect(self._resolver.find(name, kind=""))
             case ops.ClaimName(claim):
                 result = await self._claim(claim)
             case ops.Update(change):
@@ -105,13 +110,16 @@ class MirrorOperations(BrokerService):
         return await self._call_all([(group, DescribeMirrorRpc()) for group in topic.groups])
 
     async def _claim(self, claim: Claim) -> ops.Claimed:
-        topic = self._resolver.find(claim.name, "")
+        topic = self._resolver.find(claim.name, kind="")
         if topic.is_loading or self._catalogue.is_restoring:
             raise InUse(f"{claim.name} is being restored from a backup; wait for `plait restore`")
         self._catalogue.mirrors.check_route(claim)
         locks = topic.kind == "topic" and claim.route.direction == "from"
-        if locks and any(each.end != each.copied_end for each in await self._inspect(topic)):
-            raise ops.used_error(claim.name)  # before any partition of a live topic is locked
+        if locks:
+            # Refuse a topic that has records of its own, before any of its partitions is locked.
+            partitions = await self._inspect(topic)
+            if any(status.end != status.copied_end for status in partitions):
+                raise ops.used_error(claim.name)
         await self._submit(claim)
         epoch = self._catalogue.mirrors.check_run(claim.name, claim.run).epoch
         await self._visibility.wait()
@@ -121,10 +129,11 @@ class MirrorOperations(BrokerService):
         return ops.Claimed(epoch, await self._call_all([(group, request) for group in topic.groups]))
 
     async def _finish(self, epochs: dict[str, int]) -> None:
+        """Unlock the mirrored queues and topics for clients. `epochs` has each claim's epoch, by name."""
         await self._submit(Advance(epochs, "opening"))
         calls: list[tuple[int, Rpc[None]]] = []
         for name, epoch in epochs.items():
-            topic = self._resolver.find(name, "")
+            topic = self._resolver.find(name, kind="")
             if topic.kind == "topic":
                 calls += [(group, FinishMirrorRpc(epoch)) for group in topic.groups]
         await self._call_all(calls)
@@ -143,7 +152,7 @@ class MirrorOperations(BrokerService):
 
     def _call(self, name: str, partition: int, request: Rpc[None]) -> Promise[None]:
         try:
-            return self._rpc.call(self._resolver.raft_group(name, partition, ""), request)
+            return self._rpc.call(self._resolver.raft_group(name, partition, kind=""), request)
         except PlaitError as error:
             return rejected(error)
 

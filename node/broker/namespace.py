@@ -2,6 +2,9 @@
 
 In namespace "shop", the name "orders" has the key "shop.orders". A key belongs to the namespace before its first
 dot if that is registered, and otherwise to the default namespace. See docs/decisions/0012-namespaces.md.
+
+A client of the default namespace may use the name "shop.orders" too. If "shop" is registered, that name *collides*
+with its keys, and is stored with ESCAPE in front.
 """
 
 from __future__ import annotations
@@ -41,9 +44,11 @@ class Namespace:
         self.name = check_namespace(name)
         self.prefix = f"{name}." if name else ""
         self.escapes = not name and not qualified_names
+        """Whether the session is confined to the default namespace, so that its colliding names are escaped."""
         self._is_registered = is_registered
         self._limits = limits
         prefix = re.escape(self.prefix)
+        # Matches the prefix where a name begins in a message: at the start of a word, or after a quote.
         self._pattern = re.compile(rf"(?<![A-Za-z0-9._-]){prefix}(?=\S)|(?<='){prefix}")
 
     def qualify(self, name: str) -> str:
@@ -59,7 +64,10 @@ class Namespace:
 
     def has(self, key: str) -> bool:
         """Return whether the session has a name for a key."""
-        return not self.owner(key)[0] if self.escapes else key.startswith(self.prefix)
+        if self.escapes:
+            namespace, _ = self.owner(key)
+            return not namespace
+        return key.startswith(self.prefix)
 
     def owner(self, key: str) -> tuple[str, str]:
         """Return the namespace that a key belongs to, and its name there."""
@@ -71,7 +79,10 @@ class Namespace:
         return namespace, name
 
     def ambiguous_owner(self, name: str) -> str | None:
-        """Return this namespace if a name's key could also come from another, because neither is registered."""
+        """Return this namespace if the key of `name` does not show which namespace it is from, or else None.
+
+        While "shop" is not registered, the key "shop.orders" may be from "shop" or from the default namespace.
+        """
         key = self.qualify(name)
         is_clear = "." not in key or key.startswith("amq.") or collides(key, self._is_registered)
         return None if is_clear else self.name

@@ -43,9 +43,12 @@ class Publisher(BrokerService):
 
     def new_producer(self, user: str = "") -> Promise[tuple[int, int]]:
         """Allocate (producer id, epoch) for an idempotent producer. Ids are never reused."""
-        return self._spawn("producer", self._metadata.new_producer()).map(
-            lambda new: (bind_producer_id(new[0], user), new[1])
-        )
+
+        def bind_to_user(allocated: tuple[int, int]) -> tuple[int, int]:
+            producer_id, epoch = allocated
+            return bind_producer_id(producer_id, user), epoch
+
+        return self._spawn("producer", self._metadata.new_producer()).map(bind_to_user)
 
     def publish(
         self,
@@ -72,10 +75,10 @@ class Publisher(BrokerService):
     async def originals(self, name: str, dedup_ids: list[str]) -> Originals:
         """Find the first messages that were published with deduplication ids, within the queue's window."""
         check_features(LEVEL_6, self._catalogue.features)
-        found: Originals = {}
+        originals: Originals = {}
         for group in self._resolver.find(name).groups:
-            found |= await self._rpc.call(group, FindOriginalsRpc(dedup_ids)).wait()
-        return found
+            originals |= await self._rpc.call(group, FindOriginalsRpc(dedup_ids)).wait()
+        return originals
 
     def leader_elsewhere(self, name: str, partition: int) -> tuple[int, str]:
         """Return (node id, client address) of the partition's leader, or (0, "") if it is local or unknown."""
@@ -123,9 +126,11 @@ class Publisher(BrokerService):
         needs_keys = timestamps is not None and is_compacted(topic.settings)
         check = partial(check_batch, batch, header, limits, features, timestamps=timestamps, needs_keys=needs_keys)
         checked: Promise[Buffer] = self._validator.validate(client, len(batch), header.count, check)
-        if flow is not None and isinstance(full := checked.error, Overloaded):
-            checked = self._validator.validate(client, 0, header.count, check)  # its connection pauses instead
-            flow.on_wait(full, checked)
+        if flow is not None and isinstance(checked.error, Overloaded):
+            # The validator's queue is full. Pause the connection, and queue the batch anyway by giving no size.
+            overload = checked.error
+            checked = self._validator.validate(client, 0, header.count, check)
+            flow.on_wait(overload, checked)
         if checked.error is not None:
             return rejected(checked.error)
         if checked.done:
@@ -137,6 +142,7 @@ class Publisher(BrokerService):
     def _offer_later(
         checked: Promise[Buffer], offer: Callable[[Buffer], Promise[Published]], *, outlives_client: bool
     ) -> Promise[Published]:
+        """Call `offer` once a batch has been validated in the background, unless its client has given up."""
         promise: Promise[Published] = Promise()
 
         def on_validated(checked: Promise[Buffer]) -> None:
@@ -165,11 +171,13 @@ class Publisher(BrokerService):
         is_alone: bool,
         batch: Buffer,
     ) -> Promise[Published]:
+        """Choose the partition of a valid batch, and send it toward the leader."""
         try:
             number = self._partitioner.partition_of(topic, partition, header)
         except PlaitError as error:
             return rejected(error)
-        group, name = topic.groups[number], f"{topic.name}/{number}"
+        group = topic.groups[number]
+        name = f"{topic.name}/{number}"
         if flow is None:
             return self._merger.publish(group, name, batch, header, client, wait_ms, is_alone)
         return self._ordered.publish(flow, group, name, batch, header, client, wait_ms)
@@ -182,12 +190,18 @@ def publish_dead_letters(
 
     A queue name stands for its partition 0, so a retry is deduplicated even after a resize.
     """
-    name, partition, expected = (to, 0, None) if isinstance(to, str) else to
+    expected = None  # the Raft group that a redrive's target partition must still have
+    if isinstance(to, str):
+        name = to
+        partition = 0
+    else:
+        name, partition, expected = to
     try:
-        target = resolver.raft_group(name, partition, "")
+        target = resolver.raft_group(name, partition, kind="")
         if expected not in (None, target):
             raise NotFound(f"{name} was deleted and recreated; nothing was stored in the new one")
     except PlaitError as error:
         return rejected(error)
-    client, wait_ms = f"dead-letters/{group}", PUBLISH_WAIT_MS if expected is None else REDRIVE_WAIT_MS
+    client = f"dead-letters/{group}"
+    wait_ms = PUBLISH_WAIT_MS if expected is None else REDRIVE_WAIT_MS
     return forwarder.publish(target, f"{name}/{partition}", batch, read_header(batch), client, wait_ms)

@@ -1,4 +1,8 @@
-"""Resolves topic and queue names for all parts of the broker facade."""
+"""Resolves topic and queue names for all parts of the broker facade.
+
+This node's copy of the *catalogue* (the cluster's replicated metadata) may be behind, and a *read barrier* waits
+until it is current. A *pinned* name includes the topic's id, so it does not match a recreated topic.
+"""
 
 from __future__ import annotations
 
@@ -52,7 +56,8 @@ class NameResolver:
         count = len(topic.groups)
         if not 0 <= partition < count:
             # a reader with a pinned name may have learned of the partition from a node that is ahead of this one
-            error = NotFound if name == topic.name else TopicMissing
+            is_pinned = name != topic.name
+            error = TopicMissing if is_pinned else NotFound
             raise error(f"{topic.name} has the partitions 0 to {count - 1}, not {partition}; nothing was done")
         return topic.groups[partition]
 
@@ -60,10 +65,9 @@ class NameResolver:
         """Call `request`. If a name is unknown, bring the local catalogue up to date and call it once more."""
         promise = request()
         if isinstance(promise.error, (TopicMissing, SubscriptionMissing)):
-            caller: Promise[None] = Promise()
-            retried = spawn(
-                self._tasks, "broker/retry", self._retry(request, caller, getattr(promise.error, "key", ""))
-            )
+            caller: Promise[None] = Promise()  # never completes; it only tells the retry if the caller leaves
+            missing_key = getattr(promise.error, "key", "")
+            retried = spawn(self._tasks, "broker/retry", self._retry(request, caller, missing_key))
             retried.when_abandoned(caller.abandon)
             return retried
         return promise

@@ -2,6 +2,9 @@
 
 The native protocol sends each result as a map, so field names and field order are part of the wire format.
 A field that does not apply is UNSET, which is falsy and is omitted from the map.
+
+A *host* is a server, which runs one node per *shard*. A message is *leased* while a consumer holds it
+unacknowledged. A *redrive* moves messages out of a dead-letter queue.
 """
 
 from __future__ import annotations
@@ -84,7 +87,7 @@ class TopicInfo(Struct, frozen=True):
     unavailable: list[int] | UnsetType = UNSET
     """Partitions that keyless publishes should avoid."""
     time_ms: int | UnsetType = UNSET
-    """The node's time, from which a reader builds its pending starts in those partitions."""
+    """The node's time. A reader that starts at the end uses it in place of offsets in those partitions."""
     tenants: list[TenantInfo] | UnsetType = UNSET
 
 
@@ -157,14 +160,16 @@ class NodeStatus(Struct, frozen=True):
     stage: str | UnsetType = UNSET
     not_ready: list[str] | UnsetType = UNSET
     slow: dict[str, str] | UnsetType = UNSET
-    """While the host is set aside, the cause ("cpu", "disk" or "network") with an explanation."""
+    """While the cluster avoids the host as slow: the cause ("cpu", "disk" or "network") and an explanation."""
     limits_reached: dict[str, str] | UnsetType = UNSET
     """The latest refusal of each limit that belongs to no partition and was reached in the last minute."""
     uptime_s: int | UnsetType = UNSET
     hears: list[int] | UnsetType = UNSET
+    """The nodes that it can reach."""
     replicas: int | UnsetType = UNSET
     leads: int | UnsetType = UNSET
     fenced: int | UnsetType = UNSET
+    """The number of its replicas that have stopped after a failure."""
     under_replicated: int | UnsetType = UNSET
     lagging: list[ReplicaLag] | UnsetType = UNSET
     backlog_records: int | UnsetType = UNSET

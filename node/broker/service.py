@@ -57,22 +57,30 @@ class BrokerService:
     def _unavailable(self, topic: Topic, change: Mapping[str, Any] | None = None) -> list[int]:
         """Return the partitions that a request may leave out, because most of their voters are down or hung.
 
-        Never all of them, and none if `change` is a pause, whose caller relies on deliveries having stopped.
+        The result never has all partitions. It is empty if the settings in `change` pause the queue, because the
+        caller then relies on every partition having stopped its deliveries.
         """
-        return [] if change and change.get("paused") else self._metadata.outages.skippable(topic.groups)
+        if change and change.get("paused"):
+            return []
+        return self._metadata.outages.skippable(topic.groups)
 
     def _available_groups(self, topic: Topic, change: Mapping[str, Any] | None = None) -> list[int]:
         unavailable = set(self._unavailable(topic, change))
         return [group for number, group in enumerate(topic.groups) if number not in unavailable]
 
     async def _ask_available(self, topic: Topic, request: Rpc[T], needed: int = 0) -> dict[int, T]:
-        """Ask the first `needed` partitions, and those of the others that have a leader. One must answer."""
+        """Send a request to a topic's partitions, and return the answers by partition.
+
+        Unavailable partitions are left out. But the first `needed` must answer, and so must at least one.
+        """
         skipped = {number for number in self._unavailable(topic) if number >= needed}
         groups = paced(self._clock, enumerate(topic.groups))
-        calls = {at: self._rpc.call(group, request) async for at, group in groups if at not in skipped}
+        calls = {index: self._rpc.call(group, request) async for index, group in groups if index not in skipped}
         await all_of(calls.values()).wait()
-        answered = {at: call for at, call in calls.items() if at < needed or not is_transient(call.error)}
-        return {at: call.result() for at, call in (answered or calls).items()}
+        required = {index: call for index, call in calls.items() if index < needed or not is_transient(call.error)}
+        if not required:  # all have failed, so `result` raises the first error
+            required = calls
+        return {index: call.result() for index, call in required.items()}
 
     def _spawn(self, name: str, work: Awaitable[T]) -> Promise[T]:
         return spawn(self._tasks, f"broker/{name}", work)

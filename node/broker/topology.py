@@ -1,4 +1,8 @@
-"""Where partitions, coordinators and listeners are, from this node's own knowledge, which may be stale."""
+"""Where partitions, coordinators and listeners are, from this node's own knowledge, which may be stale.
+
+A `group` is the id of a Raft group, such as a partition's. A *listener* is a node's port for one protocol. The
+*catalogue* is the cluster's replicated metadata.
+"""
 
 from __future__ import annotations
 
@@ -72,7 +76,8 @@ class Topology(BrokerService):
         """Repeat an idempotent request while the catalogue elects a leader, unless this node lacks a majority."""
 
         def gives_up(error: PlaitError) -> bool:
-            return self._metadata.lacks_quorum() or (isinstance(error, NotLeader) and error.searched_ms > 0)
+            has_already_waited = isinstance(error, NotLeader) and error.searched_ms > 0
+            return self._metadata.lacks_quorum() or has_already_waited
 
         return await through_failover(self._clock, attempt, gives_up)
 
@@ -93,11 +98,11 @@ class Topology(BrokerService):
             placements = ReplicaPlans(self._catalogue, self._peers.is_up).requested_placement(assignment, nodes)
         places = [[node, int(votes)] for node, votes in placements]
         await self._metadata.submit(
-            RequestMove(group, assignment.epoch, places, [], self._clock.wall_ms(), len(nodes or ()))
+            RequestMove(group, assignment.epoch, places, [], self._clock.wall_ms(), replicas=len(nodes or ()))
         )
 
     def endpoints(self, listener: str) -> list[Endpoint]:
-        """List the live and just lost nodes that have a listener, by node id.
+        """List the nodes that have a listener and are up, or were a moment ago, by node id.
 
         A node without a catalogue leader may be cut off. It also lists unreachable nodes, so clients can leave it.
         """
@@ -107,11 +112,13 @@ class Topology(BrokerService):
         return self._endpoints(listener, address_of)
 
     def _endpoints(self, listener: str, address_of: Callable[[int, str], Address | None]) -> list[Endpoint]:
-        return [
-            Endpoint(node.node_id, *address, node.rack)
-            for node in self._catalogue.nodes()
-            if (address := address_of(node.node_id, listener))
-        ]
+        endpoints = []
+        for node in self._catalogue.nodes():
+            address = address_of(node.node_id, listener)
+            if address:
+                host, port = address
+                endpoints.append(Endpoint(node.node_id, host, port, node.rack))
+        return endpoints
 
     def leader(self, group: int, listener: str) -> Leader:
         """Return the node that a listener's clients should use for a Raft group, or node 0 if it has no leader.
@@ -122,7 +129,10 @@ class Topology(BrokerService):
         if not leader.node_id or self._announcements.address(leader.node_id, listener):
             return leader
         endpoints = self._endpoints(listener, self._announcements.address)
-        return Leader(endpoints[group % len(endpoints)].node_id if endpoints else 0, leader.term)
+        if not endpoints:
+            return Leader(0, leader.term)
+        forwarder = endpoints[group % len(endpoints)]  # spreads the groups over the nodes
+        return Leader(forwarder.node_id, leader.term)
 
     def wanted_leader(self, group: int) -> int:
         """Return the node that should lead a partition while all nodes are healthy, or 0 if it was deleted."""
@@ -156,8 +166,8 @@ class Topology(BrokerService):
         """Return the native address of a healthy host in a client's rack, or "" if the client should stay."""
         if not rack or self.is_in_rack(rack):
             return ""
-        in_rack = [each for each in self._catalogue.hosts() if each.rack == rack and each.native]
-        healthy = [each.native for each in in_rack if self._is_healthy(each.node_id)]
+        in_rack = [host for host in self._catalogue.hosts() if host.rack == rack and host.native]
+        healthy = [host.native for host in in_rack if self._is_healthy(host.node_id)]
         return healthy[crc32(client.encode()) % len(healthy)] if healthy else ""
 
     def coordinator(self, name: str, listener: str) -> int:
@@ -173,4 +183,4 @@ class Topology(BrokerService):
         logs = [self._groups.log_of(group, replica).statistics() for replica in self._groups.replicas_of(group)]
         if not logs:
             return None
-        return sum(each.segment_bytes + each.memory_bytes for each in logs)  # entries in memory are in the WAL
+        return sum(log.segment_bytes + log.memory_bytes for log in logs)  # entries in memory are in the WAL

@@ -2,6 +2,8 @@
 
 Transactional batches use the normal publish path. The coordinator records a partition before the transaction opens
 there, so it can end the transaction everywhere after any crash.
+
+A transaction's *participants* (`groups`) are the Raft groups of its partitions, and of its offsets' coordinators.
 """
 
 from __future__ import annotations
@@ -54,7 +56,7 @@ class BrokerTransactions(BrokerService):
         """Begin a transaction that aborts after `timeout_ms`. An open one with the same id is aborted and fenced.
 
         Rejects with NameInvalid, SettingInvalid or LimitReached, or with Overloaded while the previous transaction
-        is ending. See BeginAttempt for `attempt`.
+        is ending. `attempt` numbers a client's requests, so that a delayed one cannot fence a later one.
         """
         check_transaction_name(name)
         self.check_timeout(timeout_ms, TRANSACTION_MS_MIN)
@@ -65,7 +67,11 @@ class BrokerTransactions(BrokerService):
         return await self._rpc.call(self._coordinator(name), request).wait()
 
     async def new_producer_id(self, user: str) -> int:
-        """Older coordinators would keep a producer id when its transactional id passes to another user."""
+        """Allocate a producer id that only `user` may use.
+
+        While older nodes run, any user may: their coordinators keep the id when a transactional id changes its
+        user.
+        """
         producer_id, _ = await self._metadata.new_producer()
         return bind_producer_id(producer_id, user) if self._catalogue.features >= LEVEL_7 else producer_id
 
@@ -154,17 +160,20 @@ class BrokerTransactions(BrokerService):
         """List the unfinished transactions."""
         groups = coordinator_groups(self._catalogue)
         pending = [self._rpc.call(group, DescribeTransactionsRpc("")) for group in groups]
-        rows = [self._with_names(row) for each in pending async for row in paced(self._clock, await each.wait())]
+        rows = []
+        for promise in pending:
+            async for row in paced(self._clock, await promise.wait()):
+                rows.append(self._with_names(row))
         return sorted(rows, key=lambda row: row.name)
 
     @spawned("transaction")
     async def describe(self, name: str) -> TransactionInfo:
         """Describe the latest transaction with this id. Rejects with NotFound."""
         check_transaction_name(name)
-        found = await self._rpc.call(self._coordinator(name), DescribeTransactionsRpc(name)).wait()
-        if not found:
+        rows = await self._rpc.call(self._coordinator(name), DescribeTransactionsRpc(name)).wait()
+        if not rows:
             raise NotFound(f"there is no recent transaction with the id {name!r}")
-        return self._with_names(found[0])
+        return self._with_names(rows[0])
 
     def check_timeout(self, timeout_ms: int, lowest_ms: int) -> None:
         highest_ms = self._catalogue.shared_settings.values.max_transaction_timeout_ms
@@ -176,13 +185,17 @@ class BrokerTransactions(BrokerService):
 
     def begin_request(self, producer_id: int, serial: int, until_ms: int) -> Rpc[Any]:
         """Build the request that opens a transaction in a partition."""
-        level_7 = [True] if self._catalogue.features >= LEVEL_7 else []
-        return TransactionalCommandRpc(transactions.begin(producer_id, serial, until_ms, *level_7))
+        has_level_7 = self._catalogue.features >= LEVEL_7
+        if has_level_7:
+            return TransactionalCommandRpc(transactions.begin(producer_id, serial, until_ms, has_level_7))
+        # Older nodes do not know the last argument, which selects higher limits.
+        return TransactionalCommandRpc(transactions.begin(producer_id, serial, until_ms))
 
     async def _join_and_open(
         self, key: TransactionKey, groups: Sequence[int], begin: Callable[[int], Rpc[Any]]
     ) -> None:
-        await self.open_in_groups(key, groups, begin, await self._join_groups(key, groups))
+        until_ms = await self._join_groups(key, groups)
+        await self.open_in_groups(key, groups, begin, until_ms)
 
     async def open_in_groups(
         self, key: TransactionKey, groups: Sequence[int], begin: Callable[[int], Rpc[Any]], until_ms: int
@@ -192,8 +205,9 @@ class BrokerTransactions(BrokerService):
         If clock skew makes a group reject the deadline as past, confirm with the coordinator that the transaction
         is still open, then retry with a deadline based on that group's clock.
         """
-        ahead: dict[int, int] = {}
-        for group, pending in [(group, self._rpc.call(group, begin(until_ms))) for group in groups]:
+        ahead: dict[int, int] = {}  # the time of each group whose clock is past the deadline
+        calls = [(group, self._rpc.call(group, begin(until_ms))) for group in groups]
+        for group, pending in calls:
             try:
                 await pending.wait()
             except TransactionAborted as refused:
@@ -207,6 +221,7 @@ class BrokerTransactions(BrokerService):
                 await pending.wait()
 
     async def _join_groups(self, key: TransactionKey, groups: Sequence[int]) -> int:
+        """Register participants with the coordinator, and return the deadline for opening the transaction."""
         request = AddParticipantsRpc(key.name, key.producer_id, key.epoch, groups)
         return await self._rpc.call(self._coordinator(key.name), request).wait()
 
@@ -215,9 +230,9 @@ class BrokerTransactions(BrokerService):
         catalogue = self._catalogue
         partitions = []
         for group in row.pop("groups"):
-            found = catalogue.partition_of(group)
-            if found is not None:
-                topic, number = found
+            partition = catalogue.partition_of(group)
+            if partition is not None:
+                topic, number = partition
                 partitions.append({"name": topic.name, "partition": number})
         return convert({**row, "partitions": partitions}, TransactionInfo)
 

@@ -1,4 +1,7 @@
-"""Cluster administration: status, node states and cluster-wide settings."""
+"""Cluster administration: status, node states and cluster-wide settings.
+
+A *host* is a server, which runs one node per shard. The *catalogue* is the cluster's replicated metadata.
+"""
 
 from __future__ import annotations
 
@@ -50,7 +53,7 @@ class ClusterAdmin(BrokerService):
         return convert(self._catalogue.shared_settings.describe(), list[SettingInfo])
 
     def _missing_nodes(self) -> set[int]:
-        """As in the status, these include a node that was killed a moment ago."""
+        """Return the nodes without a connection to this one, even if they have not been declared down yet."""
         present = {self._metadata.node_id, *self._peers.nodes_connected()}
         return {node.node_id for node in self._catalogue.nodes()} - present
 
@@ -61,9 +64,10 @@ class ClusterAdmin(BrokerService):
         node = catalogue.node(node_id)
         if node is None or node.state == "leaving" or node_id in down:
             return
-        plans = ReplicaPlans(catalogue, lambda each: each not in down, leaving=node_id)
+        plans = ReplicaPlans(catalogue, lambda other_id: other_id not in down, leaving=node_id)
         for group, assignment in catalogue.assignments.items():
             is_here = node_id in map(catalogue.host_of, assignment.nodes)
+            # `settled`: no move is in progress. `is_deferred`: the move would have to wait for the missing nodes.
             if assignment.settled and is_here and plans.is_deferred(group, assignment):
                 raise InUse(
                     f"{partition_name(catalogue, group)} needs its replica on node {node_id} while "

@@ -1,4 +1,7 @@
-"""What `plait apply` and `plait export` need of the catalogue (`Broker.definitions`)."""
+"""What `plait apply` and `plait export` need of the catalogue (`Broker.definitions`).
+
+The *catalogue* is the cluster's replicated metadata.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,7 @@ class DefinitionAdmin(BrokerService):
         super().__init__(context)
         self.visibility = visibility
         self.lock = trio.Lock()
-        """Makes a retried request wait for its first attempt."""
+        """Held while definitions are applied, so that a retried request waits for its first attempt."""
 
     async def copy(self) -> Catalogue:
         """Return a copy of the current catalogue, on which commands can be tried."""

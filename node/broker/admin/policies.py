@@ -1,4 +1,8 @@
-"""Policy administration (`Broker.policies`)."""
+"""Policy administration (`Broker.policies`).
+
+As in RabbitMQ, a policy applies settings to the queues of a virtual host whose names match its pattern. Policies
+are stored in the *catalogue*, the cluster's replicated metadata.
+"""
 
 from __future__ import annotations
 
@@ -22,8 +26,10 @@ from replication.runtime.pacing import ITEMS_PER_CHECK, paced
 CONFIRM_WAIT_MS = 3_000
 """How long a change waits for the partitions to confirm it. They apply it without being asked, too."""
 CONFIRMATIONS_IN_FLIGHT = 64
-MATCH_NS_MAX, NAME_NS_MAX = 500_000_000, 100_000
-"""The time that new patterns may take for a namespace's queues, and in addition for each of them."""
+MATCH_NS_MAX = 500_000_000
+"""The time budget for matching new patterns against all of a namespace's queues."""
+NAME_NS_MAX = 100_000
+"""What each queue adds to that budget."""
 
 
 class PolicyAdmin(BrokerService):
@@ -35,38 +41,63 @@ class PolicyAdmin(BrokerService):
     async def put(self, namespace: str, policies: Sequence[Policy]) -> bool:
         """Create or replace valid policies, and return whether one is new. Raises NotFound or LimitReached."""
         host = await self._host(namespace)
-        pairs = [(each, self._definitions.policies.get(host, each.name, each.operator)) for each in policies]
-        changed = sorted((each for each, old in pairs if each != old), key=lambda each: -each.priority)
-        await self.check_speed(
-            host, [each.pattern for each, old in pairs if not old or old.pattern != each.pattern]
-        )
-        if self._catalogue.features < LEVEL_8:
+        changed = []
+        new_patterns = []
+        is_any_new = False
+        for policy in policies:
+            old = self._definitions.policies.get(host, policy.name, policy.operator)
+            if old is None:
+                is_any_new = True
+            if policy != old:
+                changed.append(policy)
+            if old is None or old.pattern != policy.pattern:
+                new_patterns.append(policy.pattern)
+        changed.sort(key=lambda policy: -policy.priority)
+
+        await self.check_speed(host, new_patterns)
+        if self._catalogue.features < LEVEL_8:  # older nodes take only one policy per command
             check_features(max(map(feature_of_policy, changed), default=0), self._catalogue.features)
             for name, pattern, apply_to, priority, definition, operator in map(astuple, changed):
-                await self._change(PutPolicy(host, name, pattern, apply_to, priority, definition, operator, 0))
+                await self._change(
+                    PutPolicy(host, name, pattern, apply_to, priority, definition, operator, log_time_ms=0)
+                )
         elif policies:
             await self._change(_put_all(host, changed))
-        return any(old is None for _, old in pairs)
+        return is_any_new
 
     async def tried(self, namespace: str, put: Sequence[Policy], deleted: tuple[str, bool] | None) -> Policies:
-        """Return the table as it would be after a change. Raises like `put`."""
-        host, table = await self._host(namespace), self._definitions.policies.copy()
+        """Return a copy of the policies with `put`, and without the `deleted` (name, operator).
+
+        Raises like `put`.
+        """
+        host = await self._host(namespace)
+        table = self._definitions.policies.copy()
         table.put(_put_all(host, put))
-        if deleted and table.get(host, *deleted):
-            table.delete(DeletePolicy(host, *deleted, 0))
+        if deleted:
+            name, operator = deleted
+            if table.get(host, name, operator):
+                table.delete(DeletePolicy(host, name, operator, log_time_ms=0))
         return table
 
     async def check_speed(self, host: str, patterns: list[str]) -> None:
-        """Every node will match all names in one step, so first try that here, in slices."""
-        clock, compiled, left_ns = self._clock, PatternSet(patterns), MATCH_NS_MAX
-        async for topic in paced(clock, list(self._catalogue.topics()) if patterns else [], ITEMS_PER_CHECK):
-            (owner, name), began_ns = self._definitions.policies.owner(topic.name), clock.monotonic_ns()
-            if owner == host:
-                compiled.matching(name)
-                if (left_ns := left_ns + NAME_NS_MAX + began_ns - clock.monotonic_ns()) < 0:
-                    raise SettingInvalid(
-                        "a pattern is too slow for this many queues; use fewer nested repetitions"
-                    )
+        """Raise SettingInvalid if matching the patterns against a virtual host's names takes too long.
+
+        Every node will block while it matches them all, so this first times that work, with pauses.
+        """
+        clock = self._clock
+        compiled = PatternSet(patterns)
+        budget_ns = MATCH_NS_MAX
+        topics = list(self._catalogue.topics()) if patterns else []
+        async for topic in paced(clock, topics, ITEMS_PER_CHECK):
+            owner, name = self._definitions.policies.owner(topic.name)
+            began_ns = clock.monotonic_ns()
+            if owner != host:
+                continue
+            compiled.matching(name)
+            spent_ns = clock.monotonic_ns() - began_ns
+            budget_ns += NAME_NS_MAX - spent_ns
+            if budget_ns < 0:
+                raise SettingInvalid("a pattern is too slow for this many queues; use fewer nested repetitions")
 
     async def _host(self, namespace: str) -> str:
         await self._metadata.read_barrier()
@@ -85,19 +116,23 @@ class PolicyAdmin(BrokerService):
         host = self._definitions.hosts.name_of(namespace)
         if self._definitions.policies.get(host, name, operator) is not None:
             with suppress(NotFound):
-                await self._change(DeletePolicy(host, name, operator, 0))
+                await self._change(DeletePolicy(host, name, operator, log_time_ms=0))
                 return True
         return False
 
     async def _change(self, command: PutPolicy | PutPolicies | DeletePolicy) -> None:
-        """Apply a command. A partition that is unavailable does not fail it."""
+        """Commit a command, and wait briefly for the affected partitions to confirm their new settings.
+
+        A partition that is unavailable does not fail the change.
+        """
         before = {topic.topic_id: topic.settings for topic in self._catalogue.topics()}
         await self._metadata.submit_nowait(command).wait()
         await self._visibility.wait()
         barrier = SettingsBarrierRpc(self._catalogue.version)
         groups: list[int] = []
         async for topic in paced(self._clock, list(self._catalogue.topics())):
-            if (old := before.get(topic.topic_id, topic.settings)) is not topic.settings and old != topic.settings:
+            old = before.get(topic.topic_id, topic.settings)
+            if old is not topic.settings and old != topic.settings:  # the first test is only faster
                 groups += topic.groups
         with trio.move_on_after(CONFIRM_WAIT_MS / 1_000):
             for start in range(0, len(groups), CONFIRMATIONS_IN_FLIGHT):
@@ -108,4 +143,4 @@ class PolicyAdmin(BrokerService):
 
 
 def _put_all(host: str, policies: Sequence[Policy]) -> PutPolicies:
-    return PutPolicies(host, [list(astuple(each)) for each in policies], 0)
+    return PutPolicies(host, [list(astuple(policy)) for policy in policies], log_time_ms=0)

@@ -77,66 +77,83 @@ class Previews(BrokerService):
 
     async def of_settings(self, key: str, values: Mapping[str, Any]) -> list[Change]:
         await self._metadata.read_barrier()
-        topic, catalogue = self._resolver.find(key), self._catalogue
+        topic = self._resolver.find(key)
+        catalogue = self._catalogue
         check_applicable(topic.kind, values)
         declared = settings_changed(topic.kind, topic.declared, values, self._limits.max_record_bytes)
         return self._change(topic, declared, catalogue.definitions.policies, catalogue.shared_settings)
 
     async def count(self, changes: Sequence[Change]) -> list[Effect]:
-        """Ask the partitions' leaders."""
+        """Ask the partitions' leaders how many messages each change would remove."""
         effects = []
         for start in range(0, len(changes), ASKED_TOGETHER):
-            asked = [
-                self._spawn("preview", self._effect(*each)) for each in changes[start : start + ASKED_TOGETHER]
-            ]
-            effects += [await each.wait() for each in asked]
+            batch = changes[start : start + ASKED_TOGETHER]
+            promises = [self._spawn("preview", self._effect(topic, old, new)) for topic, old, new in batch]
+            effects += [await promise.wait() for promise in promises]
         return effects
 
     async def _changes(self, policies: Policies, shared: SharedSettings) -> list[Change]:
-        topics = paced(
-            self._clock, [each for each in self._catalogue.topics() if not each.internal], ITEMS_PER_CHECK
-        )
-        return [found async for each in topics for found in self._change(each, each.declared, policies, shared)]
+        topics = [topic for topic in self._catalogue.topics() if not topic.internal]
+        changes = []
+        async for topic in paced(self._clock, topics, ITEMS_PER_CHECK):
+            changes += self._change(topic, topic.declared, policies, shared)
+        return changes
 
     def _change(
         self, topic: Topic, declared: Settings, policies: Policies, shared: SharedSettings
     ) -> list[Change]:
-        found = with_defaults(declared, policies.overlay(topic.name, declared), shared.to_snapshot())
+        """Return the change of a topic's effective settings under these policies and cluster settings, if any."""
+        overlay = with_defaults(declared, policies.overlay(topic.name, declared), shared.to_snapshot())
         old = with_limits(topic.settings, self._catalogue.shared_settings)
-        new = with_limits(found.effective if found else declared, shared)
+        new = with_limits(overlay.effective if overlay else declared, shared)
         return [] if old is new or old == new else [Change(topic, old, new)]
 
     async def _effect(self, topic: Topic, old: Settings, new: Settings | None) -> Effect:
-        before, after = _shown(old), _shown(new or old)
+        before = _shown(old)
+        after = _shown(new or old)
         changes = {name: (before[name], value) for name, value in after.items() if value != before[name]}
         with suppress(PlaitError):
             check_features(LEVEL_8, self._catalogue.features)
             request = ForecastRpc(settings_to_store(new or old))
             counts = await self._ask_available(topic, request, len(topic.groups))
-            stored, removed, estimated = (
-                sum(each[name] for each in counts.values()) for name in ("stored", "removed", "estimated")
-            )
+            stored = sum(forecast["stored"] for forecast in counts.values())
+            removed = sum(forecast["removed"] for forecast in counts.values())
+            is_estimate = any(forecast["estimated"] for forecast in counts.values())
             if new is None:
-                return Effect(topic.name, topic.kind, changes, stored, stored, "deleted")
+                return Effect(topic.name, topic.kind, changes, messages=stored, removed=stored, note="deleted")
             risk = _risk(changes) if may_discard(old, new) else ""
-            is_moved = removed and after.get("overflow") == "dead-letter"
-            notes = risk, _DEAD_LETTERED if is_moved else "", "an estimate" if estimated else ""
+            notes = [risk] if risk else []
+            if removed and after.get("overflow") == "dead-letter":
+                notes.append(_DEAD_LETTERED)
+            if is_estimate:
+                notes.append("an estimate")
             at_risk = stored - removed if risk else 0
-            return Effect(
-                topic.name, topic.kind, changes, stored, removed, "; ".join(filter(None, notes)), at_risk
-            )
-        return Effect(topic.name, topic.kind, changes, None, None, "unavailable, so not counted")
+            return Effect(topic.name, topic.kind, changes, stored, removed, "; ".join(notes), at_risk)
+        return Effect(
+            topic.name, topic.kind, changes, messages=None, removed=None, note="unavailable, so not counted"
+        )
 
 
 def summarize(effects: list[Effect]) -> Preview:
-    rows = sorted(effects, key=lambda each: (-(each.removed or 0), -each.at_risk, not each.note, each.name))
-    counted = [each.removed for each in rows if each.removed is not None]
+    rows = sorted(effects, key=_worst_first)
+    counted = [effect.removed for effect in rows if effect.removed is not None]
     return Preview(
-        len(rows), sum(counted), sum(each.at_risk for each in rows), len(rows) - len(counted), rows[:ROWS_MAX]
+        affected=len(rows),
+        removed=sum(counted),
+        at_risk=sum(effect.at_risk for effect in rows),
+        unavailable=len(rows) - len(counted),
+        queues=rows[:ROWS_MAX],
     )
 
 
+def _worst_first(effect: Effect) -> tuple[int, int, bool, str]:
+    """Sort by the messages removed, then by those at risk, then those with a note first, and then by name."""
+    removed = effect.removed or 0
+    return -removed, -effect.at_risk, not effect.note, effect.name
+
+
 def with_limits(settings: Settings, shared: SharedSettings) -> Settings:
+    """Return a queue's settings with the cluster-wide backlog limits applied."""
     cluster = shared.values
     if not isinstance(settings, QueueSettings) or not (cluster.max_backlog_records or cluster.max_backlog_bytes):
         return settings
@@ -145,6 +162,10 @@ def with_limits(settings: Settings, shared: SharedSettings) -> Settings:
 
 
 def _shown(settings: Settings) -> dict[str, Any]:
+    """Return the settings that a preview compares.
+
+    Of the gateways' attributes, only the consumer timeout counts.
+    """
     return settings_to_mapping(settings) | {
         "attributes": None,
         "consumer_timeout_ms": settings.rules.consumer_timeout_ms,
@@ -152,8 +173,10 @@ def _shown(settings: Settings) -> dict[str, Any]:
 
 
 def _risk(changes: Mapping[str, tuple[Any, Any]]) -> str:
-    if any(changes[name][1] for name in changes.keys() & {"expires_ms", "auto_delete"}):
+    """Return why the changed settings could remove more messages later, or ""."""
+    new_values = {name: new for name, (_, new) in changes.items()}
+    if new_values.get("expires_ms") or new_values.get("auto_delete"):
         return "deleted with all its messages once it is unused"
-    if "cleanup" in changes and "compact" in changes["cleanup"][1]:
+    if "compact" in new_values.get("cleanup", ""):
         return "compaction will keep only the last record of each key"
     return ""

@@ -1,4 +1,8 @@
-"""Queue purge and dead-letter redrive, carried out as commands to each partition's leader."""
+"""Queue purge and dead-letter redrive, carried out as commands to each partition's leader.
+
+A purge removes only messages below end offsets that are fixed before it starts, so it spares later publishes. A
+*redrive* moves messages out of a dead-letter queue. `queue.groups` has the Raft group of each partition.
+"""
 
 from __future__ import annotations
 
@@ -39,13 +43,15 @@ class QueueAdmin(BrokerService):
         left_out: list[int] = []
         if before is None:
             stats = await self._ask_available(queue, DescribeRpc())
-            before = {number: each.partition["end"] for number, each in stats.items()}
+            before = {number: described.partition["end"] for number, described in stats.items()}
             left_out = [number for number in range(len(queue.groups)) if number not in before]
-        if unknown := [number for number in before if number >= len(queue.groups)]:
+        unknown = [number for number in before if number >= len(queue.groups)]
+        if unknown:
             raise NotFound(
                 f"{name} has the partitions 0 to {len(queue.groups) - 1}, not {unknown[0]}; nothing was purged"
             )
-        purged, error = 0, None
+        purged = 0
+        error = None
         cursors = dict.fromkeys(before, 0)  # next offset of each unfinished partition
         while cursors:
             steps = {
@@ -53,12 +59,13 @@ class QueueAdmin(BrokerService):
                 for number, first in cursors.items()
             }
             pending = {number: self._rpc.call(queue.groups[number], step) for number, step in steps.items()}
-            for number, each in pending.items():
+            for number, promise in pending.items():
                 try:
-                    records, cursors[number], done = await each.wait()
+                    records, cursors[number], done = await promise.wait()
                     purged += records
                 except PlaitError as failure:
-                    error, done = failure, True
+                    error = failure
+                    done = True
                 if done:
                     del cursors[number]
         if error is None and left_out:
@@ -96,8 +103,10 @@ class QueueAdmin(BrokerService):
             check_features(LEVEL_6, self._catalogue.features)
         if not spec.token:
             raise BadRequest("a redrive needs a non-empty token to identify retries")
-        in_turn = spec.limit < NO_LIMIT or spec.rate_per_s > 0  # both limits cover all partitions
-        spec = spec._replace(shared_limit=in_turn and len(queue.groups) > 1)
+        # A limit on the count or the rate covers the whole queue. The redrive then starts in the first partition
+        # only, and each partition hands it over to the next.
+        is_limited = spec.limit < NO_LIMIT or spec.rate_per_s > 0
+        spec = spec._replace(shared_limit=is_limited and len(queue.groups) > 1)
         if spec.id_header and spec.target:
             spec = spec._replace(target_group=target.groups[0])
         elif spec.target and isinstance(target.settings, QueueSettings) and self._catalogue.features >= LEVEL_9:
@@ -105,7 +114,8 @@ class QueueAdmin(BrokerService):
         if spec.shared_limit:
             await self._check_no_redrive(queue, spec.token)
         command = redrive.redrive(QUEUE_SUBSCRIPTION, spec.to_list())
-        for begun, group in enumerate(queue.groups[:1] if spec.shared_limit else queue.groups):
+        starting_groups = queue.groups[:1] if spec.shared_limit else queue.groups
+        for begun, group in enumerate(starting_groups):
             try:
                 await self._rpc.call(group, IdempotentCommandRpc(command)).wait()
             except PlaitError as error:
@@ -117,10 +127,10 @@ class QueueAdmin(BrokerService):
 
     async def _check_no_redrive(self, queue: Topic, token: str) -> None:
         """Raise InUse if a redrive with a different token is running in any partition of the queue."""
-        for each in await self._statuses(queue):
-            if each.state == "running" and each.token != token:
+        for progress in await self._statuses(queue):
+            if progress.state == "running" and progress.token != token:
                 raise InUse(
-                    f"a redrive is already running in partition {each.partition} of {queue.name}; "
+                    f"a redrive is already running in partition {progress.partition} of {queue.name}; "
                     "wait for it to finish, or stop it"
                 )
 
@@ -128,32 +138,39 @@ class QueueAdmin(BrokerService):
     async def redrives(self, name: str, stop: bool = False) -> list[RedriveProgress]:
         """Return the progress of the latest redrive in each partition. With `stop`, stop the redrive first."""
         queue = await self._queue(name)
-        last = (await self._statuses(queue))[:1] if stop else []
-        empty_redrive = (
-            redrive.redrive(QUEUE_SUBSCRIPTION, RedriveSpec(last[0].token, limit=0).to_list()) if last else []
-        )
-        for group in queue.groups if stop else ():
-            if empty_redrive:  # record the token, so that a late handover from the previous partition is ignored
+        if stop:
+            await self._stop_redrive(queue)
+        return await self._statuses(queue)
+
+    async def _stop_redrive(self, queue: Topic) -> None:
+        statuses = await self._statuses(queue)
+        for group in queue.groups:
+            if statuses:
+                # A redrive of no messages records the token, so that the partition ignores a late handover.
+                empty_spec = RedriveSpec(statuses[0].token, limit=0)
+                empty_redrive = redrive.redrive(QUEUE_SUBSCRIPTION, empty_spec.to_list())
                 with suppress(InUse):
                     await self._rpc.call(group, IdempotentCommandRpc(empty_redrive)).wait()
             done = False
             while not done:
-                done = await self._rpc.call(
-                    group, IdempotentCommandRpc(redrive.redrive_stop(QUEUE_SUBSCRIPTION))
-                ).wait()
-        return await self._statuses(queue)
+                stop_step = IdempotentCommandRpc(redrive.redrive_stop(QUEUE_SUBSCRIPTION))
+                done = await self._rpc.call(group, stop_step).wait()
 
     async def _statuses(self, queue: Topic) -> list[RedriveProgress]:
         """Collect the progress of the latest redrive and of any others still running.
 
         Partitions are queried in order, so a redrive that is handed to the next partition is not missed.
         """
-        found: list[RedriveProgress] = []
+        statuses: list[RedriveProgress] = []
         for number, group in enumerate(queue.groups):
             status = await self._rpc.call(group, RedriveStatusRpc()).wait()
-            if status and (not found or status["state"] == "running" or status["token"] == found[0].token):
-                found.append(convert({**status, "partition": number, "from_": status["from"]}, RedriveProgress))
-        return found
+            if not status:
+                continue
+            # Every redrive starts in the first partition, so the first status is that of the latest.
+            is_latest = not statuses or status["token"] == statuses[0].token
+            if is_latest or status["state"] == "running":
+                statuses.append(convert({**status, "partition": number, "from_": status["from"]}, RedriveProgress))
+        return statuses
 
     async def _queue(self, name: str) -> Topic:
         await self._metadata.read_barrier(name)

@@ -1,4 +1,9 @@
-"""Topic and queue administration: create, describe, resize, configure, list and delete."""
+"""Topic and queue administration: create, describe, resize, configure, list and delete.
+
+The *catalogue* is the cluster's replicated metadata, and a *read barrier* waits until this node's copy is current.
+A `Topic` is a topic or a queue, and its `groups` are its partitions' Raft groups. A `Stuck` is a reason why
+messages are not being consumed. A field that is UNSET is left out of the response.
+"""
 
 from __future__ import annotations
 
@@ -75,17 +80,22 @@ class TopicAdmin(BrokerService):
         self, kind: str, name: str, settings: dict[str, Any], user: str = "", is_local: bool = False
     ) -> TopicInfo:
         """Create a topic or queue that `user` owns. Repeating the call is an error only if the settings differ."""
-        if not settings.get("exclusive"):  # or the name would be taken from its connection
+        if not settings.get("exclusive"):
+            # A connection may own a temporary queue of this name that is not in the catalogue yet. Create that
+            # first, or this request would take the name from it.
             await self._metadata.create_deferred(name)
-        was_known, started_ms = self._catalogue.topic(name) is not None, self._clock.wall_ms()
+        was_known = self._catalogue.topic(name) is not None
+        started_ms = self._clock.wall_ms()
         topic = await self._add_to_catalogue(kind, name, settings, user, is_local)
         is_new = not was_known and topic.created_ms >= started_ms
         if self._catalogue.topic_by_id(topic.topic_id) is None:
             raise NotFound(f"{name} was deleted while it was being created; create it again")
         await self._replicas.wait_opened(topic)
         queue = topic.settings
-        if isinstance(queue, QueueSettings) and ((queue.auto_delete and not is_new) or queue.expires_ms):
-            await self._touch(topic)
+        if isinstance(queue, QueueSettings):
+            redeclares_auto_delete = queue.auto_delete and not is_new
+            if redeclares_auto_delete or queue.expires_ms:
+                await self._touch(topic)
         warning = check_dead_letter(self._catalogue, settings.get("dead_letter"), name)
         info = convert(describe_topic(topic, await self._local_stats(topic)) | warning, TopicInfo)
         warnings = self._replica_warnings(topic) if settings.get("replicas") else []
@@ -105,16 +115,17 @@ class TopicAdmin(BrokerService):
         stats = await self._local_stats(topic) if local else await self._leader_stats(topic, available)
         await Pacer(self._clock).admit(len(stats))
         warning = missing_dead_letter(self._catalogue, topic.settings)
-        shared = QUEUE_SUBSCRIPTION if topic.kind == "queue" else None
-        stuck = [] if local else explain_stats(topic, stats, shared, await self._quotas.reached(topic.name))
+        subscription = QUEUE_SUBSCRIPTION if topic.kind == "queue" else None
+        stuck = [] if local else explain_stats(topic, stats, subscription, await self._quotas.reached(topic.name))
         stuck = await self._with_purpose(topic, stuck)
         await Pacer(self._clock).admit(len(stats))
         info = convert(describe_topic(topic, stats) | warning, TopicInfo)
-        left_out = [number for number, each in enumerate(stats) if each.is_unavailable]
+        left_out = [number for number, partition in enumerate(stats) if partition.is_unavailable]
         unavailable = left_out if available else self._unavailable(topic)
         time_ms = self._clock.wall_ms() if unavailable and self._catalogue.features >= LEVEL_7 else UNSET
         warnings = self._rack_warnings(topic) or UNSET
-        if any(homes := [self._catalogue.home_of(group) for group in topic.groups]):
+        homes = [self._catalogue.home_of(group) for group in topic.groups]
+        if any(homes):
             info = replace(info, homes=homes)
         return replace(
             info, stuck=stuck or UNSET, unavailable=unavailable or UNSET, time_ms=time_ms, warnings=warnings
@@ -126,18 +137,25 @@ class TopicAdmin(BrokerService):
         await self._metadata.read_barrier(name)
         topic = self._resolver.find(name)
         if topic.kind == "topic" and partitions > len(topic.groups):
-            settings_from("topic", {"partitions": partitions, **({"replicas": replicas} if replicas else {})})
+            requested = {"partitions": partitions}
+            if replicas:
+                requested["replicas"] = replicas
+            settings_from("topic", requested)  # raises for invalid values before anything is changed
             await self._shared.prepare_partitions(topic, partitions)
         topic = await self._metadata.resize(name, partitions, replicas)
         if partitions:  # new replicas may have to wait for a node that is down
             await self._replicas.wait_opened(topic)
-        warnings = self._replica_warnings(topic) + self._deferral_warnings(topic) if replicas else []
+        warnings = []
+        if replicas:
+            warnings = self._replica_warnings(topic) + self._deferral_warnings(topic)
         info = convert(describe_topic(topic, await self._local_stats(topic)), TopicInfo)
         return replace(info, warnings=warnings or UNSET)
 
     @spawned("change")
     async def change(self, name: str, settings: dict[str, Any], expected: Expected | None = None) -> TopicInfo:
-        """Change settings, and resolve once every available partition has applied them. A pause needs all.
+        """Change settings, and resolve once every available partition has applied them.
+
+        Pausing a queue waits for the unavailable partitions too.
 
         Rejects with OutcomeUnknown if a partition does not confirm the change, and with InUse if the
         attributes are not the `expected` ones.
@@ -146,7 +164,8 @@ class TopicAdmin(BrokerService):
         barrier = SettingsBarrierRpc(self._catalogue.version)
         late = self._unavailable(topic, settings)
         needed = sorted(set(range(len(topic.groups))).difference(late))
-        for number, pending in [(each, self._rpc.call(topic.groups[each], barrier)) for each in needed]:
+        confirmations = {number: self._rpc.call(topic.groups[number], barrier) for number in needed}
+        for number, pending in confirmations.items():
             try:
                 await pending.wait()
             except NotFound:
@@ -190,8 +209,9 @@ class TopicAdmin(BrokerService):
         PAGE_PARTITIONS partitions.
         """
         await self._metadata.read_barrier()
-        found: list[TopicInfo] = []
-        page, partitions = [], 0
+        described: list[TopicInfo] = []
+        page = []
+        partitions = 0
         await Pacer(self._clock).admit(self._catalogue.topic_count)
         later = [topic for topic in self._catalogue.topics() if topic.topic_id > after_id]
         async for topic in paced(self._clock, later):
@@ -201,32 +221,39 @@ class TopicAdmin(BrokerService):
                 if partitions >= PAGE_PARTITIONS:
                     if after_id >= 0:
                         break
-                    found += await self._describe_page(page)
-                    page, partitions = [], 0
-        return found + await self._describe_page(page)
+                    described += await self._describe_page(page)
+                    page = []
+                    partitions = 0
+        return described + await self._describe_page(page)
 
     async def _describe_page(self, topics: list[Topic]) -> list[TopicInfo]:
-        """A partition's figures stay unknown if it has no replica here and its leader does not answer in time."""
         await self._replicas.open_idle(topics)
-        replicas, is_up = self._metadata.leader_hints.nodes_of, self._peers.is_up
-        pending = {
-            group: self._rpc.call(group, DescribeRpc())
-            for topic in topics
-            for group in topic.groups
-            if self._replicas.partition_of(group) is None and any(map(is_up, replicas(group)))
-        }
-        with trio.move_on_after(LIST_WAIT_MS / 1_000):
-            for each in pending.values():
-                with suppress(PlaitError):
-                    await each.wait()
-        remote = {group: each.result() for group, each in pending.items() if each.done and each.error is None}
+        remote = await self._remote_stats(topics)
         described = []
         pacer = Pacer(self._clock)
         for topic in topics:
             await pacer.admit(len(topic.groups))
-            stats = [remote.get(*each) for each in zip(topic.groups, await self._local_stats(topic), strict=True)]
+            local_stats = await self._local_stats(topic)
+            stats = [remote.get(group, local) for group, local in zip(topic.groups, local_stats, strict=True)]
             described.append(convert(describe_topic(topic, stats), TopicInfo))
         return described
+
+    async def _remote_stats(self, topics: list[Topic]) -> dict[int, PartitionStats]:
+        """Ask the leaders of the partitions without a replica here. Return the timely answers, by Raft group."""
+        nodes_of = self._metadata.leader_hints.nodes_of
+        pending = {}
+        for topic in topics:
+            for group in topic.groups:
+                is_remote = self._replicas.partition_of(group) is None
+                if is_remote and any(map(self._peers.is_up, nodes_of(group))):
+                    pending[group] = self._rpc.call(group, DescribeRpc())
+        with trio.move_on_after(LIST_WAIT_MS / 1_000):
+            for promise in pending.values():
+                with suppress(PlaitError):
+                    await promise.wait()
+        return {
+            group: promise.result() for group, promise in pending.items() if promise.done and promise.error is None
+        }
 
     @spawned("subscriptions")
     async def subscriptions(self, name: str, available: bool = False) -> list[SubscriptionInfo]:
@@ -234,36 +261,48 @@ class TopicAdmin(BrokerService):
         await self._metadata.read_barrier(name)
         topic = self._resolver.find(name)
         stats = await self._leader_stats(topic, available)
-        stored: dict[str, dict[int, int]] = {}
-        request = FetchOffsetsRpc("", topic.topic_id)
-        for pending in [self._rpc.call(each, request) for each in coordinator_groups(self._catalogue)]:
-            stored |= await pending.wait()
-        if topic.kind == "topic":  # a Kafka group has lag before its first commit
-            stored = {name: {} for name in await self._overview.groups_reading(topic.topic_id)} | stored
+        stored = await self._committed_offsets(topic)
         shared = self._catalogue.subscriptions.of_topic(topic.topic_id)
-        found = describe_subscriptions(stats, stored, shared)
-        for each in found:
-            if each["kind"] == "shared" and each["subscription"] in shared:
-                each |= missing_dead_letter(self._catalogue, shared[each["subscription"]].settings)
-        groups = [] if stats[0].partition["failure"] else await self._stream_groups(topic)
-        unread = await self._overview.unread(topic.name) if any(each.get("lag_records") for each in found) else {}
+        rows = describe_subscriptions(stats, stored, shared)
+        for row in rows:
+            if row["kind"] == "shared" and row["subscription"] in shared:
+                row |= missing_dead_letter(self._catalogue, shared[row["subscription"]].settings)
+        redis_groups = [] if stats[0].partition["failure"] else await self._stream_groups(topic)
+        has_lag = any(row.get("lag_records") for row in rows)
+        unread = await self._overview.unread(topic.name) if has_lag else {}
         described = []
-        for info in [*convert(found, list[SubscriptionInfo]), *groups]:
+        for info in [*convert(rows, list[SubscriptionInfo]), *redis_groups]:
             stuck = explain_stats(topic, stats, info.subscription if info.kind == "shared" else None)
             stuck = await self._with_purpose(topic, stuck)
             if info.kind == "stream" and info.lag_records:
                 stuck += unread.get(info.subscription, ())
-            described.append(replace(info, stuck=[*stuck, *(info.stuck or ())] or UNSET))
+            reasons = list(stuck)
+            if info.stuck:
+                reasons += info.stuck
+            described.append(replace(info, stuck=reasons or UNSET))
         return described
 
+    async def _committed_offsets(self, topic: Topic) -> dict[str, dict[int, int]]:
+        """Return the offsets of all consumer groups in a topic, by group and partition."""
+        offsets: dict[str, dict[int, int]] = {}
+        request = FetchOffsetsRpc("", topic.topic_id)
+        promises = [self._rpc.call(group, request) for group in coordinator_groups(self._catalogue)]
+        for promise in promises:
+            offsets |= await promise.wait()
+        if topic.kind == "topic":  # a Kafka group has lag before its first commit
+            offsets = {name: {} for name in await self._overview.groups_reading(topic.topic_id)} | offsets
+        return offsets
+
     async def _with_purpose(self, topic: Topic, reasons: list[Stuck]) -> list[Stuck]:
-        if topic.kind != "queue" or all(each.code != "no_consumers" for each in reasons):
+        """Reword the reason "no_consumers" for a dead-letter or delay queue, which is not meant to have any."""
+        if topic.kind != "queue" or all(reason.code != "no_consumers" for reason in reasons):
             return reasons
         purpose = (await self._overview.dead_letter_queues.codes()).get(topic.name, "")
         acked = await self._overview.acked(topic.name) if purpose == MAY_DELAY else None
         return with_purpose(reasons, purpose, acked)
 
     async def _stream_groups(self, topic: Topic) -> list[SubscriptionInfo]:
+        """List a topic's Redis consumer groups. Only a topic with one partition can be a Redis stream."""
         if topic.kind != "topic" or len(topic.groups) > 1 or self._catalogue.features < LEVEL_6:
             return []
         rows = await self._rpc.call(topic.groups[0], GroupBacklogsRpc()).wait()
@@ -292,7 +331,8 @@ class TopicAdmin(BrokerService):
         rack = topic.settings.leader_rack
         if rack is None:
             return []
-        if unknown := unknown_rack_warnings(rack, self._catalogue.hosts()):
+        unknown = unknown_rack_warnings(rack, self._catalogue.hosts())
+        if unknown:
             return unknown
         nodes_of = self._metadata.leader_hints.nodes_of
         elsewhere = [group for group in topic.groups if rack not in map(self._catalogue.rack_of, nodes_of(group))]
@@ -304,15 +344,18 @@ class TopicAdmin(BrokerService):
 
     def _deferral_warnings(self, topic: Topic) -> list[str]:
         """Warn if a new replication factor cannot take full effect while nodes are down."""
-        catalogue, down = self._catalogue, self._metadata.unreachable_nodes()
+        catalogue = self._catalogue
+        down = self._metadata.unreachable_nodes()
         plans = ReplicaPlans(catalogue, lambda node: node not in down)
-        for group in topic.groups if down else ():
+        if not down:
+            return []
+        for group in topic.groups:
             assignment = catalogue.assignment(group)
-            if assignment is not None and (
-                plans.wanted_replicas(group) > len(plans.cluster.eligible.union(assignment.nodes))
-                or plans.is_deferred(group, assignment)
-                or not plans.cluster.has_majority(assignment.placements)
-            ):
+            if assignment is None:
+                continue
+            lacks_nodes = plans.wanted_replicas(group) > len(plans.cluster.eligible.union(assignment.nodes))
+            must_wait = lacks_nodes or plans.is_deferred(group, assignment)
+            if must_wait or not plans.cluster.has_majority(assignment.placements):
                 return [f"the change of replicas is deferred while {describe_down(down)}"]
         return []
 
@@ -333,8 +376,10 @@ class TopicAdmin(BrokerService):
                 )
             except AlreadyExists:
                 existing = self._catalogue.topic(name)
+                # The owner is None if the queue is not exclusive, and "" if it has just been deleted.
                 owner = getattr(existing.settings, "exclusive", None) if existing is not None else ""
-                if owner in (None, settings.get("exclusive")) or clock.monotonic_ns() >= until_ns:
+                is_worth_retrying = owner is not None and owner != settings.get("exclusive")
+                if not is_worth_retrying or clock.monotonic_ns() >= until_ns:
                     raise
             await clock.sleep_ms(EXCLUSIVE_RETRY_MS)
 
@@ -345,16 +390,17 @@ class TopicAdmin(BrokerService):
 
     async def _leader_stats(self, topic: Topic, available: bool) -> list[PartitionStats]:
         """Read each partition's stats from its leader (linearizable)."""
-        found = await self._ask_available(topic, DescribeRpc(), 0 if available else len(topic.groups))
-        return [found.get(number) or unavailable_stats(number) for number in range(len(topic.groups))]
+        required_count = 0 if available else len(topic.groups)
+        stats = await self._ask_available(topic, DescribeRpc(), required_count)
+        return [stats.get(number) or unavailable_stats(number) for number in range(len(topic.groups))]
 
     async def _local_stats(self, topic: Topic) -> list[PartitionStats]:
         """Read each partition's stats from this node's replica, if there is one."""
-        found = []
+        stats = []
         async for number, group in paced(self._clock, enumerate(topic.groups)):
             partition = self._replicas.partition_of(group)
             if partition is not None:
-                found.append(partition_stats(partition))
+                stats.append(partition_stats(partition))
             else:
-                found.append(empty_stats(number, self._rpc.leaders.node(group)))
-        return found
+                stats.append(empty_stats(number, self._rpc.leaders.node(group)))
+        return stats

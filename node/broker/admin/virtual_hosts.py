@@ -1,4 +1,11 @@
-"""Registers and deletes namespaces, and the virtual hosts that name them (`Broker.hosts`)."""
+"""Registers and deletes namespaces, and the virtual hosts that name them (`Broker.hosts`).
+
+The queue "orders" of the namespace "shop" is stored under the *key* "shop.orders". So registering a namespace
+*adopts* any existing keys with its prefix from the default namespace. Afterwards, the default namespace stores
+such names *escaped*, with ESCAPE in front.
+
+Deleting a namespace deletes its queues only with `force`, and only after `check_delete` has passed.
+"""
 
 from __future__ import annotations
 
@@ -53,7 +60,9 @@ class HostAdmin(BrokerService):
     ) -> None:
         super().__init__(context)
         self._hosts = self._catalogue.definitions.hosts
-        self._visibility, self._declared, self._overview = visibility, declared, overview
+        self._visibility = visibility
+        self._declared = declared
+        self._overview = overview
 
     def find(self, namespace: str) -> VirtualHost:
         host = self._hosts.of_namespace(namespace)
@@ -64,15 +73,17 @@ class HostAdmin(BrokerService):
         return host
 
     def topics(self, namespace: str) -> list[Topic]:
-        return [each for each in self._catalogue.topics() if each.name.startswith(f"{namespace}.")]
+        return [topic for topic in self._catalogue.topics() if topic.name.startswith(f"{namespace}.")]
 
     @spawned("namespaces")
     async def namespaces(self) -> list[NamespaceInfo]:
         await self._metadata.read_barrier()
-        counts = Counter(
-            (each.name.partition(".")[0], each.kind) for each in self._catalogue.topics() if "." in each.name
-        )
-        names = sorted((each.namespace, each.vhost) for each in self._hosts.all() if each.state != "deleted")
+        counts: Counter[tuple[str, str]] = Counter()  # by namespace and kind
+        for topic in self._catalogue.topics():
+            prefix, dot, _ = topic.name.partition(".")
+            if dot:
+                counts[prefix, topic.kind] += 1
+        names = sorted((host.namespace, host.vhost) for host in self._hosts.all() if host.state != "deleted")
         return [
             NamespaceInfo(name, counts[name, "queue"], counts[name, "topic"], "" if vhost == name else vhost)
             for name, vhost in names
@@ -84,110 +95,117 @@ class HostAdmin(BrokerService):
         """Register a namespace and return the first keys that it adopts. Rejects with InUse unless `adopt`."""
         _check_registrable(name)
         await self._metadata.read_barrier()
-        if (host := self._hosts.of_namespace(name)) is not None and host.state != "deleted":
+        host = self._hosts.of_namespace(name)
+        if host is not None and host.state != "deleted":
             return []
         if not adopt and not self._hosts.named(name):
             check_new_namespace(self._catalogue, name)
-        await self._submit(CreateVirtualHost(name, name, 0))
+        await self._submit(CreateVirtualHost(name, name, log_time_ms=0))
         return _adoptable(self._catalogue, f"{name}.")[:ADOPTED_LISTED]
 
     @spawned("put virtual host")
     async def put(self, vhost: str, fields: Mapping[str, Any], create: bool) -> bool:
         """Change fields of a virtual host, and return whether it had to be created."""
-        VirtualHost(vhost, "").changed(fields)
+        VirtualHost(vhost, "").changed(fields)  # raises for invalid fields
         for attempt in range(ATTEMPTS):
             await self._metadata.read_barrier()
             host = self._hosts.named(vhost)
-            if (
-                self._catalogue.features < LEVEL_8
-                and create
-                and fields.get("default_queue_type", "classic") == "classic"
-            ):
-                if host is None:  # as the other nodes would, without its description and tags
-                    await self.create_namespace(vhost.removeprefix("/"), False).wait()
+            is_classic = fields.get("default_queue_type", "classic") == "classic"
+            if self._catalogue.features < LEVEL_8 and create and is_classic:
+                # Older nodes cannot store a host's fields, so it is created without its description and tags.
+                if host is None:
+                    await self.create_namespace(vhost.removeprefix("/"), adopt=False).wait()
                 return host is None
             if host is not None or not create:
                 if host is None or host.changed(fields) != host:
-                    await self._submit(PutVirtualHost(vhost, "", fields, 0))
+                    await self._submit(PutVirtualHost(vhost, "", fields, log_time_ms=0))
                 return False
-            digest = sha256(f"{vhost}{attempt or ''}".encode()).hexdigest()[:8]
-            derived = f"{re.sub('[^A-Za-z0-9_]+', '-', vhost).strip('-')[:31] or 'vhost'}-{digest}"
-            for namespace in (vhost.removeprefix("/"), derived):
+            for namespace in (vhost.removeprefix("/"), _derived_namespace(vhost, attempt)):
                 with suppress(AlreadyExists, NameInvalid):
                     if await self._is_free(namespace):
-                        await self._submit(PutVirtualHost(vhost, namespace, fields, 0))
+                        await self._submit(PutVirtualHost(vhost, namespace, fields, log_time_ms=0))
                         return True
         raise Unavailable(f"no free namespace was found for virtual host {vhost!r}; try again")
 
     async def check_delete(self, namespace: str) -> VirtualHost:
         """Raise every refusal before anything is deleted: NotFound, NameInvalid or InUse."""
         await self._metadata.read_barrier()
-        host, refused = (
-            self._hosts.check_delete(self.find(namespace).name),
-            f"namespace {namespace!r} was not deleted",
-        )
+        host = self._hosts.check_delete(self.find(namespace).name)
+        refused = f"namespace {namespace!r} was not deleted"
         if host.protected_from_deletion:
             raise InUse(f"{refused}: its virtual host is protected from deletion")
-        if users := [each.name for each in self._catalogue.definitions.users.all() if each.namespace == namespace]:
+        users = [user.name for user in self._catalogue.definitions.users.all() if user.namespace == namespace]
+        if users:
             raise InUse(f"{refused}: it is the default namespace of {_listing(users)}")
-        if self._catalogue.features < LEVEL_8 and (escaped := self.topics(ESCAPE + namespace)):
-            raise InUse(f"{refused}: delete {_listing([each.name for each in escaped])} first")
+        if self._catalogue.features < LEVEL_8:
+            escaped = [topic.name for topic in self.topics(ESCAPE + namespace)]
+            if escaped:
+                raise InUse(f"{refused}: delete {_listing(escaped)} first")
         return host
 
     @spawned("delete namespace")
     async def delete(self, namespace: str, force: bool = False) -> None:
         """Delete a namespace and its definitions. `force` also deletes its queues and closes its connections."""
-        host, has_states = await self.check_delete(namespace), self._catalogue.features >= LEVEL_8
-        is_needed = has_states and await self._has_groups(f"{ESCAPE}{namespace}.")
+        host = await self.check_delete(namespace)
+        has_states = self._catalogue.features >= LEVEL_8  # whether a host can be marked as closed or deleted
+        escaped_prefix = f"{ESCAPE}{namespace}."
+        has_escaped_groups = has_states and await self._has_groups(escaped_prefix)
         if force:
             if has_states:  # from here on, it gets no new connections or queues
-                await self._submit(PutVirtualHost(host.vhost, "", {"state": "closed"}, 0))
+                await self._submit(PutVirtualHost(host.vhost, "", {"state": "closed"}, log_time_ms=0))
             await self._empty(host)
-        if keys := [each.name for each in self.topics(namespace)]:
+        keys = [topic.name for topic in self.topics(namespace)]
+        if keys:
             raise InUse(f"namespace {namespace!r} was not deleted: delete {_listing(keys)} first")
-        if is_needed or (has_states and _adoptable(self._catalogue, f"{ESCAPE}{namespace}.")):
-            await self._submit(PutVirtualHost(host.vhost, "", {"state": "deleted"}, 0))
+        if has_escaped_groups or (has_states and _adoptable(self._catalogue, escaped_prefix)):
+            # Escaped names are found only while the namespace is known, so keep its record.
+            await self._submit(PutVirtualHost(host.vhost, "", {"state": "deleted"}, log_time_ms=0))
         else:
-            await self._submit(DeleteVirtualHost(host.name, 0))
+            await self._submit(DeleteVirtualHost(host.name, log_time_ms=0))
 
     async def _empty(self, host: VirtualHost) -> None:
-        for each in await self._overview.connections().wait():
-            if each.namespace == host.namespace and each.protocol == "amqp":
-                await self._overview.close_connection(each, f"vhost '{host.vhost:.100}' was deleted").wait()
+        """Close a virtual host's AMQP connections, and delete its queues and topics."""
+        for connection in await self._overview.connections().wait():
+            if connection.namespace == host.namespace and connection.protocol == "amqp":
+                await self._overview.close_connection(connection, f"vhost '{host.vhost:.100}' was deleted").wait()
         topics = self.topics(host.namespace)
         for start in range(0, len(topics), DELETED_TOGETHER):
-            some = topics[start : start + DELETED_TOGETHER]
-            for deleting in [self._declared.delete(topic.name, topic.topic_id, False) for topic in some]:
+            batch = topics[start : start + DELETED_TOGETHER]
+            for deleting in [self._declared.delete(topic.name, topic.topic_id, if_empty=False) for topic in batch]:
                 await deleting.wait()
 
     async def _is_free(self, namespace: str) -> bool:
         """Return whether registering a namespace takes nothing from another host. Raises InUse if unclear."""
         _check_registrable(namespace)
-        if (host := self._hosts.of_namespace(namespace)) is not None:
+        host = self._hosts.of_namespace(namespace)
+        if host is not None:
             return host.state == "deleted" and not self.topics(namespace)
-        keys, origins = _adoptable(self._catalogue, f"{namespace}."), {*map(self._origin, self.topics(namespace))}
+        keys = _adoptable(self._catalogue, f"{namespace}.")
+        origins = {self._origin(topic) for topic in self.topics(namespace)}
         if origins == {namespace}:  # clients have used the host before it was created
             return True
-        if origins - {""}:
+        if origins - {""}:  # not all of them are known to belong to the default namespace
             raise _would_adopt(namespace, keys)
         return not (keys or self.topics(ESCAPE + namespace) or await self._has_groups(f"{namespace}."))
 
     def _origin(self, topic: Topic) -> str | None:
-        """Return the unregistered namespace that a queue was created in, or None if that is unknown."""
+        """Return the namespace in which a client created a queue: "" for the default one, or None if unknown."""
         rules = topic.settings.rules
         if rules.declared_in is not None:
             return rules.declared_in
+        # It is taken to be the default one if logins are required, or a gateway other than AMQP made the queue.
         by_other_gateway = topic.declared.attributes and not rules.by_amqp
         return "" if by_other_gateway or self._catalogue.accounts.enabled else None
 
     async def _has_groups(self, prefix: str) -> bool:
         """Return whether offsets or subscriptions have a prefix, so that a change of its owner would hide them."""
         catalogue = self._catalogue
-        names = [
-            name for each in catalogue.topics("topic") for name in catalogue.subscriptions.of_topic(each.topic_id)
-        ]
-        for asked in [self._rpc.call(each, ListOffsetsRpc(prefix)) for each in coordinator_groups(catalogue)]:
-            names += [each.name for each in await asked.wait()]
+        names: list[str] = []
+        for topic in catalogue.topics("topic"):
+            names.extend(catalogue.subscriptions.of_topic(topic.topic_id))
+        promises = [self._rpc.call(group, ListOffsetsRpc(prefix)) for group in coordinator_groups(catalogue)]
+        for promise in promises:
+            names += [offsets.name for offsets in await promise.wait()]
         return any(name.startswith(prefix) for name in names)
 
     async def _submit(self, command: Definition) -> None:
@@ -198,16 +216,32 @@ class HostAdmin(BrokerService):
 def check_new_namespace(catalogue: Catalogue, name: str) -> None:
     """Raise NameInvalid, or InUse if registering it would take queues from the default namespace."""
     _check_registrable(name)
-    if adopted := _adoptable(catalogue, f"{name}."):
+    adopted = _adoptable(catalogue, f"{name}.")
+    if adopted:
         raise _would_adopt(name, adopted)
 
 
+def _derived_namespace(vhost: str, attempt: int) -> str:
+    """Make up a namespace for a virtual host whose own name is taken or invalid. Each attempt gets another."""
+    seed = f"{vhost}{attempt}" if attempt else vhost
+    digest = sha256(seed.encode()).hexdigest()[:8]
+    readable = re.sub("[^A-Za-z0-9_]+", "-", vhost).strip("-")[:31]
+    return f"{readable or 'vhost'}-{digest}"
+
+
 def _adoptable(catalogue: Catalogue, prefix: str) -> list[str]:
-    """Include dead-letter targets that do not exist yet, since their sources would write to the namespace."""
+    """Return the keys with a prefix, sorted.
+
+    They include dead-letter targets that do not exist yet, since their sources would write to the namespace.
+    """
     keys = set()
     for topic in catalogue.topics():
         shared = catalogue.subscriptions.of_topic(topic.topic_id).values()
-        keys |= {topic.name, topic.settings.dead_letter, *(each.settings.dead_letter for each in shared)}
+        keys |= {
+            topic.name,
+            topic.settings.dead_letter,
+            *(subscription.settings.dead_letter for subscription in shared),
+        }
     return sorted(key for key in keys if key and key.startswith(prefix))
 
 

@@ -3,8 +3,9 @@
 Deletion is refused, for the caller to retry, while any partition has pending dead letters, could still produce
 some, or does not respond. An explicit delete does not wait, and discards pending dead letters.
 
-A queue is sealed before the last check, because expiry and overflow need no consumer. A subscription needs no
-seal: only its leases become dead letters, and a new consumer cancels the deletion.
+A queue is *sealed* before the last check, so that it produces no more dead letters: expiry and overflow would
+produce them even without a consumer. A subscription needs no seal. Only messages that it has delivered become
+dead letters, and a new consumer cancels the deletion.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ class DeadLetterProbe:
         return topic is not None and await self._pending(topic, QUEUE_SUBSCRIPTION)
 
     async def pending_after_sealing(self, topic_id: int) -> bool:
-        """Keep a queue that has a dead-letter target from getting more dead letters. Raises PlaitError."""
+        """Seal a queue that has a dead-letter target, and check it once more. Raises PlaitError."""
         topic = self._catalogue.topic_by_id(topic_id)
         if topic is None or not has_dead_letter_target(topic.settings) or self._catalogue.features < LEVEL_8:
             return False
@@ -48,11 +49,11 @@ class DeadLetterProbe:
         return await self.pending_in_queue(topic_id)
 
     async def pending_in_subscription(self, subscription_id: int) -> bool:
-        found = self._catalogue.subscriptions.by_id(subscription_id)
-        topic = self._catalogue.topic_by_id(found.topic_id) if found is not None else None
-        if found is None or topic is None or found.settings.dead_letter is None:
+        subscription = self._catalogue.subscriptions.by_id(subscription_id)
+        topic = self._catalogue.topic_by_id(subscription.topic_id) if subscription is not None else None
+        if subscription is None or topic is None or subscription.settings.dead_letter is None:
             return False
-        return await self._pending(topic, found.name)
+        return await self._pending(topic, subscription.name)
 
     async def _pending(self, topic: Topic, subscription: str) -> bool:
         try:
@@ -61,9 +62,9 @@ class DeadLetterProbe:
             if topic.kind == "queue" and not has_dead_letter_target(topic.settings):
                 return False
             for pending in [self._rpc.call(group, DescribeRpc()) for group in topic.groups]:
-                found = await pending.wait()
-                _, on_lease, attached = found.shared.get(subscription, (0, 0, 0))
-                if found.pending_dead_letters(subscription) or on_lease or attached:
+                stats = await pending.wait()
+                _, leased, consumers = stats.shared.get(subscription, (0, 0, 0))
+                if stats.pending_dead_letters(subscription) or leased or consumers:
                     return True
         except PlaitError:  # the caller retries
             return True
@@ -87,11 +88,12 @@ class AutoDeleter:
     async def _require_drained(self, command: DeleteTopic | ExpireSubscription) -> None:
         probe = self.probe
         if probe is None:
-            wait = True
+            must_wait = True
         elif isinstance(command, ExpireSubscription):
-            wait = await probe.pending_in_subscription(command.subscription_id)
+            must_wait = await probe.pending_in_subscription(command.subscription_id)
         else:
-            wait = await probe.pending_in_queue(command.topic_id)
-            wait = wait or await probe.pending_after_sealing(command.topic_id)
-        if wait:
+            must_wait = await probe.pending_in_queue(command.topic_id)
+            if not must_wait:
+                must_wait = await probe.pending_after_sealing(command.topic_id)
+        if must_wait:
             raise Unavailable("cannot delete while dead letters are pending; try again")

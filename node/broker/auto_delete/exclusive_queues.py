@@ -4,6 +4,9 @@ Each node handles its own connections, and the catalogue leader handles those of
 dead letters get a limited time to drain, because a reconnecting client may need the queue's name. A queue whose
 only replica is on its owner's node is deleted once that node has exited or stays silent, because it would block
 publishers. All durable state is in the catalogue.
+
+The *catalogue* is the cluster's replicated metadata. A queue's *owner* is the id of its connection,
+"NODE.INCARNATION.CLIENT", in which the incarnation counts the node's starts.
 """
 
 from __future__ import annotations
@@ -80,18 +83,18 @@ class ExclusiveQueues(Actor):
 
     def begin(self, client: str) -> str:
         """Register a connection before it creates an exclusive queue, and return its owner id."""
-        name = self.owner_id(client)
-        self._open[name] = None
-        return name
+        owner = self.owner_id(client)
+        self._open[owner] = None
+        return owner
 
     def end(self, client: str) -> Promise[None]:
         """Delete a closed connection's queues. Resolves when they are gone, or a deletion has to be retried."""
-        name = self.owner_id(client)
-        self._open.pop(name, None)
-        if name not in self._catalogue.exclusive_queues:
+        owner = self.owner_id(client)
+        self._open.pop(owner, None)
+        if owner not in self._catalogue.exclusive_queues:
             return resolved(None)
-        self._check_owner(name)
-        return self._waiters.setdefault(name, Promise())
+        self._check_owner(owner)
+        return self._waiters.setdefault(owner, Promise())
 
     def is_closing(self, owner: str) -> bool:
         """Return whether a connection is known to be closed, or its node is unreachable."""
@@ -103,36 +106,36 @@ class ExclusiveQueues(Actor):
 
     def created(self, settings: Settings) -> None:
         """Schedule the deletion of a new exclusive queue if its connection closed while it was being created."""
-        name = getattr(settings, "exclusive", None)
-        if name:
-            self._check_owner(name)
+        owner = getattr(settings, "exclusive", None)
+        if owner:
+            self._check_owner(owner)
 
     def reconcile(self) -> None:
         """Schedule deletion of every exclusive queue whose connection has closed or whose node has failed."""
-        for name in self._catalogue.exclusive_queues:
-            self._check_owner(name)
+        for owner in self._catalogue.exclusive_queues:
+            self._check_owner(owner)
 
     def handle(self, messages: list[Any]) -> None:
         """Submit deletions for the queues of closed connections."""
         now_ns = self.host.clock.monotonic_ns()
-        for name, until_ns in list(self._closed.items()):
-            topics = self._catalogue.exclusive_queues.get(name)
+        for owner, until_ns in list(self._closed.items()):
+            topics = self._catalogue.exclusive_queues.get(owner)
             if not topics:
-                del self._closed[name]
-                self._wake(name)
+                del self._closed[owner]
+                self._wake(owner)
                 continue
             for topic in list(topics.values()):
-                self._delete(name, topic, self._delete_if_drained if now_ns < until_ns else self._submit)
-        for name, since_ns in list(self._unreachable.items()):
-            owned = self._catalogue.exclusive_queues.get(name, {}).values()
+                self._delete(owner, topic, self._delete_if_drained if now_ns < until_ns else self._submit)
+        for owner, since_ns in list(self._unreachable.items()):
+            owned = self._catalogue.exclusive_queues.get(owner, {}).values()
             pinned = [topic for topic in owned if pinned_node(topic.settings)]
-            if not pinned or not self._leads() or self._is_up(node_of_owner(name)):
-                del self._unreachable[name]
+            if not pinned or not self._leads() or self._is_up(node_of_owner(owner)):
+                del self._unreachable[owner]
                 continue
             for topic in pinned:
                 if now_ns - since_ns >= self._grace_ms(topic.settings) * 1_000_000:
-                    self._delete(name, topic, self._submit)
-        if len(self._in_flight) < DELETES_MAX:
+                    self._delete(owner, topic, self._submit)
+        if len(self._in_flight) < DELETES_MAX:  # every queue has had its turn, so the round is over
             self._tried.clear()
         if (self._closed or self._unreachable) and not self.stopped:
             self.host.alarm(now_ns + RETRY_MS * 1_000_000, self, None)
@@ -146,8 +149,10 @@ class ExclusiveQueues(Actor):
     def _delete(self, owner: str, topic: Topic, submit: Callable[[DeleteTopic], Promise[Any]]) -> None:
         is_next = topic.topic_id not in self._in_flight and topic.topic_id not in self._tried
         if is_next and len(self._in_flight) < DELETES_MAX:
-            self._in_flight[topic.topic_id] = self._tried[topic.topic_id] = None
-            submit(DeleteTopic(topic.name, topic.topic_id, 0)).then(partial(self._deleted, owner, topic.topic_id))
+            self._in_flight[topic.topic_id] = None
+            self._tried[topic.topic_id] = None
+            deletion = submit(DeleteTopic(topic.name, topic.topic_id, log_time_ms=0))
+            deletion.then(partial(self._deleted, owner, topic.topic_id))
 
     def _deleted(self, owner: str, topic_id: int, done: Promise[Any]) -> None:
         del self._in_flight[topic_id]  # the next round retries a failed deletion
@@ -157,20 +162,24 @@ class ExclusiveQueues(Actor):
             self.post(None, always=True)
 
     def _wake(self, owner: str) -> None:
-        if (waiter := self._waiters.pop(owner, None)) is not None:
+        waiter = self._waiters.pop(owner, None)
+        if waiter is not None:
             waiter.resolve(None)
 
-    def _check_owner(self, name: str) -> None:
-        node, incarnation = (int(part) for part in name.split(".", 2)[:2])
+    def _check_owner(self, owner: str) -> None:
+        """Schedule a run of `handle` if a connection has closed, or its node has become unreachable."""
+        node_text, incarnation_text, *_ = owner.split(".", 2)
+        node = int(node_text)
+        incarnation = int(incarnation_text)
         if (node, incarnation) == self._identity():
-            is_closed = name not in self._open
+            is_closed = owner not in self._open
         else:
             is_closed = self._leads() and incarnation < self._min_live_incarnation(node)
-        if is_closed and name not in self._closed:
-            self._closed[name] = self.host.clock.monotonic_ns() + DRAIN_TIMEOUT_MS * 1_000_000
+        if is_closed and owner not in self._closed:
+            self._closed[owner] = self.host.clock.monotonic_ns() + DRAIN_TIMEOUT_MS * 1_000_000
             self.post(None, always=True)
-        elif self._leads() and not self._is_up(node) and name not in self._unreachable:
-            self._unreachable[name] = self.host.clock.monotonic_ns()
+        elif self._leads() and not self._is_up(node) and owner not in self._unreachable:
+            self._unreachable[owner] = self.host.clock.monotonic_ns()
             self.post(None, always=True)
 
 

@@ -1,4 +1,8 @@
-"""Lists and restores a backup's entries: the definitions in the catalogue, and committed offsets."""
+"""Lists and restores a backup's entries: the definitions in the catalogue, and committed offsets.
+
+The *catalogue* is the cluster's replicated metadata. A *key* is a name with its namespace's prefix, as the
+cluster's metadata stores it.
+"""
 
 from __future__ import annotations
 
@@ -43,17 +47,21 @@ OFFSETS_PER_COMMIT = 250
 """Keeps a commit below COMMIT_METADATA_BYTES_MAX."""
 
 
+NO_NEXT_PAGE = -1
+
+
 class Definitions(Struct, frozen=True):
     entries: bytes
     unavailable: list[tuple[str, int, list[str]]]
-    """See `unavailable_partitions`."""
+    """The partitions that cannot be read, as (name, partition, the nodes that are down)."""
 
 
 class Page(Struct, frozen=True):
     entries: bytes
     part: int
-    """The coordinator partition or the bucket of the next page, or -1 after the last page."""
+    """The coordinator partition or the bucket of the next page, or NO_NEXT_PAGE."""
     after: str
+    """The name after which the next page begins."""
 
 
 class BackupEntries(BrokerService):
@@ -76,8 +84,8 @@ class BackupEntries(BrokerService):
             _check_size(encoded, "delete unused queues or topics")
             if count % ENTRIES_PER_STEP == 0:
                 await trio.lowlevel.checkpoint()
-        page = Page(b"", 0 if with_strings else -1, "")
-        while page.part >= 0:
+        page = Page(b"", part=0 if with_strings else NO_NEXT_PAGE, after="")
+        while page.part != NO_NEXT_PAGE:
             page = await self._export_strings(page.part, page.after)
             encoded += page.entries
             _check_size(encoded, "use a newer `plait backup`, which copies strings separately")
@@ -91,17 +99,20 @@ class BackupEntries(BrokerService):
         check_features(LEVEL_6, self._catalogue.features)
         coordinators = coordinator_groups(self._catalogue)
         if coordinator >= len(coordinators):
-            return Page(b"", -1, "")
+            return Page(b"", NO_NEXT_PAGE, after="")
         groups = await self._rpc.call(coordinators[coordinator], ListOffsetsRpc(after)).wait()
         if not groups:
             return Page(b"", coordinator + 1, "")
         await self._metadata.read_barrier()
         entries = []
         for group in groups:
-            for topic_id, offsets in groupby(group.offsets, lambda each: each.topic_id):
-                if (topic := self._catalogue.topic_by_id(topic_id)) is not None:
-                    rows = [(each.partition, each.offset, each.leader_epoch, each.metadata) for each in offsets]
-                    entries.append(OffsetsEntry(group.name, topic.name, rows, not group.expires, group.is_kafka))
+            for topic_id, offsets in groupby(group.offsets, lambda row: row.topic_id):
+                topic = self._catalogue.topic_by_id(topic_id)
+                if topic is not None:
+                    rows = [(row.partition, row.offset, row.leader_epoch, row.metadata) for row in offsets]
+                    entries.append(
+                        OffsetsEntry(group.name, topic.name, rows, native=not group.expires, kafka=group.is_kafka)
+                    )
         return Page(b"".join(map(encode_entry, entries)), coordinator, groups[-1].name)
 
     def strings(self, bucket: int, after: str) -> Promise[Page]:
@@ -112,7 +123,8 @@ class BackupEntries(BrokerService):
     async def restore(self, payload: bytes) -> None:
         """Restore one entry. Safe to repeat."""
         check_features(FEATURES, self._catalogue.features)  # fails a restore before it has changed anything
-        match entry := decode_entry(payload):
+        entry = decode_entry(payload)
+        match entry:
             case OffsetsEntry():
                 await self._restore_offsets(entry)
             case StringEntry():
@@ -121,7 +133,8 @@ class BackupEntries(BrokerService):
                 await self._restore_strings(entries)
             case DeadlineEntry(name, deadline_ms):
                 await self._metadata.read_barrier()
-                if (topic := self._catalogue.topic(name)) is not None:  # an earlier attempt may have expired it
+                topic = self._catalogue.topic(name)
+                if topic is not None:  # an earlier attempt may have expired it
                     expire = ChangeKeys("expire", [name], b"", "at", deadline_ms, topic_id=topic.topic_id)
                     await self._keys.change(expire).wait()
             case _:
@@ -130,36 +143,49 @@ class BackupEntries(BrokerService):
                     await self._metadata.submit(command)
 
     async def find_strings(self, names: list[str]) -> list[str]:
-        return [each for each in names if await self._strings.would_be_replaced(each)]
+        return [name for name in names if await self._strings.would_be_replaced(name)]
 
     async def restore_topic(self, request: PutTopic) -> None:
-        if not isinstance(entry := decode_entry(request.entry), TopicEntry):
+        entry = decode_entry(request.entry)
+        if not isinstance(entry, TopicEntry):
             raise BadRequest("the entry is not that of a queue or topic; nothing was done")
         if request.scope == "single" and await self._strings.would_be_replaced(entry.name):
             raise AlreadyExists(
                 f"{entry.name!r} is now a Redis string, which a restore never overwrites; choose a name with --as"
             )
-        kind, avoid = "queue" if isinstance(entry, QueueEntry) else "topic", self._metadata.unreachable_nodes()
-        created = kind, entry.name, entry.settings, self._clock.wall_ms(), avoid, entry.owner or ""
-        await self._metadata.submit(RestoreTopic(*created, request.source, request.deadline_ms, request.scope))
+        kind = "queue" if isinstance(entry, QueueEntry) else "topic"
+        avoid = self._metadata.unreachable_nodes()
+        owner = entry.owner or ""
+        command = RestoreTopic(
+            kind,
+            entry.name,
+            entry.settings,
+            self._clock.wall_ms(),
+            avoid,
+            owner,
+            source=request.source,
+            deadline_ms=request.deadline_ms,
+            scope=request.scope,
+        )
+        await self._metadata.submit(command)
 
     async def _export_strings(self, bucket: int, after: str) -> Page:
         await self._keys.refresh()
         bucket, after, values = await self._strings.export(bucket, after)
         key_of = self._strings.key_of
-        entries = (StringEntry(key_of(name), each.data, each.deadline_ms) for name, each in values.items())
+        entries = (StringEntry(key_of(name), value.data, value.deadline_ms) for name, value in values.items())
         return Page(b"".join(map(encode_entry, entries)), bucket, after)
 
     async def _restore_strings(self, entries: list[StringEntry]) -> None:
         await self._keys.refresh()
         strings = self._strings
         operations = [
-            set_operation(strings.name_of(each.name), each.value, each.deadline_ms)
-            for each in entries
-            if self._keys.peek(each.name) is None  # a stream may have replaced it during the backup
+            set_operation(strings.name_of(entry.name), entry.value, entry.deadline_ms)
+            for entry in entries
+            if self._keys.peek(entry.name) is None  # a stream may have replaced it during the backup
         ]
-        for each in operations:
-            strings.check(each)
+        for operation in operations:
+            strings.check(operation)
         await strings.store(operations)
 
     async def _restore_offsets(self, entry: OffsetsEntry) -> None:
@@ -171,11 +197,15 @@ class BackupEntries(BrokerService):
             if partition < len(topic.groups)
         ]
         if entry.native:  # first, because it would erase Kafka's metadata
-            positions = [(each.partition, each.offset) for each in rows]
+            positions = [(row.partition, row.offset) for row in rows]
             await self._rpc.call(coordinator, CommitOffsetsRpc(entry.group, topic.topic_id, positions)).wait()
-        rows = [each for each in rows if each.offset >= 0]  # a Kafka commit would delete a pending start
-        for start in range(0, len(rows) if entry.kafka else 0, OFFSETS_PER_COMMIT):
-            commit = CommitGroupOffsetsRpc(entry.group, "", -1, None, rows[start : start + OFFSETS_PER_COMMIT])
+        if not entry.kafka:
+            return
+        # A negative offset is a native reader's unresolved start time. A Kafka commit would delete it.
+        rows = [row for row in rows if row.offset >= 0]
+        for start in range(0, len(rows), OFFSETS_PER_COMMIT):
+            batch = rows[start : start + OFFSETS_PER_COMMIT]
+            commit = CommitGroupOffsetsRpc(entry.group, member="", generation=-1, instance_id=None, offsets=batch)
             await self._rpc.call(coordinator, commit).wait()
 
 
@@ -190,8 +220,8 @@ def _check_size(encoded: bytearray, advice: str) -> None:
 def check_majority(metadata: Metadata) -> None:
     if metadata.lacks_quorum():
         down = metadata.unreachable_nodes()
-        nodes = (each for each in metadata.catalogue.nodes() if each.node_id in down)
-        labels = ", ".join(f"node {each.node_id} ({each.native or each.name})" for each in nodes)
+        nodes = (node for node in metadata.catalogue.nodes() if node.node_id in down)
+        labels = ", ".join(f"node {node.node_id} ({node.native or node.name})" for node in nodes)
         raise Unavailable(
             f"cannot read the definitions because the cluster has no majority [down: {labels}]; no backup "
             "was written: bring the nodes back, because --skip-unavailable cannot skip definitions"

@@ -1,6 +1,10 @@
-"""One node's share of each open cut: the states of the groups that it led at that moment.
+"""One node's share of each open *cut*, a consistent snapshot of the whole cluster for a backup.
 
-A state is saved only when it is read or is about to change, so an idle partition costs next to nothing.
+The share has the states of the Raft groups that this node led at the moment of the cut. The node that takes the
+cut (`cuts.py`) calls `pause`, `begin` and `report`. The backup then calls `read`, and `keep` as a heartbeat.
+
+This is copy-on-write: a state is saved only when it is read or is about to change, so an idle partition costs next
+to nothing. The log entries that a saved state refers to are *pinned*, and stay on disk until the cut is released.
 """
 
 from __future__ import annotations
@@ -41,6 +45,7 @@ NEW_ENTRIES = 2
 class Paused(Struct):
     catalogue_version: int
     committed: list[tuple[int, int]]
+    """The (producer id, serial) of each transaction that is being committed."""
 
 
 class Replica(Struct, array_like=True, gc=False):
@@ -52,7 +57,7 @@ class Replica(Struct, array_like=True, gc=False):
     voters: list[list[int]] = []
     """From a leader only: the nodes of each set of voters."""
     version: int = 0
-    """See `Part.version`. 0 if there is nothing to copy."""
+    """The applied index, negated if the cut adds outcomes of transactions. 0 if there is nothing to copy."""
 
 
 class Report(Struct):
@@ -61,8 +66,11 @@ class Report(Struct):
 
 
 class _Led(Struct, eq=False):
+    """A Raft group that this node led at the cut."""
+
     group: Group
     state: SavedState | Callable[[], SavedState]
+    """The saved state, or until it is needed, the function that saves it."""
 
     def saved(self) -> SavedState:
         if not isinstance(self.state, SavedState):
@@ -72,6 +80,7 @@ class _Led(Struct, eq=False):
 
 class _Share(Struct, eq=False):
     unreported: dict[int, Group]
+    """The Raft groups whose roles are not yet recorded in `replicas` and `led`. All three are by group id."""
     committed: set[tuple[int, int]]
     expires_ns: int = 0
     replicas: dict[int, Replica] = {}
@@ -79,7 +88,7 @@ class _Share(Struct, eq=False):
 
 
 class LocalCuts(BrokerService):
-    """Observes the node's `ApplyGate` while a cut is open."""
+    """While a cut is open, the node's `ApplyGate` calls this before any Raft group's state changes."""
 
     def __init__(self, context: BrokerContext, key_of_string: Callable[[str], str]) -> None:
         super().__init__(context)
@@ -104,20 +113,28 @@ class LocalCuts(BrokerService):
 
     def committed(self) -> list[tuple[int, int]]:
         """List the transactions whose commit is decided, and which a participant may not have applied yet."""
-        tables = (each.state.transactions.table for each in self._replicas.coordinators.all())
-        active = (table.get(name) for table in tables for name in table.active)
-        return [(each.producer_id, each.serial) for each in active if each and each.state == COMMITTING]
+        committing = []
+        for coordinator in self._replicas.coordinators.all():
+            table = coordinator.state.transactions.table
+            for name in table.active:
+                transaction = table.get(name)
+                if transaction and transaction.state == COMMITTING:
+                    committing.append((transaction.producer_id, transaction.serial))
+        return committing
 
     def begin(self, cut: str, committed: list[tuple[int, int]], *, after_pause: bool) -> float:
         """Make the present states part of a cut, and return how long the pause was in milliseconds."""
         if after_pause and cut not in self._paused_ns:
             raise Unavailable("the pause for a backup has timed out")
         if len(self._shares) >= CUTS_MAX:
-            self.keep(min(self._shares, key=lambda each: self._shares[each].expires_ns), False)
-        share = self._shares[cut] = _Share(dict(self._groups.opened), set(committed))
-        share.replicas = dict.fromkeys(self._groups.stored_groups(), Replica(0, True))  # some may not be open
+            longest_idle = min(self._shares, key=lambda other: self._shares[other].expires_ns)
+            self.keep(longest_idle, keeps=False)
+        share = _Share(unreported=dict(self._groups.opened), committed=set(committed))
+        self._shares[cut] = share
+        # A replica that is on disk but not open keeps this default.
+        share.replicas = dict.fromkeys(self._groups.stored_groups(), Replica(term=0, is_used=True))
         self._gate.observer = self
-        self.keep(cut, True)
+        self.keep(cut, keeps=True)
         self._tasks.spawn("cut/expiry", self._expire, cut)
         return self._resume(cut)
 
@@ -133,7 +150,8 @@ class LocalCuts(BrokerService):
 
     def keep(self, cut: str, keeps: bool) -> None:
         """Renew a cut, or release it."""
-        if (share := self._shares.get(cut)) is None:
+        share = self._shares.get(cut)
+        if share is None:
             self._resume(cut)
         elif keeps:
             share.expires_ns = self._clock.monotonic_ns() + CUT_IDLE_MS * NS_PER_MS
@@ -146,26 +164,32 @@ class LocalCuts(BrokerService):
             self._groups.drop_postponed()
 
     async def read(self, request: ReadState | ReadBatches | CountRecords) -> StateChunk | Batches | list[int]:
-        part, saved = request.part, self._saved(request.cut, request.part.group)
-        live = saved.live
+        part = request.part
+        saved = self._saved(request.cut, request.part.group)
+        live = saved.live  # the ranges of offsets that still have messages
         if isinstance(request, CountRecords):
             return [live.count_within(first, end - 1) async for first, end in paced(self._clock, request.spans)]
         if isinstance(request, ReadState):
             data, count = await saved.encoded(self._clock)
-            chunk, start = (
-                data[request.position : request.position + PAGE_BYTES],
-                live[0][0] if live else saved.end,
-            )
+            start = saved.end
+            if live:
+                start, _ = live[0]
             return StateChunk(
-                chunk, len(data), count, start, saved.end, live.count_within(0, saved.end - 1), saved.tier
+                data=data[request.position : request.position + PAGE_BYTES],
+                size_bytes=len(data),
+                count=count,
+                start=start,
+                end=saved.end,
+                records=live.count_within(0, saved.end - 1),
+                tier=saved.tier,
             )
+        name = f"{part.name}/{part.partition}"
         try:
-            name = f"{part.name}/{part.partition}"
             batches, records, is_complete = await saved.read(name, request.first, request.end, self._clock)
         except StorageDamaged:
-            self._saved(request.cut, part.group)
+            self._saved(request.cut, part.group)  # raises if the real cause is that the cut was lost
             raise
-        self._saved(request.cut, part.group)  # the entries must have been pinned throughout the read
+        self._saved(request.cut, part.group)  # raises if the cut, and so its pins, ended during the read
         latest = latest_of(batches) if part.local_retention and batches else (0, 0, b"")
         return Batches(msgpack.encode(batches), request.end if is_complete else batches[-1].end, records, latest)
 
@@ -179,22 +203,34 @@ class LocalCuts(BrokerService):
                 share.led[group].saved()
 
     def before_install(self, group: int) -> None:
-        for share in self._shares.values() if group != METADATA_GROUP else ():
+        """Give up a group whose log a Raft snapshot is about to replace. The definitions need no log."""
+        if group == METADATA_GROUP:
+            return
+        for share in self._shares.values():
             self._note(share, group)
             share.led.pop(group, None)
 
     def with_pinned(self, group: object, live: Sequence[Range]) -> Sequence[Range]:
+        """Add the log entries that open cuts need to the `live` ranges, which a group keeps on disk."""
         assert isinstance(group, Group)
-        led = filter(None, (share.led.get(group.group) for share in self._shares.values()))
-        states = (each.state for each in led if each.group is group)
-        return with_pinned([each for each in states if isinstance(each, SavedState) and each.live], live)
+        states = []
+        for share in self._shares.values():
+            led = share.led.get(group.group)
+            if led is None or led.group is not group:
+                continue
+            if isinstance(led.state, SavedState) and led.state.live:
+                states.append(led.state)
+        return with_pinned(states, live)
 
     # Helpers
 
     async def _expire(self, cut: str) -> None:
-        while cut in self._shares and (expires_ns := self._shares[cut].expires_ns) > self._clock.monotonic_ns():
+        while cut in self._shares:
+            expires_ns = self._shares[cut].expires_ns
+            if expires_ns <= self._clock.monotonic_ns():
+                break
             await self._clock.sleep_until(expires_ns)
-        self.keep(cut, False)
+        self.keep(cut, keeps=False)
 
     def _is_being_copied(self, group: int) -> bool:
         return any(group in share.led and share.led[group].saved().live for share in self._shares.values())
@@ -205,36 +241,42 @@ class LocalCuts(BrokerService):
         return (now_ns - self._paused_ns.pop(cut, now_ns)) / NS_PER_MS
 
     def _find(self, cut: str) -> _Share:
-        if (share := self._shares.get(cut)) is None:
+        share = self._shares.get(cut)
+        if share is None:
             node = self._metadata.node_id
             raise cut_lost(f"node {node} restarted, or did not hear from it for {CUT_IDLE_MS // 1_000} s")
         return share
 
     def _saved(self, cut: str, group: int) -> SavedState:
-        if (led := self._find(cut).led.get(group)) is None:
+        led = self._find(cut).led.get(group)
+        if led is None:
             raise cut_lost(f"a replica on node {self._metadata.node_id} was replaced")
         return led.saved()
 
     def _note(self, share: _Share, number: int) -> None:
         """Record a replica's role. It has applied nothing since the cut, so a ready leader was ready then."""
-        group, replicas = share.unreported.pop(number, None), self._replicas
-        if group is None or group is not replicas.group(number):  # also the catalogue
-            return
+        group = share.unreported.pop(number, None)
+        replicas = self._replicas
+        if group is None or group is not replicas.group(number):
+            return  # it is already noted, was replaced, or is the metadata's group
         partition = replicas.partition_of(number)
         is_used = partition is None or partition.log.last_index > NEW_ENTRIES or bool(group.failure)
-        found = share.replicas[number] = Replica(group.term, is_used)
+        replica = Replica(group.term, is_used)
+        share.replicas[number] = replica
         if not group.ready:
             return
-        found.voters = [list(each.values()) for each in group.membership.voter_sets()]
-        has_outcomes = bool(share.committed)  # which change the saved state, and not the applied index
+        replica.voters = [list(voter_set.values()) for voter_set in group.membership.voter_sets()]
+        # Committed transactions are added to the saved state, which the applied index then no longer identifies.
+        has_outcomes = bool(share.committed)
         if partition is not None:
             if partition.state.imported.is_active or is_exclusive(partition.topic):
                 return
-            has_outcomes &= bool(partition.state.transactions.open)
+            if not partition.state.transactions.open:
+                has_outcomes = False
             share.led[number] = _Led(group, partial(partition.save, share.committed))
         elif (coordinator := replicas.coordinator(number)) is not None:
             share.led[number] = _Led(group, partial(save_offsets, coordinator.state, share.committed))
         elif (strings := replicas.strings(number)) is not None:
             has_outcomes = False
             share.led[number] = _Led(group, partial(save_strings, strings, self._key_of_string))
-        found.version = -group.applied_index if has_outcomes else group.applied_index
+        replica.version = -group.applied_index if has_outcomes else group.applied_index

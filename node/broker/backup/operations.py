@@ -1,4 +1,12 @@
-"""Runs the operations of plait/backup_protocol/operations.py (`Broker.archive`)."""
+"""Runs the operations of plait/backup_protocol/operations.py (`Broker.archive`).
+
+A restore may delete a queue or topic only while that is still loading from the source that the request names, or
+if it is one of the restore's own markers.
+
+A *cut* is a consistent snapshot of the whole cluster, with one *part* per Raft group. A *marker* is an empty topic
+that shows which backup a whole cluster is being restored from. A *standby* is a cluster that keeps loading another
+cluster's archive until it is promoted.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +15,6 @@ from typing import Any
 
 import structlog
 from msgspec import msgpack
-from msgspec.structs import astuple
 
 from cluster.model.commands import FinishRestore, RecordArchive, RecordCheckpoint, RecordClaim
 from cluster.model.features import LEVEL_8, LEVEL_9, check_features
@@ -49,7 +56,7 @@ class BackupOperations(BrokerService):
 
     @spawned("backup")
     async def run(self, operation: ops.Operation[Any]) -> Buffer:
-        """Return the encoded result."""
+        """Run one operation, and return its result as MessagePack."""
         result: object = None
         match operation:
             case ops.ReadState() | ops.ReadBatches() | ops.CountRecords():
@@ -69,9 +76,7 @@ class BackupOperations(BrokerService):
             case ops.AcceptOffer(group, offer):
                 await self._rpc.call(group, IdempotentCommandRpc(retention.tier(msgpack.encode(offer)))).wait()
             case ops.ReportArchive():
-                if operation.error:
-                    _logger.warning("archive problem", archive=operation.url, error=operation.error)
-                await self._metadata.submit(RecordArchive(*(*astuple(operation), self._clock.wall_ms())))
+                await self._record_report(operation)
             case ops.DescribeTarget(with_entries):
                 result = await self._describe(with_entries)
             case ops.FindStrings(names):
@@ -91,34 +96,53 @@ class BackupOperations(BrokerService):
             case ops.PrepareImport():
                 result = await self._transfers.prepare_import(operation)
             case ops.PutPage(name, partition, page):
-                result = await self._transfers.import_page(name, partition, page, False).wait()
+                result = await self._transfers.import_page(name, partition, page, hold=False).wait()
             case ops.AdvanceRestore():
                 await self._advance(operation)
         return msgpack.encode(result)
 
+    async def _record_report(self, report: ops.ReportArchive) -> None:
+        if report.error:
+            _logger.warning("archive problem", archive=report.url, error=report.error)
+        command = RecordArchive(
+            url=report.url,
+            role=report.role,
+            interval_ms=report.interval_ms,
+            checkpoint=report.checkpoint,
+            time_ms=report.time_ms,
+            error=report.error,
+            log_time_ms=self._clock.wall_ms(),
+        )
+        await self._metadata.submit(command)
+
     async def _describe(self, with_entries: bool) -> ops.Target:
         entries = b""
         if with_entries:
-            entries = (await self._entries.definitions(False).wait()).entries
-            entries += (await self._entries.strings(0, "").wait()).entries
+            definitions = await self._entries.definitions(with_strings=False).wait()
+            first_strings = await self._entries.strings(bucket=0, after="").wait()
+            entries = definitions.entries + first_strings.entries
         check_majority(self._metadata)
         await self._metadata.read_barrier()
-        sources = {each.name: each.restore.source for each in self._catalogue.topics() if each.restore}
+        # A restored topic has a source while it loads, and an empty one from then until its expiry resumes.
+        sources = {topic.name: topic.restore.source for topic in self._catalogue.topics() if topic.restore}
         return ops.Target(
-            self._catalogue.cluster_id,
-            self._catalogue.features >= LEVEL_8,
-            {"max_record_bytes": self._limits.max_record_bytes, "max_batch_bytes": self._limits.max_batch_bytes},
-            [name.removeprefix(MARKER_PREFIX) for name in self._catalogue.restore_markers],
-            {name: source for name, source in sources.items() if source},
-            [name for name, source in sources.items() if not source],
-            entries,
+            cluster_id=self._catalogue.cluster_id,
+            is_upgraded=self._catalogue.features >= LEVEL_8,
+            limits={
+                "max_record_bytes": self._limits.max_record_bytes,
+                "max_batch_bytes": self._limits.max_batch_bytes,
+            },
+            markers=[name.removeprefix(MARKER_PREFIX) for name in self._catalogue.restore_markers],
+            loading={name: source for name, source in sources.items() if source},
+            paused=[name for name, source in sources.items() if not source],
+            entries=entries,
             time_ms=self._clock.wall_ms(),
             knows_origins=self._catalogue.features >= LEVEL_9,
         )
 
     async def _drop_topic(self, request: ops.DropTopic) -> None:
         await self._metadata.read_barrier()
-        if request.by_follower and len(self._catalogue.restore_markers) != 1:
+        if request.by_follower and len(self._catalogue.restore_markers) != 1:  # a promotion adds a second marker
             raise InUse(f"the standby's promotion has begun; {request.name} was not deleted")
         topic = self._catalogue.topic(request.name)
         if topic and topic.restore and topic.restore.source == request.source:
@@ -143,11 +167,11 @@ class BackupOperations(BrokerService):
         )
 
     async def _advance(self, request: ops.AdvanceRestore) -> None:
-        if request.step != "unmarked":
-            await self._metadata.submit(
-                FinishRestore(request.names, request.step == "resumed", self._clock.wall_ms())
-            )
-        for name in request.names if request.step == "unmarked" else ():
-            with suppress(NotFound):  # a retry
-                await self._metadata.delete(MARKER_PREFIX + name, 0)
+        if request.step == "unmarked":
+            for name in request.names:
+                with suppress(NotFound):  # an earlier attempt has deleted it
+                    await self._metadata.delete(MARKER_PREFIX + name, topic_id=0)
+        else:
+            resumes_expiry = request.step == "resumed"
+            await self._metadata.submit(FinishRestore(request.names, resumes_expiry, self._clock.wall_ms()))
         await self._visibility.wait()

@@ -1,4 +1,8 @@
-"""Export and import of whole partitions, for backup and restore (`Broker.transfers`)."""
+"""Export and import of whole partitions, for backup and restore (`Broker.transfers`).
+
+A partition travels in *pages*: first its message batches, and then its snapshot. Each request goes to the
+partition's leader. An import first waits for this node's metadata, because its topic was only just created.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +30,10 @@ class PartitionTransfers(BrokerService):
     def export_page(
         self, name: str, partition: int, export_id: str, offset: int, position: int
     ) -> Promise[ExportedPage]:
-        """Read the page at a cursor, which is (0, 0) at first and then comes from the previous page."""
+        """Read the page at a message `offset` and a `position` in the snapshot.
+
+        Both are 0 at first, and then come from the previous page.
+        """
         request = ExportPageRpc(export_id, offset, position)
         return self._resolver.retry_if_stale(lambda: self._call(name, partition, request))
 
@@ -49,13 +56,13 @@ class PartitionTransfers(BrokerService):
 
     async def describe_imports(self, name: str) -> list[ImportStatus]:
         await self._metadata.read_barrier()
-        calls = [self._rpc.call(group, DescribeImportRpc()) for group in self._resolver.find(name, "").groups]
+        calls = [self._rpc.call(group, DescribeImportRpc()) for group in self._resolver.find(name, kind="").groups]
         return [await call.wait() for call in calls]
 
     def _call(self, name: str, partition: int, request: Rpc[T]) -> Promise[T]:
         try:
             check_features(LEVEL_6, self._catalogue.features)
-            group = self._resolver.raft_group(name, partition, "")
+            group = self._resolver.raft_group(name, partition, kind="")
         except PlaitError as error:
             return rejected(error)
         return self._rpc.call(group, request)

@@ -1,5 +1,7 @@
-"""Saves the definitions, committed offsets and Redis strings for a cut. docs/reference/backup-format.md has the
-encodings.
+"""Saves the definitions, committed offsets and Redis strings for a backup (docs/reference/backup-format.md).
+
+Each function captures its state at once. Its `steps` generator encodes that later, yielding often so that the
+event loop is not blocked, and returns the bytes and the number of offsets or strings.
 """
 
 from __future__ import annotations
@@ -8,7 +10,6 @@ from collections.abc import Callable
 from itertools import chain
 
 from msgspec import Raw, msgpack
-from msgspec.structs import astuple
 
 from cluster.catalogue.backup import encoded_entries
 from cluster.catalogue.machine import Catalogue
@@ -24,7 +25,7 @@ from replication.machine.interface import Steps
 
 
 def save_definitions(catalogue: Catalogue) -> SavedState:
-    keys = catalogue.keys  # it has strings until the first write at feature level 7 moves them
+    keys = catalogue.keys  # Redis strings from older releases stay here until they move to their own Raft group
     strings = [StringEntry(name, value, keys.deadlines.get(name)) for name, value in keys.strings.items()]
     entries = chain(encoded_entries(catalogue, with_loading=False), map(encode_entry, strings))
 
@@ -39,21 +40,36 @@ def save_definitions(catalogue: Catalogue) -> SavedState:
 
 
 def save_offsets(state: CoordinatorState, committed: Committed) -> SavedState:
-    """Include the offsets that the `committed` transactions have staged."""
-    positions, pending = state.positions.snapshot(), state.transactions.staged.snapshot()
+    """Save a coordinator's offsets, including those staged by the `committed` transactions."""
+    positions = state.positions.snapshot()
+    pending = state.transactions.staged.snapshot()
 
     def steps() -> Steps[tuple[bytes, int]]:
-        store = yield from OffsetStore.from_snapshot((yield from positions))
-        snapshot = yield from pending
-        staged = yield from StagedOffsets.from_snapshot(snapshot, store)
-        for producer_id, serial, _ in snapshot[1]:
+        # Commit the transactions in a private copy of the state.
+        positions_snapshot = yield from positions
+        store = yield from OffsetStore.from_snapshot(positions_snapshot)
+        staged_snapshot = yield from pending
+        staged = yield from StagedOffsets.from_snapshot(staged_snapshot, store)
+        _, open_transactions, _ = staged_snapshot
+        for producer_id, serial, _ in open_transactions:
             if (producer_id, serial) in committed:
-                staged.settle(SettleOffsets(producer_id, serial, True, 0, staged.log_time_ms, True))
-        rows, count = [], 0
+                commit = SettleOffsets(
+                    producer_id,
+                    serial,
+                    committed=True,
+                    until_ms=0,
+                    log_time_ms=staged.log_time_ms,
+                    supersedes=True,
+                )
+                staged.settle(commit)
+        rows = []
+        count = 0
         for name in store.names():
             for topic_id in store.topic_ids(name):
-                offsets = [astuple(each)[1:] for each in stored_offsets(store, name, [topic_id], pending=True)]
-                rows.append((name, topic_id, offsets, not store.expires(name), store.is_kafka_group(name)))
+                stored = stored_offsets(store, name, [topic_id], pending=True)
+                offsets = [(row.partition, row.offset, row.leader_epoch, row.metadata) for row in stored]
+                is_native = not store.expires(name)
+                rows.append((name, topic_id, offsets, is_native, store.is_kafka_group(name)))
                 count += len(offsets)
                 yield
         return msgpack.encode(rows), count
@@ -65,9 +81,13 @@ def save_strings(replica: StringReplica, key_of: Callable[[str], str]) -> SavedS
     index = replica.state.index.copy()
 
     def steps() -> Steps[tuple[bytes, int]]:
-        buckets, count = [], 0
+        buckets = []
+        count = 0
         for _, values in index.scan(0):
-            rows = [(key_of(name), each.offset or each.data, each.deadline_ms) for name, each in values.items()]
+            # A large value stays in the log, and is saved as its offset there.
+            rows = [
+                (key_of(name), value.offset or value.data, value.deadline_ms) for name, value in values.items()
+            ]
             buckets.append(Raw(msgpack.encode(rows)))
             count += len(rows)
             yield

@@ -1,6 +1,9 @@
 """A consumer's attachment to a queue or shared subscription.
 
 An attachment has one `ConsumerProxy` per partition, including partitions that are added later.
+
+A delivered record is *leased* to the consumer until that *settles* it (ack, requeue or reject). A record that may
+have crashed an earlier consumer is a *suspect*, and is *isolated*: the consumer gets nothing else meanwhile.
 """
 
 from __future__ import annotations
@@ -54,7 +57,9 @@ def settle_command(
         case "nack":
             return leases.nack(subscription, encoded)
         case "reject":
-            return leases.reject(subscription, encoded, *([shorten_error(text)] if text else ()))
+            if text:
+                return leases.reject(subscription, encoded, shorten_error(text))
+            return leases.reject(subscription, encoded)
     if span_ms > LEASE_MS_MAX:
         raise SettingInvalid(
             f"a lease lasts at most {LEASE_MS_MAX:,} ms from now, not {span_ms:,}; nothing was extended"
@@ -84,10 +89,12 @@ class Attachment:
         self.on_timeout: Callable[[], bool] = lambda: False
         """Called when a lease times out. Returning True pauses deliveries until `alive()` is called."""
         self.is_over_quota = False
-        self._throttled = self._stalled = False
-        self._prefetch = 0  # once it has been changed
+        self._throttled = False
+        self._stalled = False  # from a lease's timeout until `alive`
+        self._prefetch = 0  # 0 until `set_prefetch`
         self._suspect: tuple[int, int] | None = None  # (partition, lease id) of the isolated record
         self._claims_uncounted = False
+        """Whether it has claimed records without raising their delivery count, which must then not be lowered."""
         self._rpc = rpc
         self._attachments = attachments
         self._subscription = subscription
@@ -104,7 +111,7 @@ class Attachment:
 
     @property
     def consumer_ids(self) -> list[str]:
-        return [each.consumer_id for each in self._proxies]
+        return [proxy.consumer_id for proxy in self._proxies]
 
     @property
     def changed_prefetch(self) -> int:
@@ -119,8 +126,9 @@ class Attachment:
             subscription = catalogue.subscriptions.by_id(self.subscription_id)
             return subscription is not None and subscription.settings.durable
         topic = catalogue.topic_by_id(self.topic_id)
-        if topic is None or not isinstance(settings := topic.settings, QueueSettings):
+        if topic is None or not isinstance(topic.settings, QueueSettings):
             return False
+        settings = topic.settings
         return not (settings.auto_delete or settings.expires_ms or settings.single_active_consumer)
 
     def close(self, error: PlaitError) -> None:
@@ -129,7 +137,7 @@ class Attachment:
             self.detach(excused=True)
             try:
                 self._on_closed(error)
-            # This can run while the catalogue applies an entry, and would fence it.
+            # This can run while the metadata's replica applies an entry, which an exception would stop for good.
             except Exception as unexpected:
                 structlog.get_logger("plait.node").error("request failed", exc_info=unexpected)
 
@@ -185,8 +193,10 @@ class Attachment:
         if sum(last - first + 1 for first, last in ranges) > CLAIM_OFFSETS_MAX:
             error = f"ranges of more than {CLAIM_OFFSETS_MAX:,} offsets; nothing was claimed: name fewer, or none"
             return rejected(BadRequest(error))
-        self._claims_uncounted |= not counts
-        proxy, encoded = self._proxies[partition], [list(each) for each in ranges]
+        if not counts:
+            self._claims_uncounted = True
+        proxy = self._proxies[partition]
+        encoded = [list(offsets) for offsets in ranges]
         command = leases.claim_idle(
             self._subscription,
             proxy.consumer_id,
@@ -213,26 +223,35 @@ class Attachment:
         return self
 
     async def _attach_partitions(self) -> None:
-        """Partitions without a leader are attached later, unless all lack one or the consumer is exclusive.
+        """Attach to each partition. Those without a leader are retried in the background, unless needed now.
 
-        One that another node serves is needed too, so that its error sends the client there.
+        All are needed for an exclusive consumer, and the last one if no other has attached. So is one that only
+        another node can reach, because its error sends the client there.
         """
         first: ConsumerProxy | None = None
         missing: dict[ConsumerProxy, PlaitError] = {}
         for consumer in self._proxies:  # the list can grow during the loop
-            is_needed = consumer.options.exclusive or (first is None and consumer is self._proxies[-1])
-            is_needed |= self._rpc.leaders.outages.is_served_elsewhere(consumer.group)
+            is_last_chance = first is None and consumer is self._proxies[-1]
+            is_served_elsewhere = self._rpc.leaders.outages.is_served_elsewhere(consumer.group)
+            is_needed = consumer.options.exclusive or is_last_chance or is_served_elsewhere
+            if is_needed:
+                search_ms = SEARCH_MS
+            elif missing:  # the client has already waited for one partition
+                search_ms = 0
+            else:
+                search_ms = PARTITION_SEARCH_MS
             consumer.copy_attach_time(first or consumer)
             try:
-                await consumer.attach(SEARCH_MS if is_needed else 0 if missing else PARTITION_SEARCH_MS)
-                first = first or consumer
+                await consumer.attach(search_ms)
+                if first is None:
+                    first = consumer
             except PlaitError as error:
                 if is_needed or not is_transient(error):
                     raise
                 missing[consumer] = error
         for consumer, refusal in missing.items():
             consumer.copy_attach_time(first or consumer)
-            consumer.on_detached(refusal)
+            consumer.on_detached(refusal)  # starts the retries
 
     def _is_served(self) -> bool:
         return any(consumer.is_attached for consumer in self._proxies)
@@ -242,7 +261,8 @@ class Attachment:
         for number in range(len(self._proxies), len(groups)):
             consumer = self._create_proxy(number, groups[number], len(groups))
             self._proxies.append(consumer)
-            consumer.timed_out, consumer.admits = self._timed_out, partial(self._admits, number)
+            consumer.timed_out = self._timed_out
+            consumer.admits = partial(self._admits, number)
             consumer.is_served = self._is_served
             consumer.copy_attach_time(self._proxies[0])
             if self._attached:
@@ -281,12 +301,14 @@ class Attachment:
     @property
     def limits_deliveries(self) -> bool:
         """Whether the queue or subscription has `max_deliveries`."""
-        catalogue, number = self._attachments.catalogue, self.subscription_id
-        source = catalogue.subscriptions.by_id(number) if number else catalogue.topic_by_id(self.topic_id)
+        catalogue = self._attachments.catalogue
+        shared_id = self.subscription_id
+        source = catalogue.subscriptions.by_id(shared_id) if shared_id else catalogue.topic_by_id(self.topic_id)
         return source is not None and bool(getattr(source.settings, "max_deliveries", None))
 
     def _timed_out(self) -> None:
-        self._stalled = self._stalled or self.on_timeout()
+        if not self._stalled:
+            self._stalled = self.on_timeout()
         self._suspect = None
         self._update_paused()
 
@@ -297,7 +319,8 @@ class Attachment:
         """
         if self._claims_uncounted or not self._proxies[partition].prefetch:
             return True
-        proxy, offset = self._proxies[partition], leased.run.first_offset
+        proxy = self._proxies[partition]
+        offset = leased.run.first_offset
         if self._is_paused(partition):
             command = leases.release(self._subscription, [[leased.lease_id, offset, offset]])
             self._rpc.call(proxy.group, SettleLeasesRpc(command))
@@ -314,13 +337,19 @@ class Attachment:
             self._update_paused()
 
     def _is_paused(self, partition: int) -> bool:
-        return self._paused or self._stalled or (self._suspect is not None and self._suspect[0] != partition)
+        if self._paused or self._stalled:
+            return True
+        if self._suspect is None:
+            return False
+        suspect_partition, _ = self._suspect
+        return partition != suspect_partition
 
     def _update_paused(self) -> None:
         for number, consumer in enumerate(self._proxies):
             consumer.pause(self._is_paused(number))
 
     def _loss(self, partition: int, seen: Mapping[int, Delivered] | None, excused: bool, keep: bool) -> Loss:
+        """Tell a partition which of the leaving consumer's deliveries count as attempts. See `detach`."""
         blame = Blame.NONE if excused else Blame.SOLE
         if self._claims_uncounted:  # undoing such a delivery would undo that of the previous holder
             return Loss(blame)
@@ -328,7 +357,8 @@ class Attachment:
         if seen is None:
             return Loss(blame, *delivered)
         blame = Blame.KEEP if keep else Blame.ALL
-        return Loss(blame, *min(delivered, seen.get(partition, NOTHING_DELIVERED)))
+        lease_id, offset = min(delivered, seen.get(partition, NOTHING_DELIVERED))
+        return Loss(blame, seen_lease_id=lease_id, seen_offset=offset)
 
     def detach(
         self,
@@ -374,8 +404,8 @@ class Attachments:
         """Extend attachments to new partitions, and close those whose queue or subscription was deleted."""
         for attachment in list(self._all):
             topic = self.catalogue.topic_by_id(attachment.topic_id)
-            number = attachment.subscription_id
-            if number and self.catalogue.subscriptions.by_id(number) is None:
+            subscription_id = attachment.subscription_id
+            if subscription_id and self.catalogue.subscriptions.by_id(subscription_id) is None:
                 attachment.close(NotFound("the subscription was deleted"))
             elif topic is None:  # at once: a queue recreated under its name issues the same lease ids
                 attachment.close(NotFound("the queue was deleted"))

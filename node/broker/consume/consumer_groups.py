@@ -1,4 +1,8 @@
-"""Consumer group operations: translates topic names to ids and calls the group's coordinator."""
+"""Consumer group operations: translates topic names to ids and calls the group's coordinator.
+
+These are the groups of native clients. A *seek epoch* identifies the latest reset of a group's offsets, so that a
+commit from before that can be refused.
+"""
 
 from __future__ import annotations
 
@@ -54,9 +58,9 @@ class ConsumerGroups(BrokerService):
             )
         if any(self._metadata.resolve(name) is None for name in topics):
             await self._metadata.read_barrier()
-        found = [self._resolver.find(name, "topic") for name in topics]
-        sizes = [(topic.topic_id, len(topic.groups)) for topic in found]
-        request = JoinGroupRpc(group, member, client, sizes, session_ms)
+        resolved_topics = [self._resolver.find(name, "topic") for name in topics]
+        partition_counts = [(topic.topic_id, len(topic.groups)) for topic in resolved_topics]
+        request = JoinGroupRpc(group, member, client, partition_counts, session_ms)
         return self._with_names(await self._call(group, request).wait())
 
     def heartbeat(
@@ -99,27 +103,30 @@ class ConsumerGroups(BrokerService):
     @spawned("groups")
     async def names(self) -> list[GroupSummary]:
         """List the consumer groups that have members. Fails if any coordinator partition is unavailable."""
-        found = []
+        summaries = []
         for coordinator in coordinator_groups(self._catalogue):  # in turn, because each answers in one step
             rows = await self._rpc.call(coordinator, DescribeGroupsRpc("")).wait()
             async for row in paced(self._clock, rows):
-                topics = sorted(name for topic in row["topics"] if (name := self._name_of(topic)))
-                found.append(GroupSummary(row["name"], row["members"], topics))
-        return await paced_sorted(self._clock, found, lambda group: group.name)
+                names = [self._name_of(topic_id) for topic_id in row["topics"]]
+                topics = sorted(name for name in names if name)
+                summaries.append(GroupSummary(row["name"], row["members"], topics))
+        return await paced_sorted(self._clock, summaries, lambda group: group.name)
 
     @spawned("group")
     async def describe(self, name: str) -> GroupInfo:
         """Describe a group's members, assignments and offsets. Rejects with NotFound if it has no members."""
         check_subscription_name(name)
-        found = await self._call(name, DescribeGroupsRpc(name)).wait()
-        if not found:
+        rows = await self._call(name, DescribeGroupsRpc(name)).wait()
+        if not rows:
             raise NotFound(
                 f"subscription {name} has no group with members; for its lag, see `plait subscription describe`"
             )
+        row = rows[0]
         topics = [
-            {"name": self._name_of(topic), "partitions": partitions} for topic, partitions in found[0]["topics"]
+            {"name": self._name_of(topic_id), "partitions": partitions} for topic_id, partitions in row["topics"]
         ]
-        return convert({**found[0], "topics": sorted(topics, key=lambda topic: str(topic["name"]))}, GroupInfo)
+        topics.sort(key=lambda topic: str(topic["name"]))
+        return convert({**row, "topics": topics}, GroupInfo)
 
     def _call(self, group: str, request: Rpc[T]) -> Promise[T]:
         try:

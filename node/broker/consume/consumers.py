@@ -1,4 +1,8 @@
-"""Attaches consumers to queues and shared subscriptions."""
+"""Attaches consumers to queues and shared subscriptions.
+
+A *shared subscription* consumes a topic like a queue. A delivered record is *leased* to one consumer until it is
+acknowledged or the lease times out. An `Attachment` has one `ConsumerProxy` for each partition.
+"""
 
 from __future__ import annotations
 
@@ -78,22 +82,22 @@ class ConsumerService(BrokerService):
         lease_ms = NO_DEADLINE_MS if options.hold else options.lease_ms
         dispatch_options = DispatchOptions(options.priority, UNRANKED, options.exclusive)
 
-        def consumer(number: int, group: int, count: int) -> ConsumerProxy:
+        def create_proxy(partition: int, group: int, partition_count: int) -> ConsumerProxy:
             return ConsumerProxy(
                 self.router,
                 group,
                 self._new_consumer_id(),
                 subscription,
-                max(1, prefetch // count) if prefetch else 0,
+                max(1, prefetch // partition_count) if prefetch else 0,
                 lease_ms,
                 receiver,
-                number,
+                partition,
                 attachment.close,
                 dispatch_options,
             )
 
         attachment = Attachment(
-            self._rpc, self._attachments, topic.topic_id, subscription, consumer, receiver.on_closed
+            self._rpc, self._attachments, topic.topic_id, subscription, create_proxy, receiver.on_closed
         )
         if shared is not None:
             consumer_id = self._new_consumer_id()

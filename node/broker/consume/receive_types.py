@@ -1,4 +1,7 @@
-"""The options and the result of a pull receive."""
+"""The options and the result of a pull receive.
+
+A *run* is consecutive records of one batch, still encoded. A *lease* hides them from other consumers for a time.
+"""
 
 from __future__ import annotations
 
@@ -34,8 +37,10 @@ class ReceiveOptions(Struct):
     whole_groups: bool = False
     """Whether the request may lease several records of one message group."""
     mergeable: bool = False
-    """Whether the request may share a lease with others. It must be counted (`COUNTED_REQUEST`), have neither
-    `hold` nor `whole_groups`, never be retried or cancelled by its id, and need no access to exclusive queues.
+    """Whether the request may be merged with concurrent ones, and share their lease.
+
+    // Its id must begin with `COUNTED_REQUEST`, as those of SQS do. It must have neither `hold` nor
+    `whole_groups`, never be retried or cancelled by its id, and need no access to exclusive queues.
     """
     partition: int | None = None
     """The only partition to ask. `max_records` may then be 0, to wait for records without leasing them."""
@@ -64,30 +69,39 @@ class ReceivedRecords(Struct):
         return any(leased.isolation_ms for runs in self.runs.values() for leased in runs)
 
     def split(self, callers: int, max_records: int) -> list[ReceivedRecords]:
-        """Return an even share of at most `max_records` for each caller, in order, followed by the rest."""
+        """Divide the records of a merged request evenly among its callers, with at most `max_records` each.
+
+        Return one share for each caller, and a last one with the records that are left over.
+        """
         total = sum([leased.run.count for runs in self.runs.values() for leased in runs])
-        each, more = divmod(min(total, callers * max_records), callers or 1)
-        sizes = [*[each + 1] * more, *[each] * (callers - more), total]
-        common = self.ready, self.settle_until_applied
-        shares = [ReceivedRecords(self.topic_id, {}, *common, {}) for _ in sizes]
-        index = 0
+        share_size, larger_shares = divmod(min(total, callers * max_records), callers or 1)
+        room = [share_size + 1] * larger_shares + [share_size] * (callers - larger_shares)
+        room.append(total)  # the last share can take whatever is left
+        shares = [
+            ReceivedRecords(
+                self.topic_id, runs={}, ready=self.ready, settle_until_applied=self.settle_until_applied, times={}
+            )
+            for _ in room
+        ]
+        index = 0  # of the share that is being filled
         for partition, runs in self.runs.items():
             for (lease_id, deliveries, run, isolation_ms), times in zip(runs, self.times[partition], strict=True):
-                starts, at = positions(run.body), 0
-                batch = run.base_offset, run.base_timestamp_ms, run.append_time
-                while at < run.count:
-                    while not sizes[index]:
+                byte_positions = positions(run.body)
+                taken = 0
+                while taken < run.count:
+                    while not room[index]:
                         index += 1
-                    share, count = shares[index], min(sizes[index], run.count - at)
+                    count = min(room[index], run.count - taken)
+                    body = run.body[byte_positions[taken] : byte_positions[taken + count]]
+                    first_delta = run.first_delta + taken
                     part = RecordRun(
-                        *batch, run.first_delta + at, count, run.body[starts[at] : starts[at + count]]
+                        run.base_offset, run.base_timestamp_ms, run.append_time, first_delta, count, body
                     )
-                    share.runs.setdefault(partition, []).append(
-                        LeasedRun(lease_id, deliveries, part, isolation_ms)
-                    )
-                    share.times.setdefault(partition, []).append(times)
-                    sizes[index] -= count
-                    at += count
+                    leased_part = LeasedRun(lease_id, deliveries, part, isolation_ms)
+                    shares[index].runs.setdefault(partition, []).append(leased_part)
+                    shares[index].times.setdefault(partition, []).append(times)
+                    room[index] -= count
+                    taken += count
         return shares
 
     def release(self) -> None:

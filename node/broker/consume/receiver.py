@@ -4,6 +4,9 @@ A single partition is long-polled directly. With several, a request first finds 
 waiting on all of them if necessary, and then leases from one at a time so that it never exceeds its limits.
 It leaves out a partition without a leader: at once if its nodes are known to be down, after STRAGGLER_MS if
 another has records, and otherwise when the search for its leader fails.
+
+This serves SQS's ReceiveMessage, AMQP's basic.get (with `hold`) and Kafka's share fetches. A *lease* hides records
+from other consumers until they are *settled*: acknowledged, requeued or rejected.
 """
 
 from __future__ import annotations
@@ -49,6 +52,7 @@ RETRY_MS = 10
 STRAGGLER_MS = 100
 """How long a request waits for the other partitions once one has records."""
 _LAST_ATTEMPT = 1 << 32
+"""Higher than any real attempt, so that cancelling it cancels them all."""
 
 
 class Receiver(BrokerService):
@@ -77,11 +81,13 @@ class Receiver(BrokerService):
                 if (options.partition or 0) >= len(topic.groups):
                     raise NotFound(f"{topic.name} has no partition {options.partition}")
                 single = isinstance(topic.settings, QueueSettings) and topic.settings.single_active_consumer
-                if single and (not options.hold or topic.settings.rules.is_quorum):  # as for basic.get
+                # As in RabbitMQ, only basic.get on a classic queue may bypass a single active consumer.
+                if single and (not options.hold or topic.settings.rules.is_quorum):
                     raise single_active_error(topic.name)
             except PlaitError as error:
                 return rejected(error)
-            owner, wanted = self.owner_of(options), options
+            owner = self.owner_of(options)
+            wanted = options
             if options.hold:
                 wanted = replace(options, lease_ms=NO_DEADLINE_MS)
             request = _Request(self._rpc, self._clock, self._consumers.router, topic, subscription, owner, wanted)
@@ -123,7 +129,7 @@ class Receiver(BrokerService):
 
         Two extra actions apply to records that were delivered, even if their lease has ended: "delete"
         acknowledges them, and "hide" leases them for `span_ms`, or requeues them for 0.
-        The deletes of one turn share a command and its result.
+        The deletes of one turn of the event loop share a command and its result.
 
         `source` is the (cluster id, topic id) that the records came from. Rejects with BadRequest if that is not
         `name`, since every topic issues the same lease ids.
@@ -144,14 +150,15 @@ class Receiver(BrokerService):
             command = settle_command(subscription, action, span_ms, items, text)
         except PlaitError as error:
             return rejected(error)
-        with suppress(NotFound):
+        with suppress(NotFound):  # the fast path, without a task, if this node knows the source
             known = self._resolver.find(name)
             if source == (self._metadata.cluster_id, known.topic_id) and 0 <= partition < len(known.groups):
                 return self._rpc.call(known.groups[partition], SettleReceivedRpc(command))
 
         async def settle() -> Settled:
             topic = await self._resolver.find_or_refresh(name)
-            if topic.topic_id != source[1] or partition >= len(topic.groups):
+            _, source_topic_id = source
+            if topic.topic_id != source_topic_id or partition >= len(topic.groups):
                 await self._metadata.read_barrier()
                 topic = self._resolver.find(name)
             if source != (self._metadata.cluster_id, topic.topic_id):
@@ -220,7 +227,8 @@ class _Request:
         options = self._options
         if options.max_records:
             self._asked[partition] = None
-        records, size_bytes = min(options.max_records, RECEIVE_RECORDS_MAX), min(options.max_bytes, RECEIVE_BYTES)
+        records = min(options.max_records, RECEIVE_RECORDS_MAX)
+        size_bytes = min(options.max_bytes, RECEIVE_BYTES)
         self._call(partition, records, size_bytes, wait=True).then(on_result)
         return promise
 
@@ -242,10 +250,14 @@ class _Request:
         return self._result()
 
     def _leave_out(self, partitions: Sequence[int]) -> set[int]:
-        """Return those left out. One that another node serves stays, so that its error sends the client there."""
-        outages, groups = self._router.outages, self._topic.groups
-        left_out = {each for each in partitions if not outages.is_served_elsewhere(groups[each])}
-        self._partitions = [each for each in self._partitions if each not in left_out]
+        """Stop asking unavailable partitions, and return those that were dropped.
+
+        A partition that another node can reach is kept, so that its error sends the client there.
+        """
+        outages = self._router.outages
+        groups = self._topic.groups
+        left_out = {partition for partition in partitions if not outages.is_served_elsewhere(groups[partition])}
+        self._partitions = [partition for partition in self._partitions if partition not in left_out]
         return left_out
 
     def _on_failure(self) -> None:
@@ -273,9 +285,9 @@ class _Request:
         """
         partitions = self._partitions
         start = zlib.crc32(self._owner.encode()) % len(partitions)  # spreads requests over the partitions
-        calls = {
-            each: self._call(each, 0, RECEIVE_BYTES, wait) for each in partitions[start:] + partitions[:start]
-        }
+        rotated = partitions[start:] + partitions[:start]
+        # A call for 0 records only asks whether there are any.
+        calls = {partition: self._call(partition, 0, RECEIVE_BYTES, wait) for partition in rotated}
         if wait:
             first: Promise[None] = Promise()
             for call in calls.values():
@@ -286,7 +298,7 @@ class _Request:
         calls = {partition: call for partition, call in calls.items() if call.done}
         self._abandon_calls()
         if any(call.value is not None for call in calls.values()):
-            failed = self._leave_out([each for each, call in calls.items() if is_transient(call.error)])
+            failed = self._leave_out([partition for partition, call in calls.items() if is_transient(call.error)])
             calls = {partition: call for partition, call in calls.items() if partition not in failed}
         results = {partition: call.result() for partition, call in calls.items()}
         for partition, result in results.items():
@@ -298,32 +310,47 @@ class _Request:
 
         A repeated request waits for all, since any partition may hold the leases of an earlier attempt.
         """
-        finished, found = all_of(calls), Promise[None]()
-        finished.then(found.complete_from)
+        finished = all_of(calls)
+        may_proceed = Promise[None]()
+
+        def proceed_if_available(call: Promise[ReceiveResult]) -> None:
+            if call.value and call.value.available:
+                may_proceed.resolve(None)
+
+        finished.then(may_proceed.complete_from)
         if not self._options.attempt:
             for call in calls:
-                call.then(lambda done: found.resolve(None) if done.value and done.value.available else None)
-        await found.wait()
+                call.then(proceed_if_available)
+        await may_proceed.wait()
         if not finished.done:
             with trio.move_on_after(STRAGGLER_MS / 1_000):
                 await finished.wait()
 
     async def _lease_from(self, partitions: list[int]) -> None:
+        """Lease from each partition while there is room. A suspected poison message must be received alone."""
         for partition in partitions:
             if not self._runs:
                 await self._lease(partition)
-            elif min(self._room()) > 0 and not any(map(_has_suspect, self._runs.values())):
-                with suppress(PlaitError):  # the caller still gets the records of the other partitions
-                    await self._lease(partition)
-                    if not _has_suspect(self._runs.get(partition, ())):
-                        continue
-                self._runs.pop(partition, None)  # a suspected poison message must be received alone
+                continue
+            records_left, bytes_left = self._room()
+            if records_left <= 0 or bytes_left <= 0 or any(map(_has_suspect, self._runs.values())):
+                continue
+            try:
+                await self._lease(partition)
+                must_requeue = _has_suspect(self._runs.get(partition, ()))
+            except PlaitError:  # the caller still gets the records of the other partitions
+                must_requeue = True
+            if must_requeue:
+                self._runs.pop(partition, None)
                 self._requeue(partition)
 
     async def _lease(self, partition: int) -> None:
         self._asked[partition] = None
-        while self._must_repeat(result := await self._call(partition, *self._room(), wait=False).wait()):
-            pass
+        while True:
+            records_left, bytes_left = self._room()
+            result = await self._call(partition, records_left, bytes_left, wait=False).wait()
+            if not self._must_repeat(result):
+                break
         self._keep(partition, result)
 
     def _must_repeat(self, result: ReceiveResult) -> bool:
@@ -332,11 +359,12 @@ class _Request:
 
     def _keep(self, partition: int, result: ReceiveResult) -> None:
         if result.runs:
-            self._runs[partition], self._times[partition] = result.runs, list(result.times)
+            self._runs[partition] = result.runs
+            self._times[partition] = list(result.times)
 
     def _room(self) -> tuple[int, int]:
         """Return how many more (records, bytes) the request may lease."""
-        runs = [leased.run for each in self._runs.values() for leased in each]
+        runs = [leased.run for partition_runs in self._runs.values() for leased in partition_runs]
         return (
             min(self._options.max_records, RECEIVE_RECORDS_MAX) - sum(run.count for run in runs),
             RECEIVE_BYTES - sum(len(run.body) for run in runs),
@@ -345,10 +373,20 @@ class _Request:
     def _call(self, partition: int, max_records: int, max_bytes: int, wait: bool) -> Promise[ReceiveResult]:
         if self._abandoned:
             raise _abandoned_error()
-        options, wait_ms = self._options, _left_ms(self._clock, self._deadline_ns) if wait else 0
-        limits = max_records, max_bytes, options.lease_ms, options.whole_groups
-        request = ReceiveRpc(self._subscription, self._owner, options.attempt, *limits, wait_ms)
-        call = self._calls[partition] = self._rpc.call(self._topic.groups[partition], request)
+        options = self._options
+        wait_ms = _left_ms(self._clock, self._deadline_ns) if wait else 0
+        request = ReceiveRpc(
+            self._subscription,
+            self._owner,
+            options.attempt,
+            max_records,
+            max_bytes,
+            options.lease_ms,
+            options.whole_groups,
+            wait_ms,
+        )
+        call = self._rpc.call(self._topic.groups[partition], request)
+        self._calls[partition] = call
         return call
 
     def _abandon_calls(self) -> None:
@@ -373,7 +411,8 @@ def _settle_until_applied(
 
 
 def _left_ms(clock: Clock, deadline_ns: int) -> int:
-    return max(0, -((clock.monotonic_ns() - deadline_ns) // NS_PER_MS))
+    left_ns = deadline_ns - clock.monotonic_ns()
+    return max(0, (left_ns + NS_PER_MS - 1) // NS_PER_MS)  # rounded up
 
 
 def _has_suspect(runs: Sequence[LeasedRun]) -> bool:

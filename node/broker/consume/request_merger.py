@@ -63,7 +63,10 @@ class RequestMerger(Actor):
         return promise
 
     def handle(self, messages: list[Any]) -> None:
-        deletes, receives, self._deletes, self._receives = self._deletes, self._receives, {}, {}
+        deletes = self._deletes
+        receives = self._receives
+        self._deletes = {}
+        self._receives = {}
         for target, waiting in deletes.items():
             for at in range(0, len(waiting), MERGED_DELETES_MAX):
                 part = waiting[at : at + MERGED_DELETES_MAX]
@@ -100,7 +103,8 @@ class RequestMerger(Actor):
         done: Promise[ReceivedRecords],
     ) -> None:
         """Divide the records evenly among the callers that are left, and requeue the rest without counting."""
-        if (received := done.value) is None:
+        received = done.value
+        if received is None:
             _complete_all(requests, done)
             return
         waiting = [request for request in requests if not request[1].abandoned]

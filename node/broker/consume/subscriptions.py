@@ -2,6 +2,10 @@
 
 The catalogue tracks the consumers of a non-durable subscription and deletes it when the last one cancels. If dead
 letters are pending, `EphemeralSubscriptions` deletes it after they have drained.
+
+A *shared* subscription consumes a topic like a queue. It is defined in the *catalogue* (the cluster's replicated
+metadata), and its state is in the partitions. A *stream* subscription is only committed offsets on a coordinator,
+as in Kafka. Its *seek epoch* changes at each seek, so that running readers notice.
 """
 
 from __future__ import annotations
@@ -80,9 +84,9 @@ class TopicSubscriptions(BrokerService):
 
         A subscription that starts at "end" receives everything published after this resolves.
         """
-        subscription_settings_from(settings)
-        for left in reversed(range(SUBSCRIBE_ATTEMPTS)):
-            await self._metadata.submit_nowait(Subscribe(name, subscription, dict(settings), 0)).wait()
+        subscription_settings_from(settings)  # raises for invalid settings
+        for attempts_left in reversed(range(SUBSCRIBE_ATTEMPTS)):
+            await self._metadata.submit_nowait(Subscribe(name, subscription, dict(settings), log_time_ms=0)).wait()
             topic = await self._resolver.find_or_refresh(name, "topic")
             try:
                 groups = self._available_groups(topic)  # the others catch up when they return
@@ -90,16 +94,18 @@ class TopicSubscriptions(BrokerService):
                     await self._clock.sleep_ms(LATE_START_MS)
                 return await self._sync_partitions(topic, groups, subscription, settings.get("dead_letter"))
             except NotFound:  # its last consumer may just have cancelled, which deletes it
-                if not left:
+                if not attempts_left:
                     raise
         raise AssertionError("unreachable")
 
     @spawned("change subscription")
     async def change(self, name: str, subscription: str, settings: Mapping[str, Any]) -> SubscriptionInfo:
-        """Change a shared subscription's settings in every available partition. A pause needs all."""
-        subscription_settings_changed(SubscriptionSettings(), settings)
+        """Change a shared subscription's settings in every available partition, or for a pause, in all."""
+        subscription_settings_changed(SubscriptionSettings(), settings)  # raises for invalid settings
         check_features(LEVEL_6, self._catalogue.features)
-        await self._metadata.submit_nowait(ChangeSubscription(name, subscription, dict(settings), 0)).wait()
+        await self._metadata.submit_nowait(
+            ChangeSubscription(name, subscription, dict(settings), log_time_ms=0)
+        ).wait()
         topic = await self._resolver.find_or_refresh(name, "topic")
         groups = self._available_groups(topic, settings)
         return await self._sync_partitions(topic, groups, subscription, settings.get("dead_letter"))
@@ -108,10 +114,11 @@ class TopicSubscriptions(BrokerService):
     async def unsubscribe(self, name: str, subscription: str, shared: bool) -> None:
         """Delete a subscription and notify its consumers. Rejects with NotFound."""
         if shared:
-            await self._metadata.submit_nowait(Unsubscribe(name, subscription, 0)).wait()
+            await self._metadata.submit_nowait(Unsubscribe(name, subscription, log_time_ms=0)).wait()
             return
         topic = await self._resolver.find_or_refresh(name, "topic")
-        if not (await self._position(name, subscription, UNKNOWN_SEEK, 0)).offsets:
+        position = await self._position(name, subscription, UNKNOWN_SEEK, wait_ms=0)
+        if not position.offsets:
             raise NotFound(f"topic {name} has no stream subscription {subscription!r}; nothing was done")
         await self._set_offsets(topic, subscription, [])
 
@@ -132,19 +139,24 @@ class TopicSubscriptions(BrokerService):
             request = SeekSharedRpc(subscription, self.find(topic, subscription).subscription_id, start, start_ms)
             if partition < 0 and start == "end":  # a purge
                 moved = await self._ask_available(topic, request)
-                if left_out := [number for number in numbers if number not in moved]:
+                left_out = [number for number in numbers if number not in moved]
+                if left_out:
                     raise partial_purge_error(f"subscription {subscription} of {name}", left_out)
                 return list(moved.items())
             pending = [(number, self._rpc.call(topic.groups[number], request)) for number in numbers]
-            return [(number, await each.wait()) for number, each in pending]
-        at = start_ms if start_ms is not None else "end" if start == "end" else "start"
+            return [(number, await promise.wait()) for number, promise in pending]
+
+        at: str | int = "end" if start == "end" else "start"
+        if start_ms is not None:
+            at = start_ms
         lookups = [(number, self._rpc.call(topic.groups[number], FindOffsetRpc(at))) for number in numbers]
-        located = [(number, await each.wait()) for number, each in lookups]
-        wanted = start if type(start) is int and start_ms is None else None
-        positions = [
-            (number, each.offset if wanted is None else min(max(wanted, each.start), each.end))
-            for number, each in located
-        ]
+        positions = []
+        for number, lookup in lookups:
+            located = await lookup.wait()
+            offset = located.offset
+            if type(start) is int and start_ms is None:  # a given offset, which must be in the partition's range
+                offset = min(max(start, located.start), located.end)
+            positions.append((number, offset))
         await self._set_offsets(topic, subscription, positions)
         return positions
 
@@ -164,13 +176,16 @@ class TopicSubscriptions(BrokerService):
         the resize so that it cannot overwrite a reader's commit. It is best effort: a group with members refuses
         it, and the SDK also detects added partitions itself.
         """
-        added, listing = range(len(topic.groups), partitions), FetchOffsetsRpc("", topic.topic_id)
+        added = range(len(topic.groups), partitions)
+        listing = FetchOffsetsRpc("", topic.topic_id)
         coordinators = coordinator_groups(self._catalogue)
         commits = []
-        for coordinator, listed in [(each, self._rpc.call(each, listing)) for each in coordinators]:
+        listings = [(coordinator, self._rpc.call(coordinator, listing)) for coordinator in coordinators]
+        for coordinator, listed in listings:
             with suppress(PlaitError):
                 for name, stored in (await listed.wait()).items():
-                    if starts := [(number, 0) for number in added if number not in stored]:
+                    starts = [(number, 0) for number in added if number not in stored]
+                    if starts:
                         commit = CommitOffsetsRpc(name, topic.topic_id, starts, ANY_SEEK)
                         commits.append(self._rpc.call(coordinator, commit))
         for committed in commits:
@@ -181,25 +196,27 @@ class TopicSubscriptions(BrokerService):
         """Look up a shared subscription in the local catalogue. Raises SubscriptionMissing or WrongKind."""
         if topic.kind != "topic":
             raise WrongKind(f"{topic.name} is a queue, and has no subscriptions; nothing was done")
-        found = self._catalogue.subscriptions.get(topic.topic_id, name)
-        if found is None:
+        subscription = self._catalogue.subscriptions.get(topic.topic_id, name)
+        if subscription is None:
             raise SubscriptionMissing(
                 f"topic {topic.name} has no shared subscription {name!r}; nothing was done: create it first"
             )
-        return found
+        return subscription
 
     async def attach(
-        self, found: Subscription, attachment: Attachment, consumer: str, groups: Sequence[int]
+        self, subscription: Subscription, attachment: Attachment, consumer: str, groups: Sequence[int]
     ) -> Attachment:
         """Attach a consumer to a shared subscription. Raises PlaitError."""
-        attachment.subscription_id = found.subscription_id
-        if not found.settings.durable:
-            attachment.on_detached = partial(self._unregister, found.subscription_id, consumer)
+        attachment.subscription_id = subscription.subscription_id
+        if not subscription.settings.durable:
+            attachment.on_detached = partial(self._unregister, subscription.subscription_id, consumer)
             try:
-                await self._metadata.submit_nowait(RegisterConsumer(found.subscription_id, consumer, 0)).wait()
+                await self._metadata.submit_nowait(
+                    RegisterConsumer(subscription.subscription_id, consumer, log_time_ms=0)
+                ).wait()
             except PlaitError:
                 # The registration may still have committed.
-                self._unregister(found.subscription_id, consumer, False)
+                self._unregister(subscription.subscription_id, consumer, cancelled=False)
                 raise
         return await attachment.attach(groups)
 
@@ -207,8 +224,8 @@ class TopicSubscriptions(BrokerService):
         self, fetch: FetchFrom, record_filter: Filter, offset: int, max_bytes: int, wait_ms: int
     ) -> Promise[Fetched]:
         """Filter the records that `fetch` returns; see `fetch_filtered`."""
-        found = fetch_filtered(fetch, record_filter, offset, max_bytes, wait_ms, self._clock, self._tasks)
-        return self._spawn_cancellable("fetch", found)
+        fetching = fetch_filtered(fetch, record_filter, offset, max_bytes, wait_ms, self._clock, self._tasks)
+        return self._spawn_cancellable("fetch", fetching)
 
     def _spawn_cancellable(self, name: str, work: Awaitable[T]) -> Promise[T]:
         """Run a read-only request in a task that is cancelled if the caller stops waiting for the result."""
@@ -227,15 +244,15 @@ class TopicSubscriptions(BrokerService):
         self, topic: Topic, groups: Sequence[int], subscription: str, dead_letter: str | None
     ) -> SubscriptionInfo:
         """Create or update the subscription in the partitions `groups`, and describe it. Raises NotFound."""
-        found = self.find(topic, subscription)
-        for pending in [self._rpc.call(group, SubscribeRpc(found)) for group in groups]:
+        stored = self.find(topic, subscription)
+        for pending in [self._rpc.call(group, SubscribeRpc(stored)) for group in groups]:
             await pending.wait()
         missing = check_dead_letter(self._catalogue, dead_letter, topic.name, subscription)
-        return convert(describe_subscription(found) | missing, SubscriptionInfo)
+        return convert(describe_subscription(stored) | missing, SubscriptionInfo)
 
     async def _position(self, name: str, subscription: str, known: int, wait_ms: int) -> Position:
         if known > 0 and self._metadata.resolve(name) is None:
-            # retriable, so that a reader without a pinned name is still watching if the topic is recreated
+            # This error is retriable, so that the reader is still watching if the topic is recreated.
             raise Unavailable(f"there is no topic {name!r} at present; try again")
         topic = await self._resolver.find_or_refresh(name, "topic")
         check_subscription_name(subscription)
@@ -244,13 +261,15 @@ class TopicSubscriptions(BrokerService):
             last_seek = resolve_seek_epoch(known, topic.topic_id)
             recreated = False
         except StaleGeneration:
-            last_seek, recreated = UNKNOWN_SEEK, True
+            last_seek = UNKNOWN_SEEK
+            recreated = True
         request = WatchSeekRpc(subscription, topic.topic_id, last_seek, wait_ms)
-        found = await self._rpc.call(coordinator, request).wait()
-        if recreated or found.seek_epoch < last_seek:  # the reader's offsets are of a deleted topic: rewind it
-            offsets = dict.fromkeys(range(len(topic.groups)), 0) | dict(found.offsets)
-            found = found._replace(offsets=list(offsets.items()))
-        return found._replace(seek_epoch=found.seek_epoch or NO_SEEK_BASE + topic.topic_id)
+        position = await self._rpc.call(coordinator, request).wait()
+        if recreated or position.seek_epoch < last_seek:  # the reader's offsets are of a deleted topic: rewind it
+            offsets = dict.fromkeys(range(len(topic.groups)), 0) | dict(position.offsets)
+            position = position._replace(offsets=list(offsets.items()))
+        # Before the first seek, the epoch encodes the topic's id, by which a recreated topic is recognized.
+        return position._replace(seek_epoch=position.seek_epoch or NO_SEEK_BASE + topic.topic_id)
 
     async def _set_offsets(self, topic: Topic, subscription: str, positions: Sequence[tuple[int, int]]) -> None:
         check_subscription_name(subscription)
@@ -261,16 +280,17 @@ class TopicSubscriptions(BrokerService):
         """Remove a consumer from the catalogue in the background."""
         return self._spawn(
             "unregister",
-            self._submit_with_retry(UnregisterConsumer(subscription_id, consumer, cancelled, 0)),
+            self._submit_with_retry(UnregisterConsumer(subscription_id, consumer, cancelled, log_time_ms=0)),
         )
 
     async def _submit_with_retry(self, command: UnregisterConsumer) -> None:
         """Unregister a consumer from the catalogue, retrying transient errors until this node stops."""
         while not self._rpc.stopped:
-            if command.cancelled and await self._dead_letter_probe.pending_in_subscription(
-                command.subscription_id
-            ):
-                command = replace(command, cancelled=False)
+            if command.cancelled:
+                # The last consumer's cancel deletes the subscription at once, and its dead letters with it.
+                has_dead_letters = await self._dead_letter_probe.pending_in_subscription(command.subscription_id)
+                if has_dead_letters:
+                    command = replace(command, cancelled=False)
             try:
                 await self._metadata.submit_nowait(command).wait()
                 return
@@ -280,11 +300,11 @@ class TopicSubscriptions(BrokerService):
             await self._clock.sleep_ms(UNREGISTER_RETRY_MS)
 
 
-def describe_subscription(found: Subscription) -> dict[str, Any]:
+def describe_subscription(subscription: Subscription) -> dict[str, Any]:
     """Return a subscription's name and settings, without stats."""
     return {
-        "subscription": found.name,
+        "subscription": subscription.name,
         "kind": "shared",
-        "durable": found.settings.durable,
-        "settings": non_default_settings(found.settings),
+        "durable": subscription.settings.durable,
+        "settings": non_default_settings(subscription.settings),
     }

@@ -1,4 +1,7 @@
-"""Exchange and binding administration (`Broker.exchanges`). A completed change is on every connected node."""
+"""Exchange and binding administration (`Broker.exchanges`). A completed change is on every connected node.
+
+The *catalogue* is the cluster's replicated metadata.
+"""
 
 from __future__ import annotations
 
@@ -61,14 +64,22 @@ class ExchangeAdmin(BrokerService):
         Fails with NameInvalid, BadRequest, LimitReached or AlreadyExists.
         """
         check_short_text("exchange name", exchange.name)
-        encode_arguments(exchange.arguments)
+        encode_arguments(exchange.arguments)  # raises for invalid ones
 
         def command(host: str) -> DeclareExchange | None:
-            found = self._definitions.exchanges.get(host, exchange.name)
-            if exchange.name and found is not None and _exchange_info(found) == exchange:
+            existing = self._definitions.exchanges.get(host, exchange.name)
+            if exchange.name and existing is not None and _exchange_info(existing) == exchange:
                 return None
-            flags = exchange.durable, exchange.auto_delete, exchange.internal
-            return DeclareExchange(host, exchange.name, exchange.type, *flags, exchange.arguments, 0)
+            return DeclareExchange(
+                host,
+                exchange.name,
+                exchange.type,
+                exchange.durable,
+                exchange.auto_delete,
+                exchange.internal,
+                exchange.arguments,
+                log_time_ms=0,
+            )
 
         is_lasting = not exchange.auto_delete
         return self._spawn(
@@ -78,7 +89,7 @@ class ExchangeAdmin(BrokerService):
     def delete(self, namespace: str, name: str, if_unused: bool) -> Promise[None]:
         """Delete an exchange, if it exists, and its bindings. Fails with NameInvalid or InUse."""
         check_short_text("exchange name", name)
-        change = self._remove(namespace, lambda host: DeleteExchange(host, name, if_unused, 0))
+        change = self._remove(namespace, lambda host: DeleteExchange(host, name, if_unused, log_time_ms=0))
         return self._spawn("delete exchange", change)
 
     def bind(self, namespace: str, binding: BindingInfo, client: str) -> Promise[None]:
@@ -88,7 +99,7 @@ class ExchangeAdmin(BrokerService):
         def command(host: str) -> Bind | None:
             self._check_owner(binding, client)
             exists = self._definitions.exchanges.bindings.has(Binding(host, *fields))
-            return None if exists else Bind(host, *fields, 0)
+            return None if exists else Bind(host, *fields, log_time_ms=0)
 
         is_lasting = binding.to == "queue" and self._metadata.is_known_to_exist(
             self._catalogue.topic(binding.destination)
@@ -105,22 +116,22 @@ class ExchangeAdmin(BrokerService):
 
         def command(host: str) -> Unbind:
             self._check_owner(binding, client)
-            return Unbind(host, *fields, 0)
+            return Unbind(host, *fields, log_time_ms=0)
 
         return self._spawn("unbind", self._remove(namespace, command, binding.destination))
 
     def configure_fanout(
         self, namespace: str, name: str, queue: str, create: bool, attributes: Mapping[str, str | None]
     ) -> Promise[None]:
-        """Apply `ConfigureFanout`. Fails like `declare` and `bind`."""
+        """Set the SNS attributes of a fanout exchange, or of its binding to `queue`. Fails like `bind`."""
         check_short_text("exchange name", name)
 
         def command(host: str) -> ConfigureFanout | None:
             exchanges = self._definitions.exchanges
-            exchanges.attributes.merged((host, name, queue), attributes)  # keeps oversized ones out of the log
+            exchanges.attributes.merged((host, name, queue), attributes)  # raises if they are too large
             if queue:
                 self._check_owner(BindingInfo(name, queue), "")
-            return ConfigureFanout(host, name, queue, create, dict(attributes), 0)
+            return ConfigureFanout(host, name, queue, create, dict(attributes), log_time_ms=0)
 
         return self._spawn("configure fanout", self._change(namespace, command))
 
@@ -134,31 +145,37 @@ class ExchangeAdmin(BrokerService):
         host = await self._host(namespace, local)
         pacer = Pacer(self._clock)
         await pacer.admit(len(self._definitions.exchanges))
-        return [_exchange_info(each) async for each in pacer.each(self._definitions.exchanges.all(host))]
+        return [_exchange_info(exchange) async for exchange in pacer.each(self._definitions.exchanges.all(host))]
 
     @spawned("list bindings")
     async def bindings(self, namespace: str, source: str, local: bool = False) -> list[BindingInfo]:
         """List the bindings of an exchange in creation order. Fails with NotFound."""
         host = await self._host(namespace, local)
         self._definitions.exchanges.find(host, source)
-        return [each async for each in paced(self._clock, self.find_bindings(namespace, source, "", None))]
+        bindings = self.find_bindings(namespace, source, to="", destination=None)
+        return [binding async for binding in paced(self._clock, bindings)]
 
     def find_bindings(
         self, namespace: str, source: str | None, to: str, destination: str | None
     ) -> Iterator[BindingInfo]:
         """Yield bindings from this node's catalogue. None stands for any source or destination."""
-        host, bindings = self._definitions.hosts.name_of(namespace), self._definitions.exchanges.bindings
-        if destination is not None:
-            found = bindings.to_queue(destination) if to == "queue" else bindings.to_exchange(host, destination)
+        host = self._definitions.hosts.name_of(namespace)
+        bindings = self._definitions.exchanges.bindings
+        if destination is None:
+            candidates = bindings.all(host) if source is None else bindings.from_exchange(host, source)
+        elif to == "queue":
+            candidates = bindings.to_queue(destination)
         else:
-            found = bindings.all(host) if source is None else bindings.from_exchange(host, source)
-        for each in found:
-            if each.host == host and source in (None, each.source):
-                yield BindingInfo(each.source, each.destination, each.to, each.routing_key, dict(each.arguments))
+            candidates = bindings.to_exchange(host, destination)
+        for binding in candidates:
+            if binding.host == host and source in (None, binding.source):
+                yield BindingInfo(
+                    binding.source, binding.destination, binding.to, binding.routing_key, dict(binding.arguments)
+                )
 
     def _check_owner(self, binding: BindingInfo, client: str) -> None:
         topic = self._catalogue.topic(binding.destination) if binding.to == "queue" else None
-        owner = getattr(topic and topic.settings, "exclusive", None)
+        owner = getattr(topic.settings, "exclusive", None) if topic else None
         if owner is not None and owner != self._exclusives.owner_id(client):
             raise InUse(f"{binding.destination} is an exclusive queue, which only its own connection can bind")
 
@@ -176,22 +193,24 @@ class ExchangeAdmin(BrokerService):
         exchange: str = "",
         is_lasting: bool = False,
     ) -> None:
-        """`command_for` returns None if nothing would change, so that redeclaring writes no log entry.
+        """Commit the command that `command_for` builds for the virtual host, and wait until all nodes have it.
 
-        If only a request can remove what is declared, it `is_lasting`, and the local copy can show it.
+        `command_for` returns None if nothing would change, so that redeclaring writes no log entry. `is_lasting`
+        says that the declared item cannot be deleted automatically. This node's copy of the catalogue may then
+        confirm that it exists, without asking the leader.
         """
         trusts_own_copy = is_lasting and self._metadata.has_confirmed_changes()
         if trusts_own_copy and command_for(await self._host(namespace, local=True)) is None:
             await self._visibility.wait_if_recent(queue or exchange)
             return
-        await self._metadata.create_deferred(queue)
+        await self._metadata.create_deferred(queue)  # a temporary queue may not be in the catalogue yet
         command = command_for(await self._host(namespace))
         check_features(LEVEL_6, self._catalogue.features)
         if command is None:
             await self._visibility.wait_if_recent(queue or exchange)
             return
         await self._metadata.submit_nowait(command).wait()
-        if self._catalogue.features < LEVEL_9:  # from then on, submitting waits
+        if self._catalogue.features < LEVEL_9:  # from that level on, the submit itself waits for the other nodes
             await self._visibility.wait()
 
     async def _remove(
@@ -201,9 +220,15 @@ class ExchangeAdmin(BrokerService):
             await self._change(namespace, command_for, queue)
 
 
-def _exchange_info(found: Exchange) -> ExchangeInfo:
-    flags = found.durable, found.auto_delete, found.internal
-    return ExchangeInfo(found.name, found.type, *flags, dict(found.arguments))
+def _exchange_info(exchange: Exchange) -> ExchangeInfo:
+    return ExchangeInfo(
+        exchange.name,
+        exchange.type,
+        exchange.durable,
+        exchange.auto_delete,
+        exchange.internal,
+        dict(exchange.arguments),
+    )
 
 
 def _checked_fields(binding: BindingInfo) -> tuple[str, str, str, str, dict[str, Any]]:

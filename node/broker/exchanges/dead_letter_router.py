@@ -1,4 +1,7 @@
-"""Resolves a queue's dead-letter exchange in the queue's namespace, from this node's catalogue."""
+"""Resolves a queue's dead-letter exchange in the queue's namespace, from this node's catalogue.
+
+The *catalogue* is the cluster's replicated metadata, and a *read barrier* waits until this node's copy is current.
+"""
 
 from __future__ import annotations
 
@@ -34,28 +37,36 @@ class CatalogueRouter:
         settings = topic.settings if topic is not None else None
         if not isinstance(settings, QueueSettings) or settings.dead_letter_exchange is None:
             raise Unavailable(f"{queue} no longer has a dead-letter exchange")
-        name = exchange_owner(self._catalogue, queue)[1]
+        _, name = exchange_owner(self._catalogue, queue)
         return Route(settings.dead_letter_exchange, settings.dead_letter_routing_key, name)
 
     async def match(self, queue: str, exchange: str, routing_keys: Sequence[str], headers: Headers) -> list[Topic]:
-        namespace = exchange_owner(self._catalogue, queue)[0]
-        for name in filter(node_of_queue, () if exchange else routing_keys):
-            if self._catalogue.topic(key := _names(self._catalogue, namespace).qualify(name)) is None:
-                await self._metadata.read_barrier(key)
-        found = find_destinations(self._catalogue, namespace, exchange, routing_keys, dict(headers))
-        return [] if found is None else found.topics
+        namespace, _ = exchange_owner(self._catalogue, queue)
+        if exchange == DEFAULT_EXCHANGE:
+            # A temporary queue, whose name includes its node, is created only when a barrier asks for it.
+            temporary_names = [name for name in routing_keys if node_of_queue(name)]
+            for name in temporary_names:
+                key = _names(self._catalogue, namespace).qualify(name)
+                if self._catalogue.topic(key) is None:
+                    await self._metadata.read_barrier(key)
+        destinations = find_destinations(self._catalogue, namespace, exchange, routing_keys, dict(headers))
+        return [] if destinations is None else destinations.topics
 
     def leads_to(self, source: Topic, queue: str) -> bool:
         return exchange_leads_to(self._catalogue, source, queue)
 
     def queue_name(self, group: int) -> str:
-        found = self._catalogue.partition_of(group)
-        return "" if found is None else found[0].name
+        partition = self._catalogue.partition_of(group)
+        if partition is None:
+            return ""
+        queue, _ = partition
+        return queue.name
 
     async def find_queue(self, group: int) -> str:
         if not self.queue_name(group):  # an earlier leader may have had a newer catalogue
             await self._metadata.read_barrier()
-        if name := self.queue_name(group):
+        name = self.queue_name(group)
+        if name:
             return name
         raise NotFound("a queue that dead letters were routed to has been deleted")
 
@@ -65,12 +76,14 @@ def exchange_leads_to(catalogue: Catalogue, source: Topic, queue: str) -> bool:
     settings = source.settings
     if not isinstance(settings, QueueSettings) or settings.dead_letter_exchange is None:
         return False
-    namespace = exchange_owner(catalogue, source.name)[0]
+    namespace, _ = exchange_owner(catalogue, source.name)
     if settings.dead_letter_exchange == DEFAULT_EXCHANGE:
-        local, key = _names(catalogue, namespace), settings.dead_letter_routing_key
-        return local.has(queue) if key is None else local.qualify(key) == queue
+        names = _names(catalogue, namespace)
+        if settings.dead_letter_routing_key is None:  # a message's own key can name any queue of the namespace
+            return names.has(queue)
+        return names.qualify(settings.dead_letter_routing_key) == queue
     bindings = reachable_bindings(catalogue, namespace, settings.dead_letter_exchange)
-    return any(each.to == "queue" and each.destination == queue for each in bindings)
+    return any(binding.to == "queue" and binding.destination == queue for binding in bindings)
 
 
 def reachable_bindings(catalogue: Catalogue, namespace: str, start: str) -> Iterator[Binding]:
@@ -80,9 +93,13 @@ def reachable_bindings(catalogue: Catalogue, namespace: str, start: str) -> Iter
 
 def reachable_exchanges(catalogue: Catalogue, namespace: str, start: str) -> Iterator[Exchange]:
     """Yield an exchange and those that it leads to, by a binding or as an alternate."""
-    names, seen = [start], {start}
+    names = [start]
+    seen = {start}
     for name in names:  # grows during the loop
-        if name == DEFAULT_EXCHANGE or (exchange := find_exchange(catalogue, namespace, name)) is None:
+        if name == DEFAULT_EXCHANGE:
+            continue
+        exchange = find_exchange(catalogue, namespace, name)
+        if exchange is None:
             continue
         yield exchange
         onward = {exchange.alternate}
@@ -96,11 +113,16 @@ def reachable_exchanges(catalogue: Catalogue, namespace: str, start: str) -> Ite
 def exchange_owner(catalogue: Catalogue, key: str) -> tuple[str, str]:
     """Return the namespace of a queue's dead-letter exchange, and the queue's name there."""
     topic = catalogue.topic(key)
-    if namespace := getattr(topic and topic.settings, EXCHANGE_NAMESPACE, None):
+    namespace = getattr(topic.settings, EXCHANGE_NAMESPACE, None) if topic else None
+    if namespace:  # set only for an unregistered namespace
         return namespace, key.removeprefix(f"{namespace}.")
     return _names(catalogue, "").owner(key)
 
 
 def _names(catalogue: Catalogue, namespace: str) -> Namespace:
     hosts = catalogue.definitions.hosts
-    return Namespace(namespace, lambda prefix: bool(prefix) and hosts.of_namespace(prefix) is not None, False)
+
+    def is_registered(prefix: str) -> bool:
+        return bool(prefix) and hosts.of_namespace(prefix) is not None
+
+    return Namespace(namespace, is_registered, qualified_names=False)

@@ -1,4 +1,10 @@
-"""The publish path for single messages: validate one, and queue a copy for each of its destinations."""
+"""The publish path for single messages: validate one, and queue a copy for each of its destinations.
+
+Each partition has an *accumulator*, which collects messages into batches. A `Fanout` collects them for many queues
+at once. A *temporary* queue is an exclusive one with a name from the broker, and may not be in the *catalogue*
+(the cluster's replicated metadata) yet. Headers are *packed* as in a Kafka record: a varint count, and then the
+pairs.
+"""
 
 from __future__ import annotations
 
@@ -37,6 +43,7 @@ HEADERS_CACHED = 512
 CACHED_HEADER_BYTES_MAX = 1_024
 FANOUTS_CACHED = 64
 Put = Callable[[WaitingMessage], None]
+"""Queues a message for one partition, or for a whole fanout."""
 
 
 class Destinations(NamedTuple):
@@ -68,12 +75,15 @@ class Plan(NamedTuple):
     packed_route_headers: bytes
     """Their encoding, without the count."""
     only: Put | None
-    """Set for one destination or a wide fanout, if each has one partition and needs no key and no delay."""
+    """The fast path: a single function that stores every copy.
+
+    // It is set for one destination or a wide fanout, if each has one partition and needs no key and no delay.
+    """
     limit_bytes: int
 
 
 def lowest_limit_bytes(targets: list[Target]) -> int:
-    return min([each.record_limit_bytes for each in targets], default=0)
+    return min([target.record_limit_bytes for target in targets], default=0)
 
 
 Deferred = Callable[[], Promise[int]]
@@ -96,44 +106,60 @@ class ExchangePublisher(BrokerService):
         self._temporary = TemporarySender(context, temporary, self._accumulators)
         self._fanouts: dict[tuple[Accumulator, ...], Fanout] = {}
         self._collecting: dict[str, Fanout] = {}
+        """By client, the fanout that has messages of that client which it has not sent yet."""
         self._valid_headers: dict[bytes, bytes] = {}
+        """A cache from packed headers, as a client sent them, to their validated form."""
         self.held: dict[str, list[_Held]] = {}
         """By client, the messages that wait for the catalogue to catch up."""
         self._held_bytes = 0
         self.may_be_behind = context.metadata.may_be_behind
 
     def plan(self, destinations: Destinations, exchange: str, routing_key: str | None) -> Plan:
-        """`routing_key` is None if it is the name of the only destination."""
-        topics, sender = destinations.topics, self._temporary
-        names = (each.name for each in topics)
-        temporary = {each for each in names if (each in sender.waiting if exchange else node_of_queue(each))}
-        targets = [
-            Target(
-                topic.name,
-                topic.kind == "queue",
-                [partial(sender.put, topic.name)]
-                if topic.name in temporary
-                else [self._accumulators.of(topic, partition).put for partition in range(len(topic.groups))],
-                record_limit_bytes(topic.settings, self._limits.max_record_bytes),
-                "compact" in getattr(topic.settings, "cleanup", ""),
-                topic.name in destinations.delayed,
-            )
-            for topic in topics
-        ]
+        """Prepare the publishes to some destinations.
+
+        `routing_key` is None if it is the name of the only destination.
+        """
+        topics = destinations.topics
+        sender = self._temporary
+        if exchange:  # only to stay behind the earlier messages that wait in the sender
+            temporary = {topic.name for topic in topics if topic.name in sender.waiting}
+        else:
+            temporary = {topic.name for topic in topics if node_of_queue(topic.name)}
+        targets = []
+        for topic in topics:
+            puts: list[Put]
+            if topic.name in temporary:
+                puts = [partial(sender.put, topic.name)]
+            else:
+                puts = [self._accumulators.of(topic, partition).put for partition in range(len(topic.groups))]
+            is_queue = topic.kind == "queue"
+            limit_bytes = record_limit_bytes(topic.settings, self._limits.max_record_bytes)
+            needs_key = "compact" in getattr(topic.settings, "cleanup", "")
+            is_delayed = topic.name in destinations.delayed
+            targets.append(Target(topic.name, is_queue, puts, limit_bytes, needs_key, is_delayed))
         for key in destinations.deferred:
-            targets.append(
-                Target(key, True, [partial(sender.put, key)], self._limits.max_record_bytes, False, False)
+            target = Target(
+                key,
+                is_queue=True,
+                partitions=[partial(sender.put, key)],
+                record_limit_bytes=self._limits.max_record_bytes,
+                needs_key=False,
+                delayed=False,
             )
+            targets.append(target)
+
         headers = [(EXCHANGE, exchange.encode())] if exchange else []
         if routing_key is not None:
             headers.append((ROUTING_KEY, routing_key.encode(errors="surrogateescape")))
         only = None
-        if all(len(each.partitions) == 1 and not (each.needs_key or each.delayed) for each in targets):
+        if all(len(target.partitions) == 1 and not (target.needs_key or target.delayed) for target in targets):
             if len(targets) == 1:
                 only = targets[0].partitions[0]
             elif len(targets) >= QUEUES_MIN and not (temporary or destinations.deferred):
-                only = self._fanout(tuple(self._accumulators.of(each, 0) for each in topics)).put
-        return Plan(targets, tuple(headers), packed_headers(headers)[1:], only, lowest_limit_bytes(targets))
+                accumulators = tuple(self._accumulators.of(topic, 0) for topic in topics)
+                only = self._fanout(accumulators).put
+        packed_without_count = packed_headers(headers)[1:]
+        return Plan(targets, tuple(headers), packed_without_count, only, lowest_limit_bytes(targets))
 
     def _fanout(self, queues: tuple[Accumulator, ...]) -> Fanout:
         if queues not in self._fanouts:
@@ -160,33 +186,44 @@ class ExchangePublisher(BrokerService):
             packed = self._checked(headers)
         content_bytes = len(value or b"") + len(key or b"")
         if route_headers:
-            count, start = (packed[0] >> 1, 1) if packed[0] < 0x80 else read_varint(packed, 0)
+            # Append them without decoding the others. Only the count in front changes.
+            if packed[0] < 0x80:  # a zigzag varint of one byte, which is read inline to save a call
+                count = packed[0] >> 1
+                start = 1
+            else:
+                count, start = read_varint(packed, 0)
             packed = varint(count + len(route_headers)) + packed[start:] + packed_route_headers
         size_bytes = content_bytes + len(packed)
         if size_bytes > limit_bytes:
             raise too_large("message", size_bytes, limit_bytes)
         if client in self._collecting and self._collecting[client].put != only:
-            self._collecting[client].send()
+            self._collecting[client].send()  # or this message could overtake the client's earlier ones
         if only is not None:
-            only(message := WaitingMessage(client, value, key, packed, size_bytes, flow))
+            message = WaitingMessage(client, value, key, packed, size_bytes, flow)  # also its own promise
+            only(message)
             return message
-        delayed = packed
-        for name, is_queue, _, _, needs_key, is_delayed in targets:
-            if needs_key and key is None:
-                raise BatchInvalid(f"the message for {name} {NO_KEY}; nothing was stored")
-            if is_delayed:
-                delayed = _with_delay(packed) if delayed is packed else delayed
-                if delayed is not packed and not is_queue:
+
+        # Check all targets before storing any copy.
+        delayed = packed  # the headers for targets behind a delayed exchange; `packed` itself if there is no delay
+        for target in targets:
+            if target.needs_key and key is None:
+                raise BatchInvalid(f"the message for {target.name} {NO_KEY}; nothing was stored")
+            if target.delayed:
+                if delayed is packed:
+                    delayed = _with_delay(packed)
+                if delayed is not packed and not target.is_queue:
                     raise BadRequest(
-                        f"{name} is a topic, which cannot delay messages; nothing was stored: "
+                        f"{target.name} is a topic, which cannot delay messages; nothing was stored: "
                         f"bind a queue, or omit {EXCHANGE_DELAY}"
                     )
         copies: list[Promise[int]] = []
-        for _, _, partitions, _, _, is_delayed in targets:
-            copies.append(
-                copy := WaitingMessage(client, value, key, delayed if is_delayed else packed, size_bytes, flow)
-            )
-            partitions[0 if len(partitions) == 1 else _partition(key, client, len(partitions))](copy)
+        for target in targets:
+            copy = WaitingMessage(client, value, key, delayed if target.delayed else packed, size_bytes, flow)
+            copies.append(copy)
+            partition_count = len(target.partitions)
+            partition = 0 if partition_count == 1 else _partition(key, client, partition_count)
+            put = target.partitions[partition]
+            put(copy)
         return copies[0] if len(copies) == 1 else total_stored(copies)
 
     def publish_each(
@@ -240,7 +277,13 @@ class ExchangePublisher(BrokerService):
         return held.promise
 
     async def _release(self, client: str) -> None:
-        while held := self.held[client]:
+        """Publish a client's held messages in order, after bringing the catalogue up to date.
+
+        If that fails, a message that finds no destination cannot be called unroutable. With flow control it is
+        held again, with all later ones. Otherwise it fails.
+        """
+        while self.held[client]:
+            held = self.held[client]
             self.held[client] = []  # these arrive after the read barrier starts, so they need the next one
             failure = None
             try:
@@ -249,12 +292,13 @@ class ExchangePublisher(BrokerService):
                 failure = error
             for index, (publish, size_bytes, flow, promise) in enumerate(held):
                 published = publish()
-                if failure is None or not published.done or published.value:
+                found_no_destination = published.done and not published.value
+                if failure is None or not found_no_destination:
                     published.then(promise.complete_from)
                 elif flow is None or not failure.retriable:
                     promise.reject(failure)  # the destination may exist after all
                 else:
-                    self.held[client][:0] = held[index:]
+                    self.held[client] = held[index:] + self.held[client]
                     await self._clock.sleep_until(self._clock.monotonic_ns() + retry_delay_ns(failure))
                     break
                 self._held_bytes -= size_bytes
@@ -269,7 +313,8 @@ def _partition(key: bytes | None, client: str, count: int) -> int:
 def _with_delay(packed: bytes) -> bytes:
     """Turn `x-delay` into a delivery option. As in RabbitMQ, anything but a positive number means no delay."""
     headers = read_headers(packed)
-    delay = (dict(headers).get(EXCHANGE_DELAY) or b"").partition(b".")[0]
+    text = dict(headers).get(EXCHANGE_DELAY) or b""
+    delay, _, _ = text.partition(b".")  # whole milliseconds
     if not delay.isdigit() or len(delay) > len(str(TIME_MS_MAX)) or not 0 < int(delay) <= TIME_MS_MAX:
         return packed
     return packed_headers([(DELAY, delay), *headers])

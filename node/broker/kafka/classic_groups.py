@@ -65,7 +65,7 @@ class ClassicGroupService(BrokerService):
 
     def sync(self, group: str, caller: Caller, assignments: dict[str, Assignment]) -> Promise[Synced]:
         """Wait for the caller's assignment. The group's leader passes the `assignments` by member id."""
-        size_bytes = sum(len(member_id) + len(each.opaque) for member_id, each in assignments.items())
+        size_bytes = sum(len(member_id) + len(assignment.opaque) for member_id, assignment in assignments.items())
         if size_bytes > REQUEST_BYTES_MAX:
             return rejected(_too_large_error("the assignments", size_bytes))
         return self._call(group, SyncClassicRpc(group, caller, assignments))
@@ -90,26 +90,29 @@ class ClassicGroupService(BrokerService):
 
     def describe(self, group: str) -> Promise[GroupReport | None]:
         """Report a group of any type, or None if it does not exist."""
-        found = self._call(group, ReportGroupsRpc(group))
-        return found.map(lambda reports: reports[0] if reports else None)
+        reported = self._call(group, ReportGroupsRpc(group))
+        return reported.map(lambda reports: reports[0] if reports else None)
 
     @spawned("groups")
     async def coordinated_here(self) -> list[GroupReport]:
         """Report the groups whose coordinators this node leads. Fails if any coordinator is unavailable."""
-        # Asking waits for elections, during which no node would report the groups. Clients ask every node, so
-        # the replicas' nodes are enough for that, unless they are down.
+        # During a coordinator's election no node would report its groups, so first send it a probe, which waits
+        # for the new leader. Clients ask every node, so each probes only the coordinators that it has a replica
+        # of, and those whose nodes are down.
         groups = coordinator_groups(self._catalogue)
-        unavailable = [groups[at] for at in self._metadata.outages.unavailable(groups)]
-        asked = [each for each in groups if each in unavailable or self._replicas.coordinator(each) is not None]
-        probe = ReportGroupsRpc("probe")  # any name, because without one a coordinator reports all in one step
-        pending = {each: self._rpc.call(each, probe) for each in asked}
-        found: list[GroupReport] = []
+        unavailable = [groups[index] for index in self._metadata.outages.unavailable(groups)]
+        asked = [
+            group for group in groups if group in unavailable or self._replicas.coordinator(group) is not None
+        ]
+        probe = ReportGroupsRpc("probe")  # any group's name will do; an empty one would report all groups
+        pending = {group: self._rpc.call(group, probe) for group in asked}
+        reports: list[GroupReport] = []
         for raft_group, promise in pending.items():
             await promise.wait()
             local = self._replicas.coordinator(raft_group)
             if local is not None and local.replica.ready:
-                found += await self._report_all(local)
-        return found
+                reports += await self._report_all(local)
+        return reports
 
     async def _report_all(self, coordinator: Coordinator) -> list[GroupReport]:
         pacer = Pacer(self._clock)
@@ -118,7 +121,8 @@ class ClassicGroupService(BrokerService):
         tables = state.classic, state.groups, state.positions
         reports = []
         async for name in pacer.each(group_names(*tables)):
-            if report := report_group(*tables, name, coordinator.wall_ms(), with_members=False):
+            report = report_group(*tables, name, coordinator.wall_ms(), with_members=False)
+            if report:
                 reports.append(report)
         return reports
 
@@ -132,10 +136,10 @@ class ClassicGroupService(BrokerService):
 
 
 def _check_ids(member_id: str, instance_id: str | None) -> None:
-    for each in (member_id, instance_id or ""):
-        if len(each) > MEMBER_ID_CHARACTERS_MAX:
+    for text in (member_id, instance_id or ""):
+        if len(text) > MEMBER_ID_CHARACTERS_MAX:
             raise BadRequest(
-                f"a member or instance id may have at most {MEMBER_ID_CHARACTERS_MAX} characters, got {each!r:.60}"
+                f"a member or instance id may have at most {MEMBER_ID_CHARACTERS_MAX} characters, got {text!r:.60}"
             )
 
 

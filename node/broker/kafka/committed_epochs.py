@@ -43,7 +43,7 @@ class CommittedEpochs(BrokerService):
         return offset
 
     async def _ask(self, topic_ids: list[int]) -> None:
-        """Ask each topic's first partition, because later ones may have been added after the restore."""
+        """Find out which topics were restored. This asks partition 0, since others may have been added later."""
         calls: dict[int, Promise[bool]] = {}
         for topic_id in topic_ids:
             topic = self._catalogue.topic_by_id(topic_id)

@@ -62,7 +62,7 @@ class KafkaGroups(BrokerService):
         self, group: str, member: str, generation: int, instance_id: str | None, offsets: list[GroupOffset]
     ) -> Promise[None]:
         """Commit all offsets or none. Rejects with LimitReached, or with StaleGeneration and a `reason`."""
-        size_bytes = sum(len(each.metadata.encode()) for each in offsets)
+        size_bytes = sum(len(offset.metadata.encode()) for offset in offsets)
         if len(offsets) > COMMIT_POSITIONS_MAX or size_bytes > COMMIT_METADATA_BYTES_MAX:
             return rejected(
                 LimitReached(
@@ -98,11 +98,11 @@ class KafkaGroups(BrokerService):
             await self._metadata.read_barrier()
             heartbeat = replace(heartbeat, topics=await match(heartbeat.topic_names or [], heartbeat.regex or ""))
         elif heartbeat.epoch > 0 and (heartbeat.topic_names or heartbeat.regex):
-            await match(
-                heartbeat.topic_names or [], heartbeat.regex or ""
-            )  # raises before the subscription is stored
+            # This only checks the rights and the regex, before the coordinator stores the subscription.
+            await match(heartbeat.topic_names or [], heartbeat.regex or "")
         status = await self._call(heartbeat.group, ConsumerHeartbeatRpc(heartbeat)).wait()
-        if status.epoch < 0 or await match(status.topic_names, status.regex) == status.topics:
+        has_left = status.epoch < 0
+        if has_left or await match(status.topic_names, status.regex) == status.topics:
             return status
         await self._metadata.read_barrier()  # a node that is behind must not take topics away
         topics = await match(status.topic_names, status.regex)
@@ -143,9 +143,8 @@ def _check_heartbeat(heartbeat: Heartbeat) -> None:
     if heartbeat.epoch == SUSPEND_EPOCH and heartbeat.instance_id is None:
         raise BadRequest(f"the member epoch {SUSPEND_EPOCH} needs an instance id; leave with epoch -1")
     has_subscription = heartbeat.topic_names is not None or heartbeat.regex is not None
-    if heartbeat.epoch == JOIN_EPOCH and (
-        heartbeat.rebalance_ms is None or heartbeat.owned or not has_subscription
-    ):
+    is_valid_join = heartbeat.rebalance_ms is not None and has_subscription and not heartbeat.owned
+    if heartbeat.epoch == JOIN_EPOCH and not is_valid_join:
         raise BadRequest(
             "a joining member must send a rebalance timeout and a subscription, and own no partitions"
         )

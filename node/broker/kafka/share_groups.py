@@ -73,7 +73,7 @@ class ShareGroups(BrokerService):
     @spawned("configure group")
     async def configure(self, group: str, values: Mapping[str, str | None]) -> None:
         """Change configs, and the settings that they stand for in the group's subscriptions. Safe to repeat."""
-        await self._metadata.submit(ChangeGroupConfigs(group, dict(values), 0))
+        await self._metadata.submit(ChangeGroupConfigs(group, dict(values), log_time_ms=0))
         settings = self.configs(group).subscription_settings()
         changed = {setting: settings[setting] for name, setting in SUBSCRIPTION_SETTINGS.items() if name in values}
         for topic in self.topics_by_group().get(group, ()) if changed else ():
@@ -138,7 +138,8 @@ class ShareGroups(BrokerService):
     @spawned("share offsets")
     async def positions(self, group: str, key: str) -> dict[int, Position]:
         """Return the group's position in each partition of a topic or queue in which it has one."""
-        topic, found = self._resolver.find(key), {}
+        topic = self._resolver.find(key)
+        found = {}
         name = QUEUE_SUBSCRIPTION if topic.kind == "queue" else group
         for number, pending in enumerate([self._rpc.call(each, DescribeRpc()) for each in topic.groups]):
             stats = await pending.wait()

@@ -1,7 +1,11 @@
-"""A topic's partitions as logs: fetches of many partitions, both isolation levels, and deletion of records.
+"""Kafka's Fetch, ListOffsets and DeleteRecords on a topic's partitions.
 
-A fetch has one timer and one byte budget. It costs an idle local partition no mailbox message and no Raft round:
-an empty result claims nothing, and a deposed leader ends the wait when it steps down.
+A fetch of many partitions has one timer and one byte budget. It reads local replicas directly, and forwards the
+rest to their leaders. An idle partition needs no Raft round to confirm its leader: an empty result is never wrong,
+and a deposed leader ends the wait when it steps down.
+
+A replica's `failure` is None only while it is a working leader. Offsets below its `tier.end` are in tiered storage
+(the *archive*). Long loops call `take_turn` to let other tasks run.
 """
 
 from __future__ import annotations
@@ -61,7 +65,7 @@ class TopicLogs(BrokerService):
         local: _Local = []
         remote: _Remote = []
         reads_archive = False
-        groups_by_name: dict[str, tuple[int, ...]] = {}
+        groups_by_name: dict[str, tuple[int, ...]] = {}  # caches each topic's Raft groups until the next pause
         for count, fetch in enumerate(fetches, 1):
             if count % LONG_STEP_ITEMS == 0:
                 await take_turn(self._clock)
@@ -85,7 +89,9 @@ class TopicLogs(BrokerService):
                     remote.append((fetch, group))
             except PlaitError as error:
                 fetch.result = error.with_traceback(None)
-        if fetches and len(local) + len(remote) == len(fetches) and min(options.wait_ms, options.min_bytes) > 0:
+        has_errors = len(local) + len(remote) != len(fetches)
+        may_wait = options.wait_ms > 0 and options.min_bytes > 0
+        if fetches and may_wait and not has_errors:
             await self._wait(local, remote, options)
         if reads_archive:
             local = self._postpone_downloads(local, options.uncommitted)
@@ -106,7 +112,8 @@ class TopicLogs(BrokerService):
         Like retention, it stops at an open transaction and at a dead letter that has not been moved yet.
         """
         self._check_features()
-        group, settings = self._resolver.raft_group(name, partition, "topic"), self._resolver.find(name).settings
+        group = self._resolver.raft_group(name, partition, "topic")
+        settings = self._resolver.find(name).settings
         if isinstance(settings, TopicSettings) and settings.cleanup == "compact":
             raise SettingInvalid(f"{name} is only compacted; nothing was deleted: change its cleanup policy first")
         return self._spawn("delete_records", self._delete_records(group, before))
@@ -114,29 +121,36 @@ class TopicLogs(BrokerService):
     async def _delete_records(self, group: int, before: int | None) -> int:
         if before is None:
             before = (await self._rpc.call(group, IsolatedLocateRpc("end", uncommitted=True)).wait()).offset
+        # One request may trim only a part, so repeat until the start reaches `before` or stops moving.
         previous = -1
-        while previous < (start := await self._rpc.call(group, TrimRpc(before)).wait()) < before:
+        while True:
+            start = await self._rpc.call(group, TrimRpc(before)).wait()
+            if start >= before or start <= previous:
+                return int(start)
             previous = start
-        return int(start)
 
     def _check_features(self) -> None:
         check_features(LEVEL_6, self._catalogue.features)
 
     async def _wait(self, local: _Local, remote: _Remote, options: FetchOptions) -> None:
         """Return once `min_bytes` are available, a partition has an error to report, or the wait has ended."""
-        available, missing, ready = [0] * len(local), options.min_bytes, trio.Event()
+        available = [0] * len(local)  # the bytes that each local partition has for this fetch
+        missing = options.min_bytes
+        ready = trio.Event()
 
-        def check(at: int) -> None:
+        def check(index: int) -> None:
             nonlocal missing
-            fetch, replica = local[at]
+            fetch, replica = local[index]
             state = replica.state
             is_served = replica.failure is None or _follower_serves(fetch, replica)
             if not is_served or not state.start_offset <= fetch.offset <= state.next_offset:
-                missing = 0
-            elif fetch.offset < (end := replica.fetches.end_offset(options.uncommitted)):
-                size = max(1, min(fetch.max_bytes, state.time_index.bytes_between(fetch.offset, end)))
-                missing -= size - available[at]
-                available[at] = size
+                missing = 0  # report the error at once
+            else:
+                end = replica.fetches.end_offset(options.uncommitted)
+                if fetch.offset < end:
+                    size = max(1, min(fetch.max_bytes, state.time_index.bytes_between(fetch.offset, end)))
+                    missing -= size - available[index]
+                    available[index] = size
             if missing <= 0:
                 ready.set()
 
@@ -148,18 +162,19 @@ class TopicLogs(BrokerService):
                 if first:
                     await take_turn(self._clock)
                 step = range(first, min(first + LONG_STEP_ITEMS, len(local)))
-                for at in step:
-                    check(at)
+                for index in step:
+                    check(index)
                     if missing <= 0:
                         return
-                for at in step:  # before the next turn, or a record could arrive unnoticed
-                    _, replica = local[at]
-                    watcher = partial(check, at)
+                for index in step:  # before the next turn, or a record could arrive unnoticed
+                    _, replica = local[index]
+                    watcher = partial(check, index)
                     replica.fetches.watchers[watcher] = None
                     watchers.append((replica.fetches.watchers, watcher))
             for count, (fetch, group) in enumerate(remote, 1):
                 if count % LONG_STEP_ITEMS == 0:
                     await take_turn(self._clock)
+                # A fetch of 0 bytes only waits for a record.
                 poll = self._rpc.call(group, IsolatedFetchRpc(fetch.offset, 0, wait_ms, options.uncommitted))
                 poll.then(lambda _: ready.set())
                 polls.append(poll)
@@ -174,7 +189,7 @@ class TopicLogs(BrokerService):
     def _postpone_downloads(self, local: _Local, uncommitted: bool) -> _Local:
         """Give an empty result to the partitions whose downloads the cache has no room for, and return the others.
 
-        The consumer thus finishes the cached extents first, which new ones would evict half read. At least one
+        The consumer thus finishes the cached data first, which new ones would evict half read. At least one
         archived partition is always read.
         """
         uncached: list[tuple[PartitionFetch, Partition, int]] = []
@@ -208,13 +223,17 @@ class TopicLogs(BrokerService):
             if running and reserved_bytes + fetch.max_bytes > budget.left_bytes:
                 for started, read in running:
                     await budget.take(started, read)
-                running, reserved_bytes = [], 0
-            offset, state, handler = fetch.offset, replica.state, replica.fetches
+                running = []
+                reserved_bytes = 0
+            offset = fetch.offset
+            state = replica.state
+            handler = replica.fetches
             if replica.failure is not None and not _follower_serves(fetch, replica):
                 fetch.result = replica.refusal()
             elif not state.start_offset <= offset <= state.next_offset:
                 request = Fetch(offset, budget.limit(fetch), 0, uncommitted=uncommitted)
-                replica.when_confirmed(request, partial(handler.fetch, request, 0))  # the client resets its offset
+                # An out-of-range error makes the client reset its offset, so confirm the leadership first.
+                replica.when_confirmed(request, partial(handler.fetch, request, 0))
                 running.append((fetch, request.promise))
                 reserved_bytes += request.max_bytes
             elif offset < handler.end_offset(uncommitted):
@@ -240,7 +259,10 @@ class TopicLogs(BrokerService):
 
 
 def _follower_serves(fetch: PartitionFetch, replica: Partition) -> bool:
-    """Only the leader can tell that an offset is out of range, on which a consumer skips or repeats records."""
+    """Return whether this node's follower may serve a fetch.
+
+    Only the leader may report an offset as out of range, because the consumer then skips or repeats records.
+    """
     is_in_range = replica.state.start_offset <= fetch.offset <= replica.state.next_offset
     return fetch.nearest and is_in_range and replica.allows_follower_reads()
 
@@ -253,7 +275,8 @@ class _Budget:
         self._is_empty = True
 
     def limit(self, fetch: PartitionFetch) -> int:
-        return max(min(fetch.max_bytes, self.left_bytes), int(self._is_empty))
+        least_bytes = 1 if self._is_empty else 0  # any positive limit returns a whole batch
+        return max(min(fetch.max_bytes, self.left_bytes), least_bytes)
 
     async def take(self, fetch: PartitionFetch, read: Promise[Fetched]) -> None:
         """Store as much of a read as fits, or its error, in `fetch`."""
@@ -263,8 +286,11 @@ class _Budget:
             fetch.result = error.with_traceback(None)
             return
         limit = self.limit(fetch)
-        fetch.result = fitted = fetched.within(limit, fetch.offset, keep_first=self._is_empty)
-        self._is_empty = self._is_empty and not fitted.batches
-        if fitted is not fetched and limit >= self.left_bytes:
+        fitted = fetched.within(limit, fetch.offset, keep_first=self._is_empty)
+        fetch.result = fitted
+        if fitted.batches:
+            self._is_empty = False
+        was_cut_by_budget = fitted is not fetched and limit >= self.left_bytes
+        if was_cut_by_budget:
             self.left_bytes = 0  # reading the other partitions would most likely be wasted
         self.left_bytes -= sum(map(len, fitted.batches))

@@ -7,6 +7,10 @@ The methods run in the caller's task, so that a request is dropped with its conn
 
 In protocol 2 (KIP-890) each transaction has its own epoch, and the node that gets a write adds the participant.
 In both, a partition opens the transaction together with its first batch (node/partition/kafka/openings.py).
+
+A *serial* numbers a producer's transactions. A *participant* is the Raft group of a partition, or of a consumer
+group's coordinator. It is first *registered* with the transaction's coordinator, and then the transaction is
+*opened* in it. A local replica's `failure` is None only while it is a working leader.
 """
 
 from __future__ import annotations
@@ -43,7 +47,7 @@ from replication.runtime.pacing import Pacer
 from replication.runtime.promise import Promise, resolved
 
 _UNKNOWN_SERIAL = 1 << 62
-"""Above every serial, so that the coordinator confirms its answer."""
+"""Sent if a partition's newest serial is unknown. It is above all, so the coordinator confirms its answer."""
 _Begin = Callable[[int, int], Rpc[Any]]
 """Builds the request that opens a transaction on a participant, from its serial and deadline."""
 
@@ -92,7 +96,7 @@ class TransactionalProducers(BrokerService):
         super().__init__(context)
         self._transactions = transactions
         self._joining: dict[tuple[TransactionKey, str | None], tuple[list[int], Promise[bool]]] = {}
-        """The Raft groups that a task which has not started yet will add to each transaction."""
+        """By (transaction, owner): the Raft groups that a task is about to register, and that task's result."""
         self._pending: dict[tuple[TransactionKey, str | None, int], Promise[bool]] = {}
         """The results of `join_partition` in flight. Later batches wait for the same, and so keep their order."""
 
@@ -107,7 +111,7 @@ class TransactionalProducers(BrokerService):
 
     async def add_partitions(self, key: TransactionKey, partitions: Sequence[tuple[str, int]]) -> None:
         """Let the producer publish to (name, partition) pairs, beginning a transaction if none is ongoing."""
-        groups = [self._resolver.raft_group(name, number, "") for name, number in partitions]
+        groups = [self._resolver.raft_group(name, number, kind="") for name, number in partitions]
         serial, until_ms = await self._extend(key, groups)
         if self._catalogue.features < LEVEL_9:  # otherwise each partition asks when it gets a batch
             await self._open_partitions(key, groups, serial, until_ms)
@@ -115,39 +119,51 @@ class TransactionalProducers(BrokerService):
     async def add_group(self, key: TransactionKey, group: str) -> None:
         """Let the producer commit a group's offsets, beginning a transaction if none is ongoing."""
         groups = [coordinator_of(self._catalogue, check_subscription_name(group))]
-        await self._open(key, groups, partial(OpenOffsetsRpc, key.producer_id), *await self._extend(key, groups))
+        serial, until_ms = await self._extend(key, groups)
+        await self._open(key, groups, partial(OpenOffsetsRpc, key.producer_id), serial, until_ms)
 
     def join_partition(
         self, key: TransactionKey, name: str, number: int, owner: str | None, is_added: bool = False
     ) -> Promise[bool] | None:
-        """Prepare a partition for a write, or return None if the transaction is open there.
+        """Prepare a partition for a write, or return None if the transaction is certainly open there.
 
-        In protocol 1 the partition `is_added` already. See ExtendTransactionRpc for `owner`. The promise says
-        whether the write must be sent again if it finds no transaction, as after a change of leader.
+        `is_added` means protocol 1, in which the producer has registered the partition itself. `owner` is the user
+        to whom the transactional id must belong, or None for any.
+
+        The promise resolves to True if the transaction may turn out not to be open, as after a change of leader. A
+        write that then finds no transaction must be sent again.
         """
-        group = self._resolver.raft_group(name, number, "")
+        group = self._resolver.raft_group(name, number, kind="")
         if (key, owner, group) in self._pending:
             return self._pending[key, owner, group].map(lambda _: True)  # its answer may predate this write
         partition = self._replicas.partition_of(group)
         if partition is not None:
             if partition.state.transactions.is_open(key.producer_id, key.epoch):
-                return resolved(True) if is_added else None  # a stale replica may show the epoch's previous one
+                # In protocol 1, a stale replica may still show the previous transaction of the same epoch.
+                return resolved(True) if is_added else None
             openings = partition.publishes.openings if partition.failure is None else None
             if openings and openings.is_allowed(partition.publishes.log_time_ms, key.producer_id, key.epoch):
                 return resolved(True)
         check_transaction_name(key.name)
         joined = self._spawn("verify", self._verify(key, group)) if is_added else self._add(key, group, owner)
         self._pending[key, owner, group] = joined
-        joined.then(lambda _: self._pending.__delitem__((key, owner, group)))
+
+        def forget(_: Promise[bool]) -> None:
+            del self._pending[key, owner, group]
+
+        joined.then(forget)
         return joined
 
     def _add(self, key: TransactionKey, group: int, owner: str | None) -> Promise[bool]:
-        """The partitions of one Produce request share a promise."""
+        """Register a partition in protocol 2. All partitions of one Produce request share one task and promise."""
 
         async def add() -> bool:
             groups, _ = self._joining.pop((key, owner))
-            found = await self._join(key, groups, owner)
-            return found is not None and await self._open_partitions(key, groups, *found)
+            registered = await self._join(key, groups, owner)
+            if registered is None:
+                return False
+            serial, until_ms = registered
+            return await self._open_partitions(key, groups, serial, until_ms)
 
         if (key, owner) not in self._joining:
             self._joining[key, owner] = [], self._spawn("join", add())
@@ -156,7 +172,10 @@ class TransactionalProducers(BrokerService):
         return added
 
     async def _verify(self, key: TransactionKey, group: int) -> bool:
-        """If the producer has not added the partition, the partition itself refuses the write."""
+        """In protocol 1, ask the coordinator whether a partition is registered, and if so open the transaction.
+
+        Otherwise this does nothing, and the partition refuses the write.
+        """
         if not await self._has_level(LEVEL_9):
             return False
         partition = self._replicas.partition_of(group)
@@ -164,16 +183,20 @@ class TransactionalProducers(BrokerService):
         if partition is not None and partition.failure is None:
             newest = partition.state.transactions.newest_serial(key.producer_id)
         request = VerifyParticipantRpc(key.name, key.producer_id, key.epoch, group, newest)
-        found = await self._rpc.call(coordinator_of(self._catalogue, key.name), request).wait()
-        return found is not None and await self._open_partitions(key, [group], *found)
+        registered = await self._rpc.call(coordinator_of(self._catalogue, key.name), request).wait()
+        if registered is None:
+            return False
+        serial, until_ms = registered
+        return await self._open_partitions(key, [group], serial, until_ms)
 
     async def _open_partitions(self, key: TransactionKey, groups: list[int], serial: int, until_ms: int) -> bool:
-        """Open the transaction in registered participants. Return whether that was left to a write in any."""
+        """Open the transaction in registered partitions. Return whether any will open it only with its batch."""
         others = [group for group in groups if not self._allow_opening(group, key.producer_id, serial, until_ms)]
         await self._open(key, others, partial(self._transactions.begin_request, key.producer_id), serial, until_ms)
         return len(others) < len(groups)
 
     def _allow_opening(self, group: int, producer_id: int, serial: int, until_ms: int) -> bool:
+        """Try to let a partition that this node leads open the transaction with its first batch, saving a sync."""
         partition = self._replicas.partition_of(group)
         if partition is None or partition.failure is not None or self._catalogue.features < LEVEL_9:
             return False
@@ -190,7 +213,7 @@ class TransactionalProducers(BrokerService):
         """
         if self._catalogue.features < LEVEL_8:
             return
-        group = self._resolver.raft_group(name, number, "")
+        group = self._resolver.raft_group(name, number, kind="")
         partition = self._replicas.partition_of(group)
         if partition is not None and partition.state.producers.get(header.producer_id) is not None:
             return
@@ -206,10 +229,12 @@ class TransactionalProducers(BrokerService):
     async def join_group(self, key: TransactionKey, group: str, owner: str | None) -> None:
         """Add a group that this node coordinates, before an offset commit in protocol 2."""
         check_transaction_name(key.name)
-        self._coordinator(check_subscription_name(group))
+        self._coordinator(check_subscription_name(group))  # raises NotLeader on any other node
         groups = [coordinator_of(self._catalogue, group)]
-        if found := await self._join(key, groups, owner):
-            await self._open(key, groups, partial(OpenOffsetsRpc, key.producer_id), *found)
+        registered = await self._join(key, groups, owner)
+        if registered:
+            serial, until_ms = registered
+            await self._open(key, groups, partial(OpenOffsetsRpc, key.producer_id), serial, until_ms)
 
     async def commit(self, key: TransactionKey, committer: Committer, offsets: list[GroupOffset]) -> None:
         """Stage offsets on the group's coordinator. Raises StaleGeneration or TransactionAborted."""
@@ -218,7 +243,9 @@ class TransactionalProducers(BrokerService):
             return
         now_ms = coordinator.wall_ms()
         commits = tuple(encode_commits(committer.group, offsets, now_ms))
-        member, generation, instance = committer.member, committer.generation, committer.instance
+        member = committer.member
+        generation = committer.generation
+        instance = committer.instance
         command = StageGroupOffsets(key.producer_id, key.epoch, member, commits, generation, instance, now_ms)
         await coordinator.replica.submit(encode_transaction_command(command)).wait()
 
@@ -233,60 +260,65 @@ class TransactionalProducers(BrokerService):
         if not await self._has_level(LEVEL_8):
             await self.end(key, committed)
             return None
-        coordinator, held = self._coordinator(key.name), ProducerEpoch(key.producer_id, key.epoch)
+        coordinator = self._coordinator(key.name)
+        held = ProducerEpoch(key.producer_id, key.epoch)
         is_exhausted = key.epoch == EPOCH_MAX
         next_id = await self._transactions.new_producer_id(user) if is_exhausted else max(0, key.producer_id)
         command = CompleteTransaction(key.name, *held, committed, coordinator.wall_ms(), next_id)
         await coordinator.transactions.decide(command).wait()
-        found = coordinator.state.transactions.table.get(key.name)
-        if found is not None and found.previous == held:
-            return found.current
+        transaction = coordinator.state.transactions.table.get(key.name)
+        if transaction is not None and transaction.previous == held:
+            return transaction.current
         return ProducerEpoch(key.producer_id, key.epoch + 1)  # it has been fenced since, and learns that later
 
     def describe(self, name: str) -> ProducerStatus | None:
-        found = self._coordinator(name).transactions.latest(name)
-        return None if found is None else self._status(name, found)
+        transaction = self._coordinator(name).transactions.latest(name)
+        return None if transaction is None else self._status(name, transaction)
 
     def owner(self, name: str) -> str | None:
         """Return the user of a transactional id, or None if it is unused or its native transaction has ended."""
-        found = self._coordinator(name).transactions.latest(name)
-        return None if found is None or (found.has_ended and not found.number) else found.user
+        transaction = self._coordinator(name).transactions.latest(name)
+        if transaction is None:
+            return None
+        is_native = not transaction.number  # only Kafka's transactions are numbered
+        return None if is_native and transaction.has_ended else transaction.user
 
     async def led_here(self) -> list[ProducerStatus]:
         """List the transactional ids of the coordinators that this node leads."""
-        found = map(self._replicas.coordinator, coordinator_groups(self._catalogue))
-        led = [each for each in found if each is not None and each.replica.ready]
+        coordinators = map(self._replicas.coordinator, coordinator_groups(self._catalogue))
+        led = [local for local in coordinators if local is not None and local.replica.ready]
         pacer = Pacer(self._clock)
         statuses = []
         for coordinator in led:
             async for name in pacer.each(coordinator.state.transactions.table.names()):
-                if row := coordinator.transactions.latest(name):
+                row = coordinator.transactions.latest(name)
+                if row:
                     statuses.append(self._status(name, row))
         return statuses
 
     def of_partition(self, name: str, number: int) -> list[PartitionProducer]:
         """List the producers that this node's replica of a partition remembers. Raises NotLeader without one."""
-        group = self._resolver.raft_group(name, number, "")
+        group = self._resolver.raft_group(name, number, kind="")
         partition = self._replicas.partition_of(group)
         if partition is None:
             raise no_replica_error()
-        producers, transactions = partition.state.producers, partition.state.transactions.open
-        first_offsets = {
-            (producer_id, epoch_of(each.epoch)): first
-            for producer_id, each in transactions.items()
-            if (first := each.records.first) is not None
-        }
-        return [
-            PartitionProducer(
-                producer_id,
-                each.epoch,
-                each.batches[-1][1],
-                each.last_active_ms,
-                first_offsets.get((producer_id, each.epoch), -1),
-            )
-            for producer_id in producers.ids()
-            if (each := producers.get(producer_id))
-        ]
+        first_offsets = {}  # of the open transactions, by producer id and epoch
+        for producer_id, opened in partition.state.transactions.open.items():
+            first = opened.records.first
+            if first is not None:
+                first_offsets[producer_id, epoch_of(opened.epoch)] = first
+        described = []
+        for producer_id in partition.state.producers.ids():
+            producer = partition.state.producers.get(producer_id)
+            if producer:
+                _, last_sequence, *_ = producer.batches[-1]
+                first_uncommitted = first_offsets.get((producer_id, producer.epoch), -1)
+                described.append(
+                    PartitionProducer(
+                        producer_id, producer.epoch, last_sequence, producer.last_active_ms, first_uncommitted
+                    )
+                )
+        return described
 
     async def _extend(self, key: TransactionKey, groups: list[int]) -> tuple[int, int]:
         """Register participants in protocol 1, and return the transaction's serial and deadline."""
@@ -302,7 +334,11 @@ class TransactionalProducers(BrokerService):
         return await self._rpc.call(coordinator_of(self._catalogue, key.name), request).wait()
 
     async def _has_level(self, level: int) -> bool:
-        """The client may come from a node whose catalogue is ahead of this one's."""
+        """Return whether all nodes support a feature level.
+
+        Before it says no, this updates the local metadata: the client may have learned of the level from another
+        node.
+        """
         if self._catalogue.features < level:
             await self._metadata.read_barrier()
         return self._catalogue.features >= level
@@ -325,8 +361,14 @@ class TransactionalProducers(BrokerService):
         return coordinator
 
     def _status(self, name: str, row: Transaction) -> ProducerStatus:
-        found = map(self._catalogue.partition_of, sorted(row.groups))
-        partitions = [(each[0].name, each[1]) for each in found if each is not None and not each[0].internal]
+        partitions = []
+        for group in sorted(row.groups):
+            partition = self._catalogue.partition_of(group)
+            if partition is None:
+                continue
+            topic, number = partition
+            if not topic.internal:
+                partitions.append((topic.name, number))
         return ProducerStatus(
             name, STATES[row.state], *row.current, row.began_ms, row.timeout_ms, partitions, row.user
         )

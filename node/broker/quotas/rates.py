@@ -37,7 +37,8 @@ class Rate:
 
     def add(self, size_bytes: int, now_ns: int) -> int:
         """Count bytes, and return `wait_ns`."""
-        self._level, self._level_ns = self._decayed(now_ns) + size_bytes, now_ns
+        self._level = self._decayed(now_ns) + size_bytes
+        self._level_ns = now_ns
         if self._bucket is None:
             return 0
         return self._bucket.take_within(size_bytes, now_ns, DEBT_NS_MAX)

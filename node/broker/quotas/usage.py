@@ -1,4 +1,7 @@
-"""What users and namespaces use of their quotas, as one node knows it."""
+"""What users and namespaces use of their quotas, as one node knows it.
+
+A quota's *holder* is a user or a namespace. A *key* is the name of a queue or topic with its namespace's prefix.
+"""
 
 from __future__ import annotations
 
@@ -31,6 +34,7 @@ class QuotaUsage(BrokerService):
         self.clock = context.clock
         self.connections: Counter[Holder] = Counter()
         self.rates: dict[tuple[Holder, str], Rate] = {}
+        """By holder and name of the quota."""
         self.stored_bytes: Counter[Holder] = Counter()
         self.archived_bytes: Counter[Holder] = Counter()
         self.full: dict[Holder, int] = {}
@@ -43,15 +47,17 @@ class QuotaUsage(BrokerService):
         self._sizes: dict[str, int] = {}  # by key
         self._is_measuring = False
         self._logs: dict[str, LimitLog] = {}  # by key
-        self._recorded: set[tuple[Holder, str, str]] = set()  # since `_recorded_ns`
+        self._recorded: set[tuple[Holder, str, str]] = set()
+        """The (holder, quota, key) of each slowdown that was recorded since `_recorded_ns`."""
         self._recorded_ns = 0
 
     def reconcile(self) -> None:
-        """Apply a change of the catalogue."""
+        """Apply the current quotas, after a change of the cluster's metadata."""
         self.revision += 1
         if self._applied == self.table.limits:
             return
-        self._applied, now_ns = dict(self.table.limits), self.clock.monotonic_ns()
+        self._applied = dict(self.table.limits)
+        now_ns = self.clock.monotonic_ns()
         for (holder, quota), rate in self.rates.items():
             rate.set_limit(self.table.limit(holder, quota) or 0, now_ns)
         self._find_full()
@@ -62,13 +68,16 @@ class QuotaUsage(BrokerService):
     def rate(self, holder: Holder, quota: str) -> Rate:
         rate = self.rates.get((holder, quota))
         if rate is None:
-            rate = self.rates[holder, quota] = Rate()
+            rate = Rate()
+            self.rates[holder, quota] = rate
             rate.set_limit(self.table.limit(holder, quota) or 0, self.clock.monotonic_ns())
         return rate
 
     def storage_refusal(self, key: str) -> LimitReached | None:
         """Return and record the error for a publish to a queue or topic that may not grow."""
-        for holder in self.table.holders_of(key) if self.full else ():
+        if not self.full:
+            return None
+        for holder in self.table.holders_of(key):
             if holder in self.full:
                 outcome = f"nothing was stored in {key}: consume or delete messages first"
                 return self.record(holder.exceeded(STORED_BYTES, self.full[holder], outcome), key)
@@ -80,34 +89,40 @@ class QuotaUsage(BrokerService):
         if self._catalogue.topic(key) is not None:
             if key not in self._logs:
                 if len(self._logs) >= LOGS_MAX:
-                    del self._logs[next(iter(self._logs))]
+                    oldest_key = next(iter(self._logs))
+                    del self._logs[oldest_key]
                 self._logs[key] = LimitLog(LimitCounts(), self.clock.monotonic_ns)
             self._logs[key].refused(error)
         return error
 
     def record_slowdown(self, holder: Holder, quota: str, key: str, now_ns: int) -> None:
         if now_ns >= self._recorded_ns + RECORD_NS:
-            self._recorded, self._recorded_ns = set(), now_ns
+            self._recorded = set()
+            self._recorded_ns = now_ns
         if (holder, quota, key) not in self._recorded:
             self._recorded.add((holder, quota, key))
             self.record(holder.exceeded(quota, self.rates[holder, quota].limit, "its clients are slowed"), key)
 
     def reached(self, key: str) -> list[str]:
-        """Return the recent causes for a queue or topic."""
+        """Describe the quotas that have recently slowed or refused the clients of a queue or topic."""
         return list(self._logs[key].recent().values()) if key in self._logs else []
 
     async def measure(self) -> None:
         """Update `stored_bytes` and `full`. A queue or topic with an unavailable partition does not shrink."""
         sizes: dict[str, int] = {}
-        stored, archived = Counter[Holder](), Counter[Holder]()
-        async for each in paced(self.clock, (await self._overview.get().wait()).destinations):
-            if self._catalogue.topic(each.name) is not None:
-                known = self._sizes.get(each.name, 0) if each.unavailable_partitions else 0
-                sizes[each.name] = max(known, each.size_bytes or 0)
-                for holder in self.table.holders_of(each.name):
-                    stored[holder] += sizes[each.name]
-                    archived[holder] += each.archived_bytes
-        self._sizes, self.stored_bytes, self.archived_bytes = sizes, stored, archived
+        stored = Counter[Holder]()
+        archived = Counter[Holder]()
+        overview = await self._overview.get().wait()
+        async for destination in paced(self.clock, overview.destinations):
+            if self._catalogue.topic(destination.name) is not None:
+                known = self._sizes.get(destination.name, 0) if destination.unavailable_partitions else 0
+                sizes[destination.name] = max(known, destination.size_bytes or 0)
+                for holder in self.table.holders_of(destination.name):
+                    stored[holder] += sizes[destination.name]
+                    archived[holder] += destination.archived_bytes
+        self._sizes = sizes
+        self.stored_bytes = stored
+        self.archived_bytes = archived
         self._find_full()
 
     def _limits_storage(self) -> bool:
@@ -124,4 +139,5 @@ class QuotaUsage(BrokerService):
             with suppress(PlaitError):
                 await self.measure()
             await self.clock.sleep_ms(MEASURE_MS)
-        self._is_measuring, self.stored_bytes = False, Counter()
+        self._is_measuring = False
+        self.stored_bytes = Counter()

@@ -1,6 +1,10 @@
-"""Redis keys in the catalogue: topics that may have a deadline, and strings below feature level 7.
+"""Creates, expires and deletes Redis keys: streams, which are topics, and the strings of older releases.
 
 Every operation waits through an election of the catalogue's leader and takes effect at most once.
+
+The *catalogue* is the cluster's replicated metadata. Its *log time* is the latest timestamp in its Raft log, and
+so the same on all nodes. An expired topic is deleted only once the log time has passed its deadline, because no
+command can then extend that. A node reports a topic as missing only after the other nodes know that too.
 """
 
 from __future__ import annotations
@@ -57,7 +61,7 @@ class KeyService(BrokerService):
         self._visibility = visibility
         self._removed_version = 0  # the last catalogue version that may have removed a topic
         self._visible_version = 0  # the version that the other nodes have been told to apply
-        self._next_expiry_ms: float = 0  # no topic that the log time has not yet expired has an earlier deadline
+        self._next_expiry_ms: float = 0  # at or before the next deadline of a topic
         self._refreshed_ms = 0  # the other nodes know of every expiry up to this time
         self._numbers = count(1)
         self._is_expiring = False
@@ -71,13 +75,15 @@ class KeyService(BrokerService):
         if result is None or isinstance(result.command, CreateTopic | DeleteTopic):
             self._topics = None
         if result is None or isinstance(result.command, RewindTime | FinishRestore):
-            self._next_expiry_ms = self._refreshed_ms = 0
+            self._next_expiry_ms = 0
+            self._refreshed_ms = 0
         elif isinstance(result.command, DeleteTopic):
             self._removed_version = self._catalogue.version
         elif isinstance(result.command, ChangeKeys) and result.command.topic_id:
             deadline_ms = self._table.deadlines.get(result.command.names[0], inf)
             self._next_expiry_ms = min(self._next_expiry_ms, deadline_ms)
-        changed, self.changed = self.changed, trio.Event()
+        changed = self.changed
+        self.changed = trio.Event()
         changed.set()
         if self._table.deadlines and not self._is_expiring:
             self._is_expiring = True
@@ -93,17 +99,19 @@ class KeyService(BrokerService):
             return None
         deadline_ms = self._table.deadlines.get(name)
         if deadline_ms is None:
-            return KeyState(topic, None, None)
+            return KeyState(topic, deadline_ms=None, ttl_ms=None)
         ttl_ms = max(0, deadline_ms - self._now_ms())
-        return KeyState(topic, deadline_ms, ttl_ms) if ttl_ms or deadline_ms > self._refreshed_ms else None
+        if ttl_ms == 0 and deadline_ms <= self._refreshed_ms:
+            return None
+        return KeyState(topic, deadline_ms, ttl_ms)
 
     def topics_from(self, topic_id: int) -> Iterator[Topic]:
         """Iterate over the local catalogue's topics in id order. The caller may pause, so some may be gone."""
         if self._topics is None:
             self._topics = list(self._catalogue.topics("topic"))
         topics = self._topics
-        first = bisect_left(topics, topic_id, key=lambda each: each.topic_id)
-        return (topics[at] for at in range(first, len(topics)))
+        first = bisect_left(topics, topic_id, key=lambda topic: topic.topic_id)
+        return (topics[index] for index in range(first, len(topics)))
 
     async def refresh(self) -> None:
         """Bring the local catalogue up to date, which makes the next `peek` linearizable.
@@ -138,7 +146,10 @@ class KeyService(BrokerService):
 
     @spawned("keys-change")
     async def change(self, command: ChangeKeys) -> KeyOutcome:
-        """Rejects with WrongKind if a string's name belongs to a topic, and with NotFound for a deleted topic."""
+        """Change strings, or the deadline of the topic with `command.topic_id`.
+
+        Rejects with WrongKind if a string's name belongs to a topic, and with NotFound for a deleted topic.
+        """
         check_value(command.value)
         if command.action == "set":
             for name in command.names:
@@ -146,12 +157,12 @@ class KeyService(BrokerService):
         metadata = self._metadata
         if not command.topic_id:
             await self._delete_if_expired(command.names)
-        request = [metadata.node_id, metadata.incarnation, next(self._numbers)]
+        request_id = [metadata.node_id, metadata.incarnation, next(self._numbers)]
         await through_failover(
             self._clock,
-            lambda: metadata.submit(replace(command, request=request, log_time_ms=self._clock.wall_ms())),
+            lambda: metadata.submit(replace(command, request=request_id, log_time_ms=self._clock.wall_ms())),
         )
-        outcome = self._table.outcome(request)
+        outcome = self._table.outcome(request_id)
         if outcome is None:
             raise OutcomeUnknown("the request was applied, but this node was too slow to read its outcome")
         if command.topic_id:  # a node that missed the deadline would accept entries after it
@@ -168,15 +179,16 @@ class KeyService(BrokerService):
     async def _record_expiries(self) -> None:
         """Move the log time, which all nodes share, past the topic deadlines that this node has reached."""
         if self._first_topic_deadline_ms() <= self._now_ms():
-            await self.submit(ExpireKeys(0))
+            await self.submit(ExpireKeys(log_time_ms=0))
         self._next_expiry_ms = self._first_topic_deadline_ms()
         self._removed_version = self._catalogue.version
 
     def _first_topic_deadline_ms(self) -> float:
         """Return the earliest deadline of a topic that is after the log time."""
-        table, log_time_ms = self._table, self._catalogue.log_time_ms
+        table = self._table
+        log_time_ms = self._catalogue.log_time_ms
         deadlines = (table.deadlines[name] for name in table.deadlines.keys() - table.strings.keys())
-        return min((each for each in deadlines if each > log_time_ms), default=inf)
+        return min((deadline_ms for deadline_ms in deadlines if deadline_ms > log_time_ms), default=inf)
 
     async def _delete_topic(self, topic: Topic) -> bool:
         may_have_deleted = False
@@ -202,29 +214,35 @@ class KeyService(BrokerService):
 
     async def _expire_periodically(self) -> None:
         while self._table.deadlines:
-            if self._metadata.replica.ready and (names := self._deletable()):
+            is_leader = self._metadata.replica.ready
+            names = self._deletable() if is_leader else []
+            if names:
                 with suppress(PlaitError):  # the next search tries again
                     await self._expire(names)
             await self._clock.sleep_ms(EXPIRY_INTERVAL_MS)
         self._is_expiring = False
 
     def _deletable(self) -> list[str]:
-        """Return the expired keys, except those that stay hidden through a grace period."""
-        table, status, now_ns = self._table, self._clock_status, self._clock.monotonic_ns()
+        """Return the expired keys, except those that are kept for a while after a jump of the clock."""
+        table = self._table
+        status = self._clock_status
+        now_ns = self._clock.monotonic_ns()
         return [
-            each
-            for each in table.expired(self._clock.wall_ms())  # the log time may be waiting for its correction
-            if now_ns >= status.keeps_until_ns(table.deadlines[each])
+            name
+            for name in table.expired(self._clock.wall_ms())  # not the log time, which may be wrongly ahead
+            if now_ns >= status.keeps_until_ns(table.deadlines[name])
         ]
 
     async def _expire(self, names: list[str]) -> None:
         # Once the log time has passed a deadline, no command can extend it, so the deletion is safe.
-        await self.submit(ExpireKeys(0))
+        await self.submit(ExpireKeys(log_time_ms=0))
         for name in names:
             topic = self._catalogue.topic(name)
             if topic is not None and self._table.is_expired(name, self._catalogue.log_time_ms):
                 await self._delete_topic(topic)
 
     def _now_ms(self) -> int:
-        log_time_ms, wall_ms = self._catalogue.log_time_ms, self._clock.wall_ms()
+        """Return the later of this node's clock and the log time, unless a wrong clock has put that far ahead."""
+        log_time_ms = self._catalogue.log_time_ms
+        wall_ms = self._clock.wall_ms()
         return wall_ms if self._clock_status.must_rewind(log_time_ms, wall_ms) else max(wall_ms, log_time_ms)

@@ -1,4 +1,8 @@
-"""The consumer groups of streams: a cursor, named consumers, and pending entries that never time out."""
+"""The consumer groups of streams: a cursor, named consumers, and pending entries that never time out.
+
+This is the client side of XGROUP, XREADGROUP, XACK, XCLAIM and XPENDING: each method sends requests to the leader
+of the stream's partition. An entry has both a Redis ID and an offset in that partition.
+"""
 
 from __future__ import annotations
 
@@ -36,6 +40,9 @@ WAIT_MS_MAX = 10_000
 REPLY_BYTES_MAX = 64 << 20
 """The size after which a claim or a read of pending entries returns no more of them. They stay pending."""
 PENDING_ROWS_MAX = 100_000
+# A command returns rows of [ID, offset], which the idle time and the earlier deliveries may follow.
+_ROW_ID = 0
+_ROW_OFFSET = 1
 
 
 class GroupMissing(Exception):
@@ -120,7 +127,7 @@ OnRead = Callable[[Iterable[StreamEntry]], None]
 
 
 class StreamGroupService:
-    """`Broker.stream_groups`."""
+    """Opens and describes the consumer groups of Redis streams (`Broker.stream_groups`)."""
 
     def __init__(self, streams: Streams, incarnation: int) -> None:
         self._streams = streams
@@ -134,7 +141,10 @@ class StreamGroupService:
     def open(
         self, stream: Callable[[bool], str], group: bytes, on_read: OnRead = lambda _: None
     ) -> StreamGroupHandle:
-        """Before each request, `stream` is told whether it only reads. It returns the topic's key, or refuses."""
+        """Return a handle for one group.
+
+        Before each request, `stream(is_read_only)` checks the permissions and returns the topic's stored name.
+        """
         return StreamGroupHandle(
             lambda request: self._streams.call(stream(request.READ_ONLY), request),
             self.next_request,
@@ -144,10 +154,11 @@ class StreamGroupService:
 
     async def describe(self, name: str) -> GroupsInfo:
         now_ms, groups = await self._streams.call(name, rpc.DescribeStreamGroupsRpc()).wait()
-        return GroupsInfo(
-            now_ms,
-            [GroupInfo._make([*head, list(map(ConsumerInfo._make, consumers))]) for *head, consumers in groups],
-        )
+        described = []
+        for group_name, last_id, entries_read, lag, pending, consumer_rows in groups:
+            consumers = [ConsumerInfo(*row) for row in consumer_rows]
+            described.append(GroupInfo(group_name, last_id, entries_read, lag, pending, consumers))
+        return GroupsInfo(now_ms, described)
 
 
 class StreamGroupHandle:
@@ -182,11 +193,12 @@ class StreamGroupHandle:
 
     async def delete_consumer(self, consumer: bytes) -> int:
         """Return how many pending entries were discarded with the consumer."""
-        total, left = 0, 1
-        while left:
+        total = 0
+        while True:  # one command discards only a limited number
             discarded, left = await self._apply(Operation.DELETE_CONSUMER, _checked(consumer))
             total += discarded
-        return total
+            if not left:
+                return int(total)
 
     async def read(self, read: GroupRead) -> tuple[list[Delivery], Wakeup]:
         """Deliver new entries without waiting. If there are none, pass the second result to `wait`."""
@@ -194,7 +206,7 @@ class StreamGroupHandle:
         request = rpc.ReadGroupRpc(self._next_request(), _checked(self._name), read)
         result, entries, wakeup = await self._send(request).wait()
         deliveries = await self._load(_value(result), map(StreamEntry._make, entries))
-        return [each for each in deliveries if each.entry is not None], Wakeup(*wakeup)
+        return [delivery for delivery in deliveries if delivery.entry is not None], Wakeup(*wakeup)
 
     def wait(self, wakeup: Wakeup) -> Promise[None]:
         """Wait until another read may find something. This takes no entry, and may end early."""
@@ -207,13 +219,14 @@ class StreamGroupHandle:
 
     async def ack(self, ids: Sequence[int]) -> int:
         total = 0
-        for at in range(0, len(ids), COMMAND_ENTRIES_MAX):
-            total += await self._apply(Operation.ACK, ids[at : at + COMMAND_ENTRIES_MAX])
+        for start in range(0, len(ids), COMMAND_ENTRIES_MAX):
+            total += await self._apply(Operation.ACK, ids[start : start + COMMAND_ENTRIES_MAX])
         return total
 
     async def claim(self, ids: list[int], claim: Claim, force: bool) -> list[Delivery]:
         _checked(claim.consumer)
-        rows = await self._apply(Operation.CLAIM, ids, *claim, await self._forced(ids, force))
+        forced = await self._forced(ids, force)
+        rows = await self._apply(Operation.CLAIM, ids, *claim, forced)
         return await self._claimed(rows, claim)
 
     async def auto_claim(self, first_id: int, limit: int, claim: Claim) -> tuple[list[Delivery], list[int], int]:
@@ -226,18 +239,21 @@ class StreamGroupHandle:
         return int(await self._apply(Operation.NACK, ids, deliveries, uncounts, await self._forced(ids, force)))
 
     async def summary(self) -> PendingSummary:
-        return PendingSummary(*_value(await self._send(rpc.PendingSummaryRpc(_checked(self._name))).wait()))
+        result = await self._send(rpc.PendingSummaryRpc(_checked(self._name))).wait()
+        return PendingSummary(*_value(result))
 
     async def pending(self, query: PendingQuery) -> PendingRows:
         rows: list[PendingRow] = []
-        first_id, limit, name = query.first_id, min(query.limit, PENDING_ROWS_MAX), _checked(self._name)
-        consumer = query.consumer and _checked(query.consumer)
+        first_id = query.first_id
+        limit = min(query.limit, PENDING_ROWS_MAX)
+        name = _checked(self._name)
+        consumer = None if query.consumer is None else _checked(query.consumer)
         while True:
             request = rpc.PendingRangeRpc(
                 name, first_id, query.last_id, limit - len(rows), consumer, query.min_idle_ms
             )
-            now_ms, found, first_id = _value(await self._send(request).wait())
-            rows += map(PendingRow._make, found)
+            now_ms, page, first_id = _value(await self._send(request).wait())
+            rows += map(PendingRow._make, page)
             if first_id is None or len(rows) == limit:
                 return PendingRows(now_ms, rows)
 
@@ -246,28 +262,37 @@ class StreamGroupHandle:
         return _value(await self._send(request).wait())
 
     async def _forced(self, ids: list[int], force: bool) -> Any:
+        """Check the number of IDs. With FORCE, also look up their entries, which need not be pending yet."""
         if len(ids) > COMMAND_ENTRIES_MAX:
             raise BadRequest(f"a command may name {COMMAND_ENTRIES_MAX} entries, not {len(ids)}; split it")
         return await self._send(rpc.FindEntriesRpc(ids)).wait() if force else []
 
     async def _claimed(self, rows: list[list[int]], claim: Claim) -> list[Delivery]:
         if not claim.delivers:
-            return [Delivery(row[0], None) for row in rows]
-        return [each for each in await self._load(rows) if each.entry is not None]
+            return [Delivery(row[_ROW_ID], None) for row in rows]
+        return [delivery for delivery in await self._load(rows) if delivery.entry is not None]
 
     async def _load(self, rows: list[list[int]], known: Iterable[StreamEntry] = ()) -> list[Delivery]:
-        """Add the entries to rows of [ID, offset, ...]."""
+        """Turn a command's rows into deliveries, and fetch the entries that are not `known`.
+
+        Rows beyond REPLY_BYTES_MAX are left out.
+        """
         entries = {entry.offset: entry for entry in known}
-        offsets, size_bytes = [row[1] for row in rows if row[1] not in entries], 0
+        offsets = [row[_ROW_OFFSET] for row in rows if row[_ROW_OFFSET] not in entries]
+        size_bytes = 0
         while offsets and size_bytes < REPLY_BYTES_MAX:
-            done, found = await self._send(rpc.LoadEntriesRpc(offsets)).wait()
-            offsets = offsets[done:]
-            for entry in map(StreamEntry._make, found):
+            loaded_count, page = await self._send(rpc.LoadEntriesRpc(offsets)).wait()
+            offsets = offsets[loaded_count:]
+            for entry in map(StreamEntry._make, page):
                 entries[entry.offset] = entry
                 size_bytes += rpc.entry_bytes(entry)
         self._on_read(entries.values())
         omitted = set(offsets)
-        return [Delivery(row[0], entries.get(row[1]), *row[2:]) for row in rows if row[1] not in omitted]
+        return [
+            Delivery(entry_id, entries.get(offset), *history)
+            for entry_id, offset, *history in rows
+            if offset not in omitted
+        ]
 
 
 def _checked(name: bytes) -> bytes:
@@ -277,6 +302,7 @@ def _checked(name: bytes) -> bytes:
 
 
 def _value(result: Sequence[Any]) -> Any:
+    """Return the value of a (status, value) result, or raise the error for its status."""
     status, value = result
     if status == Status.OK:
         return value

@@ -1,4 +1,8 @@
-"""Topics with one partition as Redis streams: entries that are addressed by rising IDs."""
+"""Topics with one partition as Redis streams: entries that are addressed by rising IDs.
+
+An ID is one integer, with the milliseconds above SEQUENCE_BITS and the sequence number below. The *catalogue* is
+the cluster's replicated metadata.
+"""
 
 from __future__ import annotations
 
@@ -56,7 +60,10 @@ class StreamWriter:
         self._needs_key = "compact" in getattr(topic.settings, "cleanup", "")
 
     def add(self, append: Append, on_added: OnAdded) -> None:
-        """Raise PlaitError, or call `on_added` later. A trim must be atomic."""
+        """Queue an entry, and call `on_added` with its outcome later. Raises PlaitError if it is refused at once.
+
+        Its trim, if any, must be one that the same command can apply (`Trim.is_atomic`).
+        """
         if append.id is not None:
             _check_ids_left(self._topic, append.id)
         size_bytes = len(append.value or b"") + len(append.key or b"") + len(append.headers)
@@ -92,11 +99,15 @@ class Streams(BrokerService):
 
         The local catalogue must know the topic. A trim by length is atomic with the append. Other trims follow it.
         """
-        writer, trim = self.writer(name, meter), append.trim
+        writer = self.writer(name, meter)
+        trim = append.trim
         added: Promise[int] = Promise()
 
         def on_added(outcome: int | Exception) -> None:
-            added.reject(outcome) if isinstance(outcome, Exception) else added.resolve(outcome)
+            if isinstance(outcome, Exception):
+                added.reject(outcome)
+            else:
+                added.resolve(outcome)
 
         if trim is None or trim.is_atomic:
             writer.add(append, on_added)
@@ -105,17 +116,17 @@ class Streams(BrokerService):
         return self._spawn("append", self._trim_after(added, writer.group, trim))
 
     def writer(self, name: str, meter: EntryMeter | None = None) -> StreamWriter:
-        """Raises PlaitError. The local catalogue must know the topic."""
+        """Return a writer for a stream. Raises PlaitError. The local catalogue must know the topic."""
         return StreamWriter(self._find(name), self._appenders, self._limits.max_record_bytes, meter)
 
     def set_id(self, name: str, request: SetStreamIdRpc) -> Promise[str]:
-        """Raises PlaitError. The local catalogue must know the topic."""
+        """Run XSETID. Raises PlaitError. The local catalogue must know the topic."""
         _check_ids_left(self._find(name), request.last_id)
         return self.call(name, request)
 
     async def _trim_after(self, added: Promise[int], group: int, trim: Trim) -> int:
         entry_id = await added.wait()
-        if entry_id > 0:
+        if entry_id > 0:  # neither NOT_ABOVE_TOP nor EXHAUSTED
             with suppress(PlaitError):  # an error would make the client add the stored entry again
                 await self._rpc.call(group, TrimStreamRpc(trim)).wait()
         return entry_id
@@ -130,7 +141,7 @@ class Streams(BrokerService):
 
 def may_exhaust_ids(entry_id: int | None) -> bool:
     """Return whether an ID is in the last millisecond. Any lower ID leaves room for 2**64 entries."""
-    return entry_id is not None and entry_id | SEQUENCE_MAX == ID_MAX
+    return entry_id is not None and (entry_id | SEQUENCE_MAX) == ID_MAX
 
 
 def _check_ids_left(topic: Topic, entry_id: int | None) -> None:

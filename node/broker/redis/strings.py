@@ -1,7 +1,11 @@
-"""Redis strings, by their names in the default namespace, or else with their `string_prefix`.
+"""Reads and writes Redis strings. Outside the default namespace, their names begin with a `string_prefix`.
 
-Below feature level 7 they are in the catalogue. The first write at level 7 creates their Raft group and moves them
-there. Call `KeyService.refresh` before an operation, and leave out the names that belong to topics.
+Older releases (below feature level 7) keep strings in the *catalogue*, the cluster's replicated metadata. The
+first write at level 7 creates a Raft group for them, and moves them there. That group divides them into hash
+*buckets*.
+
+Strings and topics share one key space, and a new topic deletes the string of its name. Call `KeyService.refresh`
+before an operation, and leave out the names that belong to topics.
 """
 
 from __future__ import annotations
@@ -65,7 +69,8 @@ class StringService(BrokerService):
 
     def check(self, operation: Operation) -> None:
         """Raises BadRequest or NameInvalid for what cannot be stored."""
-        if (size_bytes := max(map(len, operation.values), default=0)) > self._value_bytes_max:
+        size_bytes = max(map(len, operation.values), default=0)
+        if size_bytes > self._value_bytes_max:
             raise BadRequest(
                 f"a string has at most {self._value_bytes_max:,} bytes, not {size_bytes:,}; "
                 "raise --max-record-bytes"
@@ -74,20 +79,24 @@ class StringService(BrokerService):
             raise NameInvalid(f"the key of a string has at most {NAME_BYTES_MAX:,} bytes; shorten it")
 
     async def run(self, operations: Sequence[Operation]) -> Outcomes:
-        """Run the first operations in order, and at least one. A PlaitError is that of all of `first_page`."""
+        """Run as many of the operations as fit in one request, in order, and at least one.
+
+        The caller sends the rest again. A PlaitError applies to all of `first_page(operations)`.
+        """
         operations = first_page(operations)
-        is_read = all(each.action in READS for each in operations)
+        is_read = all(operation.action in READS for operation in operations)
         if self._catalogue.topic(STRINGS_TOPIC) is None and self._catalogue.features >= LEVEL_7:
-            if any(each.action in GROWING for each in operations) or (
-                self._catalogue.keys.strings and not is_read
-            ):
+            may_create = any(operation.action in GROWING for operation in operations)
+            changes_old_strings = self._catalogue.keys.strings and not is_read
+            if may_create or changes_old_strings:
                 await self._move()
             elif not self._catalogue.keys.strings:  # a cluster without strings needs no Raft group for them
-                return Outcomes(0, [Outcome(0, [None] * len(each.names)) for each in operations])
-        if (group := await self._group()) is None:
+                return Outcomes(0, [Outcome(0, [None] * len(operation.names)) for operation in operations])
+        group = await self._group()
+        if group is None:
             try:
                 return Outcomes(self._clock.wall_ms(), [await self._run_in_catalogue(operations[0])])
-            except StaleGeneration:
+            except StaleGeneration:  # the strings have just begun to move
                 return await self.run(operations)
         if is_read:
             return await self._rpc.call(group, ReadStringsRpc(operations)).wait()
@@ -95,43 +104,65 @@ class StringService(BrokerService):
 
     async def scan(self, cursor: int, count: int) -> tuple[int, list[str]]:
         """Return the next cursor, which is below 65,536 and 0 at the end, and about `count` names."""
-        if (group := await self._group()) is not None:
+        group = await self._group()
+        if group is not None:
             return await self._rpc.call(group, ScanStringsRpc(cursor, min(count, NAMES_MAX))).wait()
         return 0, [self.name_of(key) for key in self._catalogue.keys.strings if self._catalogue_value(key)]
 
     async def export(self, bucket: int, after: str) -> tuple[int, str, dict[str, Value]]:
-        """Return the position of the next page, or -1, and the strings after a position. The first is (0, "")."""
-        end, names = await self.scan(bucket, EXPORT_NAMES)
-        positions = sorted(each for name in names if (each := (bucket_of(name), name)) > (bucket, after))
-        names = [name for _, name in positions[:NAMES_MAX]]
-        sizes = (await self.run([Operation("stat", names)])).items[0].values
-        ends = list(accumulate(len(each or b"") for each in sizes))
-        names = names[: max(1, bisect_right(ends, PAGE_BYTES))]
-        outcome = (await self.run([Operation("get", names)])).items[0]
-        if outcome.refusal:  # the values have grown meanwhile
+        """Read a page of strings for a backup, in the order of (bucket, name). The first page is (0, "").
+
+        Return the next page's `bucket` and `after`, and the values by name. After the last page, the bucket is -1.
+        """
+        next_cursor, scanned = await self.scan(bucket, EXPORT_NAMES)
+        scanned_positions = [(bucket_of(name), name) for name in scanned]
+        positions = sorted(position for position in scanned_positions if position > (bucket, after))
+        names = await self._fitting_in_page([name for _, name in positions[:NAMES_MAX]])
+        outcome = await self._run_one(Operation("get", names))
+        if outcome.refusal:  # the values have grown meanwhile, so the caller asks for this page again
             return bucket, after, {}
-        position = positions[len(names) - 1] if len(names) < len(positions) else (end or -1, "")
-        return *position, {name: value for name, value in zip(names, outcome.values, strict=True) if value}
+        values = {name: value for name, value in zip(names, outcome.values, strict=True) if value}
+        if len(names) < len(positions):
+            last_bucket, last_name = positions[len(names) - 1]
+            return last_bucket, last_name, values
+        next_bucket = -1 if next_cursor == 0 else next_cursor
+        return next_bucket, "", values
+
+    async def _fitting_in_page(self, names: list[str]) -> list[str]:
+        """Return the first names whose values fit in PAGE_BYTES together, and at least one."""
+        stats = await self._run_one(Operation("stat", names))
+        running_bytes = list(accumulate(len(value or b"") for value in stats.values))
+        fitting_count = bisect_right(running_bytes, PAGE_BYTES)
+        return names[: max(1, fitting_count)]
+
+    async def _run_one(self, operation: Operation) -> Outcome:
+        outcomes = await self.run([operation])
+        return outcomes.items[0]
 
     async def store(self, operations: list[Operation], is_import: bool = False) -> None:
         """Run all the operations, which need feature level 7."""
         while operations:
             page = first_page(operations[:IMPORTS_PER_COMMAND])
-            if is_import and (topic := self._catalogue.topic(STRINGS_TOPIC)):
+            topic = self._catalogue.topic(STRINGS_TOPIC)
+            if is_import and topic:
                 outcomes = await self._write(topic.groups[0], page, is_import)
             else:
                 outcomes = await self.run(page)
             operations = operations[len(outcomes.items) :]
 
     async def count(self, database: int) -> int:
-        if (group := await self._group()) is not None:
+        group = await self._group()
+        if group is not None:
             return (await self._rpc.call(group, CountStringsRpc()).wait()).get(database, 0)
-        return sum(database_of(name) == database for name in (await self.scan(0, 0))[1])
+        _, names = await self.scan(cursor=0, count=0)  # the catalogue returns all its strings at once
+        return sum(1 for name in names if database_of(name) == database)
 
     async def _write(self, group: int, operations: list[Operation], is_import: bool = False) -> Outcomes:
-        clock, grows = self._clock, any(each.action in GROWING for each in operations)
+        clock = self._clock
+        grows = any(operation.action in GROWING for operation in operations)
         until_ns = clock.monotonic_ns() + PUBLISH_WAIT_MS * NS_PER_MS
-        while True:  # a refusal after an attempt with an unknown outcome is reported as unknown, and ends the loop
+        # A retry is safe: Overloaded means that nothing was written. An uncertain attempt raises another error.
+        while True:
             parts = encode_command(Command((self._incarnation, next(self._numbers)), operations, is_import))
             try:
                 return await self._rpc.call(group, WriteStringsRpc(parts, grows)).wait()
@@ -150,10 +181,15 @@ class StringService(BrokerService):
         return None if topic is None else topic.groups[0]
 
     async def _move(self) -> None:
-        """Any node may do this at any time: the catalogue's copy is frozen, and a late import is ignored."""
+        """Move the strings from the catalogue to their own Raft group.
+
+        Any node may do this at any time: the catalogue's copy is frozen first, and a late import is ignored.
+        """
         async with self._moving:
             if self._catalogue.topic(STRINGS_TOPIC) is None:
-                await self._keys.submit(MoveStrings(False, self._metadata.unreachable_nodes(), 0))
+                await self._keys.submit(
+                    MoveStrings(is_done=False, avoid=self._metadata.unreachable_nodes(), log_time_ms=0)
+                )
             table = self._catalogue.keys
             operations = [
                 set_operation(self.name_of(key), value, table.deadlines.get(key))
@@ -161,13 +197,13 @@ class StringService(BrokerService):
             ]
             await self.store(operations, is_import=True)
             if table.strings:
-                await self._keys.submit(MoveStrings(True, [], 0))
+                await self._keys.submit(MoveStrings(is_done=True, avoid=[], log_time_ms=0))
 
     async def _run_in_catalogue(self, operation: Operation) -> Outcome:
         keys = list(map(self.key_of, operation.names))
         if operation.action in READS:
             values = [self._catalogue_value(key) for key in keys]
-            if sum(len(each) for each in values if each) > REPLY_BYTES_MAX:
+            if sum(len(value) for value in values if value) > REPLY_BYTES_MAX:
                 return Outcome(0, [], "too_large")
             return Outcome(len(values) - values.count(None), values)
         if operation.action.startswith("add") or len(operation.values) > 1:
@@ -186,7 +222,8 @@ class StringService(BrokerService):
         return Outcome(matched, [None if previous is None else Value(previous)])
 
     def _catalogue_value(self, key: str) -> Value | None:
-        table, now_ms = self._catalogue.keys, max(self._clock.wall_ms(), self._catalogue.log_time_ms)
+        table = self._catalogue.keys
+        now_ms = max(self._clock.wall_ms(), self._catalogue.log_time_ms)
         if key not in table.strings or table.is_expired(key, now_ms):
             return None
         return Value(table.strings[key], table.deadlines.get(key))
@@ -205,22 +242,27 @@ class StringService(BrokerService):
 
     async def would_be_replaced(self, topic: str) -> bool:
         """Return whether a string has the name of a topic or queue."""
-        return (await self.run([Operation("stat", [self._replaced_by(topic)])])).items[0].matched > 0
+        outcome = await self._run_one(Operation("stat", [self._replaced_by(topic)]))
+        return outcome.matched > 0
 
     def _replaced_by(self, topic: str) -> str:
-        if self.key_of(name := self.name_of(topic)) == topic:
+        """Return the name of the string that has the same Redis key as a topic."""
+        name = self.name_of(topic)
+        if self.key_of(name) == topic:  # the topic is in the default namespace
             return name
         namespace, _, name = name.partition(".")
         return string_prefix(namespace) + name
 
     async def _delete_replaced(self, topics: Iterable[Topic]) -> None:
-        replica, time_slice = self._replicas.string_replica, TimeSlice(self._clock)
+        replica = self._replicas.string_replica
+        time_slice = TimeSlice(self._clock)
         for topic in topics:
             name = self._replaced_by(topic.name)
             if replica is not None and replica.state.index.get(name):
                 with suppress(PlaitError):  # the next leader tries again
                     await self._metadata.read_barrier()
-                    if (state := self._keys.peek(topic.name)) and not state.is_expired:
+                    state = self._keys.peek(topic.name)
+                    if state and not state.is_expired:
                         await replica.submit(encode_command(Command(None, [Operation("delete", [name])]))).wait()
             await time_slice.maybe_yield()
 
