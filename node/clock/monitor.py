@@ -13,6 +13,7 @@ from node.clock.cluster_clock import STEP_MS, ClusterClock
 from node.clock.time_file import read_time, write_time
 from plait.wire.errors import BadRequest, PlaitError
 from replication.peers.channels import Response
+from replication.peers.messages import Message, parse
 from replication.peers.peers import Peers
 from replication.runtime.environment import NS_PER_MS, Environment
 from replication.runtime.promise import Promise, resolved
@@ -32,6 +33,12 @@ DOWNTIME_MS = 1_800_000
 GRACE_MS = 3_600_000
 
 _logger = structlog.get_logger("plait.clock")
+
+
+class ReadClock(Message):
+    """The response's head is the node's `Reading`. Values after its last field are ignored."""
+
+    TAG = "read"
 
 
 class ClockMonitor:
@@ -167,13 +174,16 @@ class ClockMonitor:
             if isinstance(done.error, PlaitError) or trip_ms > ROUND_TRIP_MS_MAX:
                 answer.resolve(None)
             else:
-                answer.resolve(Reading(*done.result()[0][: len(Reading._fields)]).after(-sent_ms - trip_ms // 2))
+                head, _ = done.result()
+                reading = Reading(*head[: len(Reading._fields)])
+                taken_ms = sent_ms + trip_ms // 2  # assume that the peer read its clock halfway
+                answer.resolve(reading.after(-taken_ms))
 
-        self._peers.call(node, CHANNEL, ["read"], timeout_ms=ROUND_TRIP_MS_MAX).then(on_response)
+        self._peers.call(node, CHANNEL, ReadClock().to_head(), timeout_ms=ROUND_TRIP_MS_MAX).then(on_response)
         return answer
 
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
-        if head != ["read"]:
+        if parse(head, ReadClock) is None:
             raise BadRequest(f"unknown request {head!r:.60} on channel {CHANNEL}")
         return resolved((list(self._reading()), ()))
 

@@ -6,17 +6,27 @@ from typing import Any
 
 from plait.wire.errors import PlaitError
 from replication.peers.channels import Response
+from replication.peers.messages import Message
 from replication.peers.peers import Peers
 from replication.runtime.environment import Environment
 from replication.runtime.promise import Promise, resolved
 
 CHANNEL = "cpu-use"
-"""Peer channel whose request is [], and whose response is [percent of a core]. Needs feature level 9."""
+"""Peer channel. Needs feature level 9."""
 TIMEOUT_MS = 1_000
 SPARE_PERCENT = 70
 """A node that uses less may be given the partitions whose clients are near it."""
 OVERLOADED_PERCENT = 90
 OVERLOADED_WINDOWS = 6
+
+
+class AskCpuUse(Message):
+    """The response is CpuReport."""
+
+
+class CpuReport(Message):
+    percent: int
+    """The share of one core that the node used in its last window."""
 
 
 class CpuMeter:
@@ -58,10 +68,10 @@ class CpuUse:
     async def has_spare(self, node: int) -> bool:
         """Ask a peer."""
         try:
-            (percent,), _ = await self._peers.call(node, CHANNEL, [], timeout_ms=TIMEOUT_MS).wait()
+            head, _ = await self._peers.call(node, CHANNEL, AskCpuUse().to_head(), timeout_ms=TIMEOUT_MS).wait()
         except PlaitError:
             return False
-        return bool(percent < SPARE_PERCENT)
+        return CpuReport.from_head(head).percent < SPARE_PERCENT
 
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
-        return resolved(([self.percent], ()))
+        return resolved(CpuReport(self.percent).to_response())

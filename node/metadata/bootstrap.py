@@ -18,6 +18,7 @@ import structlog
 from node.metadata.identity import NodeIdentity
 from plait.wire.errors import AlreadyExists, BadRequest, PlaitError
 from replication.peers.channels import Response
+from replication.peers.messages import Message
 from replication.peers.peers import Peers
 from replication.runtime.environment import Clock
 from replication.runtime.promise import Promise, resolved
@@ -32,8 +33,19 @@ RETRY_MS = 200
 WARN_INTERVAL_MS = 5_000
 """Interval between warnings about missing nodes."""
 
-BootstrapResponse = tuple[int, dict[int, int]]
-"""A node's data directory id, and those of the cluster's initial nodes by node id (empty until agreed)."""
+
+class AskFounders(Message):
+    """The response is FounderList."""
+
+    disk: int
+    """The sender's disk id."""
+
+
+class FounderList(Message):
+    disk: int
+    """The responding node's disk id."""
+    founders: list[tuple[int, int]]
+    """The (node id, disk id) of each founder. Empty until they are agreed."""
 
 
 class ClusterBootstrap:
@@ -54,15 +66,15 @@ class ClusterBootstrap:
         member lists differ.
         """
         identity = self.identity
-        responses: dict[int, BootstrapResponse] = {}
+        responses: dict[int, FounderList] = {}
         next_warning_ns = self._clock.monotonic_ns() + WARN_INTERVAL_MS * 1_000_000
         while len(responses) < len(self._others):
             await self._poll_peers(responses)
-            for node, (_, founders) in responses.items():
-                _check_founders(identity, node, founders, self._nodes)
-            known = next((founders for _, founders in responses.values() if founders), None)
-            if known is not None:
-                return known
+            for node, response in responses.items():
+                _check_founders(identity, node, dict(response.founders), self._nodes)
+            for response in responses.values():
+                if response.founders:
+                    return dict(response.founders)
             missing = [node for node in self._others if node not in responses]
             now_ns = self._clock.monotonic_ns()
             if missing and now_ns >= next_warning_ns:
@@ -70,11 +82,13 @@ class ClusterBootstrap:
                 _logger.warning("waiting for all nodes, to found the cluster", missing=missing)
             if missing:
                 await self._clock.sleep_until(now_ns + RETRY_MS * 1_000_000)
-        return {identity.node_id: identity.disk, **{node: disk for node, (disk, _) in sorted(responses.items())}}
+        other_disks = {node: responses[node].disk for node in sorted(responses)}
+        return {identity.node_id: identity.disk, **other_disks}
 
-    async def _poll_peers(self, responses: dict[int, BootstrapResponse]) -> None:
+    async def _poll_peers(self, responses: dict[int, FounderList]) -> None:
+        request = AskFounders(self.identity.disk)
         pending = {
-            node: self._peers.call(node, CHANNEL, [self.identity.disk], timeout_ms=REQUEST_TIMEOUT_MS)
+            node: self._peers.call(node, CHANNEL, request.to_head(), timeout_ms=REQUEST_TIMEOUT_MS)
             for node in self._others  # ask all again, as one may have completed the bootstrap
         }
         for node, promise in pending.items():
@@ -82,12 +96,11 @@ class ClusterBootstrap:
                 head, _ = await promise.wait()
             except PlaitError:
                 continue  # the node is not reachable yet
-            disk, founders = head
-            responses[node] = disk, dict(founders)
+            responses[node] = FounderList.from_head(head)
 
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
-        founders = [list(each) for each in sorted(self.identity.founders.items())]
-        return resolved(([self.identity.disk, founders], []))
+        founders = sorted(self.identity.founders.items())
+        return resolved(FounderList(self.identity.disk, founders).to_response())
 
 
 def _check_founders(identity: NodeIdentity, node: int, founders: dict[int, int], nodes: Sequence[int]) -> None:

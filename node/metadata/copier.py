@@ -18,16 +18,30 @@ from plait.wire.errors import PlaitError
 from replication.machine.interface import RestoreCallback, Steps
 from replication.machine.time_slice import TimeSlice
 from replication.peers.channels import Response
+from replication.peers.messages import Message
 from replication.peers.peers import Peers
 from replication.runtime.environment import Environment
 from replication.runtime.promise import Promise, resolved
 
 CHANNEL = "catalogue-copy"
-"""Requests are [applied index]. Responses are [leader, is a snapshot], with a snapshot or a list of commands."""
 POLL_INTERVAL_MS = 50
 POLL_TIMEOUT_MS = 2_000
 RECENT_BYTES = 256 * 1024
 """Size of the latest commands that each node keeps for polls. A node that is further behind gets a snapshot."""
+
+
+class PollCatalogue(Message):
+    """Asks for the changes after a log index. The response is CatalogueChanges."""
+
+    IGNORES_EXTRA = True
+    applied_index: int
+
+
+class CatalogueChanges(Message):
+    """The payload is a snapshot, or else a CBOR list of (log index, command)."""
+
+    leader: int
+    is_snapshot: bool
 
 
 class CatalogueCopier:
@@ -78,10 +92,13 @@ class CatalogueCopier:
         self._recent_bytes, self._recent_after = 0, self._catalogue.applied_index
 
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
-        if head[0] < self._recent_after:
-            return resolved(([self.leader, True], [self._catalogue.snapshot()]))
-        commands = [each for each in self._recent if each[0] > head[0]]
-        return resolved(([self.leader, False], [cbor2.dumps(commands)]))
+        applied_index = PollCatalogue.from_head(head).applied_index
+        if applied_index < self._recent_after:
+            return resolved(
+                CatalogueChanges(self.leader, is_snapshot=True).to_response(self._catalogue.snapshot())
+            )
+        commands = [(index, command) for index, command in self._recent if index > applied_index]
+        return resolved(CatalogueChanges(self.leader, is_snapshot=False).to_response(cbor2.dumps(commands)))
 
     def set_stalled(self, is_stalled: bool) -> None:
         self._is_stalled = is_stalled
@@ -101,15 +118,18 @@ class CatalogueCopier:
 
     async def _poll(self, node: int) -> None:
         catalogue = self._catalogue
-        request = self._peers.call(node, CHANNEL, [catalogue.applied_index], timeout_ms=POLL_TIMEOUT_MS)
+        request = self._peers.call(
+            node, CHANNEL, PollCatalogue(catalogue.applied_index).to_head(), timeout_ms=POLL_TIMEOUT_MS
+        )
         try:
-            (leader, is_snapshot), payload = await request.wait()
+            head, payload = await request.wait()
         except PlaitError:  # includes older nodes, which do not serve the channel
             self._reported_leader = 0
             return
-        self._reported_leader = leader if leader != self._peers.identity.node_id else 0
+        changes = CatalogueChanges.from_head(head)
+        self._reported_leader = changes.leader if changes.leader != self._peers.identity.node_id else 0
         time_slice = TimeSlice(self._environment.clock)
-        if is_snapshot:
+        if changes.is_snapshot:
             self._copy(await time_slice.finish(self._restore(bytes(payload))))
             return
         for index, command in cbor2.loads(payload):

@@ -20,13 +20,14 @@ from node.locality.traffic import Activity
 from node.raft_groups.registry import split_log_id
 from plait.wire.errors import PlaitError
 from replication.peers.channels import Response
+from replication.peers.messages import Message, parse
 from replication.peers.peers import Peers
 from replication.runtime.pacing import Pacer, paced
 from replication.runtime.promise import Promise, spawn
 from replication.storage.store import Store
 
 CHANNEL = "load"
-"""Peer channel whose request is [whether to include the host's other shards]. Needs feature level 9."""
+"""Peer channel. Needs feature level 9."""
 SHARD_TIMEOUT_MS = 1_000
 HOST_TIMEOUT_MS = 2_000
 NEGLIGIBLE_BYTES = 16 * 1024
@@ -36,6 +37,13 @@ TRAFFIC_MARGIN = 10.0, math.inf
 """In requests per second."""
 BUSY_PERCENT = 50
 """A node that uses less of its core keeps its leaderships, however idle the others are."""
+
+
+class AskLoad(Message):
+    """The response's payload is `Reports` as MessagePack."""
+
+    whole_host: bool
+    """Whether to include the host's other shards."""
 
 
 class NodeReport(Struct, frozen=True):
@@ -123,7 +131,9 @@ class LoadSurvey:
         timeout_ms = HOST_TIMEOUT_MS if whole_host else SHARD_TIMEOUT_MS
         others = [node for node in nodes if node != self._node_id]
         reports: Reports = {}
-        for call in [self._peers.call(node, CHANNEL, [whole_host], timeout_ms=timeout_ms) for node in others]:
+        head = AskLoad(whole_host).to_head()
+        calls = [self._peers.call(node, CHANNEL, head, timeout_ms=timeout_ms) for node in others]
+        for call in calls:
             with suppress(PlaitError):
                 _, payload = await call.wait()
                 reports |= msgpack.decode(payload, type=Reports)
@@ -146,5 +156,6 @@ class LoadSurvey:
         return reports
 
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
-        reports = spawn(self._peers.environment.tasks, "load report", self._report(whole_host=head == [True]))
-        return reports.map(lambda found: ([], [msgpack.encode(found)]))
+        request = parse(head, AskLoad) or AskLoad(whole_host=False)
+        pending = spawn(self._peers.environment.tasks, "load report", self._report(request.whole_host))
+        return pending.map(lambda reports: ([], [msgpack.encode(reports)]))

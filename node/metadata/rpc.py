@@ -1,13 +1,9 @@
-"""Forward catalogue commands and linearizable reads to the catalogue's leader.
-
-`submit` returns [version, result type, *fields]. `read` returns [version], which the caller must apply before
-reading its local catalogue. `quorum` returns the fields of a `Quorum`.
-"""
+"""Forwards commands and linearizable reads to the leader of the catalogue, the cluster's replicated metadata."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Literal
 
 from msgspec import convert, to_builtins
 
@@ -19,6 +15,7 @@ from node.metadata.quorum import Quorum
 from plait.wire.errors import BadRequest, PlaitError, from_wire
 from replication.group.witness import Witness
 from replication.peers.channels import Response
+from replication.peers.messages import Message, parse
 from replication.peers.peers import Peers
 from replication.runtime.promise import Promise
 
@@ -31,6 +28,89 @@ READ_TIMEOUT_MS = 5_000
 
 Outcome = tuple[int, Value, PlaitError | None]
 """The catalogue version after a command, with the command's value or error."""
+
+
+class SubmitCommand(Message):
+    """The payload is an encoded command.
+
+    The response's head is the catalogue version after the command, followed by one of the results below.
+    """
+
+    TAG = "submit"
+
+
+class ErrorResult(Message):
+    TAG = "error"
+    code: str
+    message: str
+    details: dict[str, Any]
+
+
+class NodeResult(Message):
+    """The node's fields follow the tag directly."""
+
+    TAG = "node"
+    node: Node
+
+    def to_head(self) -> list[Any]:
+        return [self.TAG, *self.node.to_row()]
+
+    @classmethod
+    def from_head(cls, head: list[Any]) -> NodeResult:
+        _tag, *row = head
+        return cls(Node(*row))
+
+
+class TopicResult(Message):
+    TAG = "topic"
+    topic_id: int
+    kind: Literal["topic", "queue"]
+    name: str
+    settings: dict[str, Any]
+    groups: list[int]
+    created_ms: int
+
+
+class ProducersResult(Message):
+    """A newly allocated range of producer ids."""
+
+    TAG = "producers"
+    first: int
+    last: int
+
+
+class PlainResult(Message):
+    """Any other result, such as a string or None."""
+
+    TAG = "text"
+    IGNORES_EXTRA = True
+    value: Value
+
+
+class ReadVersion(Message):
+    """The response is CurrentVersion."""
+
+    TAG = "read"
+
+
+class ReadVersionAsWitness(Message):
+    """Like ReadVersion. The sender's Raft term may save the leader a round of heartbeats (see `Witness`)."""
+
+    TAG = "read"
+    replica: int
+    term: int
+
+
+class CurrentVersion(Message):
+    IGNORES_EXTRA = True
+    version: int
+    """The caller must have applied this version before it reads its own copy."""
+
+
+class DescribeQuorum(Message):
+    """The response's head is a `Quorum`."""
+
+    TAG = "quorum"
 
 
 class CatalogueRpc:
@@ -52,60 +132,73 @@ class CatalogueRpc:
 
     async def submit(self, node: int, command: bytes) -> Outcome:
         """Submit a command to `node`. Raises PlaitError, such as NotLeader, Unavailable or OutcomeUnknown."""
-        head, _ = await self._peers.call(node, CHANNEL, ["submit"], [command], SUBMIT_TIMEOUT_MS).wait()
+        head, _ = await self._peers.call(
+            node, CHANNEL, SubmitCommand().to_head(), [command], SUBMIT_TIMEOUT_MS
+        ).wait()
         return _decode(head)
 
     async def read(self, node: int, witness: Witness | None) -> int:
         """Ask `node` for the catalogue version that a linearizable read must see. Raises PlaitError."""
-        head, _ = await self._peers.call(
-            node, CHANNEL, ["read", *(witness or ())], timeout_ms=READ_TIMEOUT_MS
-        ).wait()
-        return int(head[0])
+        request = ReadVersion() if witness is None else ReadVersionAsWitness(witness.replica, witness.term)
+        head, _ = await self._peers.call(node, CHANNEL, request.to_head(), timeout_ms=READ_TIMEOUT_MS).wait()
+        return int(CurrentVersion.from_head(head).version)
 
     async def quorum(self, node: int) -> Quorum:
-        head, _ = await self._peers.call(node, CHANNEL, ["quorum"], timeout_ms=READ_TIMEOUT_MS).wait()
+        head, _ = await self._peers.call(
+            node, CHANNEL, DescribeQuorum().to_head(), timeout_ms=READ_TIMEOUT_MS
+        ).wait()
         return convert(head, Quorum)
 
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
-        match head:
-            case ["submit"]:
+        match parse(head, SubmitCommand, ReadVersion, ReadVersionAsWitness, DescribeQuorum):
+            case SubmitCommand():
                 return self._submit_local(bytes(payload)).map(lambda result: (_encode(result), []))
-            case ["read"]:
-                return self._read_local(None).map(lambda version: ([version], []))
-            case ["read", int(replica), int(term)]:
-                return self._read_local(Witness(replica, term)).map(lambda version: ([version], []))
-            case ["quorum"]:
+            case ReadVersion():
+                return self._read_local(None).map(_version_response)
+            case ReadVersionAsWitness(replica, term):
+                return self._read_local(Witness(replica, term)).map(_version_response)
+            case DescribeQuorum():
                 return self._quorum_local().map(lambda quorum: (list(to_builtins(quorum)), []))
         raise BadRequest(f"unknown request {head!r:.60} on channel {CHANNEL}; nothing was done")
 
 
+def _version_response(version: int) -> Response:
+    return CurrentVersion(version).to_response()
+
+
 def _encode(result: Result) -> list[Any]:
+    return [result.version, *_result_message(result).to_head()]
+
+
+def _result_message(result: Result) -> Message:
     if result.error is not None:
-        error = result.error
-        return [result.version, "error", error.code, error.message, error.details]
+        return ErrorResult(result.error.code, result.error.message, result.error.details)
     match result.value:
         case Node() as node:
-            return [result.version, "node", *node.to_row()]
+            return NodeResult(node)
         case Topic(topic_id, kind, name, _, groups, created_ms) as topic:
-            values = settings_to_store(topic.declared)
-            return [result.version, "topic", topic_id, kind, name, values, list(groups), created_ms]
+            return TopicResult(topic_id, kind, name, settings_to_store(topic.declared), list(groups), created_ms)
         case ProducerBlock(first, last):
-            return [result.version, "producers", first, last]
+            return ProducersResult(first, last)
         case value:
-            return [result.version, "text", value]
+            return PlainResult(value)
 
 
 def _decode(head: list[Any]) -> Outcome:
-    version, kind, *fields = head
-    match kind:
-        case "error":
-            return version, None, from_wire(*fields)
-        case "node":
-            return version, Node(*fields), None
-        case "topic":
-            topic_id, topic_kind, name, values, groups, created_ms = fields
-            topic = Topic(topic_id, topic_kind, name, settings_from(topic_kind, values), tuple(groups), created_ms)
+    version, *result = head
+    tag = result[0]
+    match tag:
+        case ErrorResult.TAG:
+            error = ErrorResult.from_head(result)
+            return version, None, from_wire(error.code, error.message, error.details)
+        case NodeResult.TAG:
+            return version, NodeResult.from_head(result).node, None
+        case TopicResult.TAG:
+            sent = TopicResult.from_head(result)
+            settings = settings_from(sent.kind, sent.settings)
+            topic = Topic(sent.topic_id, sent.kind, sent.name, settings, tuple(sent.groups), sent.created_ms)
             return version, topic, None
-        case "producers":
-            return version, ProducerBlock(*fields), None
-    return version, fields[0], None
+        case ProducersResult.TAG:
+            block = ProducersResult.from_head(result)
+            return version, ProducerBlock(block.first, block.last), None
+    return version, PlainResult.from_head(result).value, None

@@ -12,11 +12,19 @@ from cluster.catalogue.machine import Catalogue
 from node.metadata.host import Shard
 from plait.wire.errors import PlaitError, Unavailable
 from replication.peers.channels import Response
+from replication.peers.messages import Message
 from replication.peers.peers import Peers
 from replication.runtime.promise import Promise, resolved
 
 CHANNEL = "shard"
 TIMEOUT_MS = 2_000
+
+
+class AskShard(Message):
+    """Calls the handler with this name. Its arguments and its result are CBOR payloads."""
+
+    IGNORES_EXTRA = True
+    name: str
 
 
 class Siblings:
@@ -38,18 +46,20 @@ class Siblings:
     async def ask(self, name: str, *arguments: Any, timeout_ms: int = TIMEOUT_MS) -> dict[int, Any]:
         """Return each other shard's answer by its number, or None for one that gives none in time."""
         answers: dict[int, Any] = {number: None for number in range(self.count) if number != self.number}
+        head = AskShard(name).to_head()
         calls = {
-            node.shard: self._peers.call(node.node_id, CHANNEL, [name], [cbor2.dumps(arguments)], timeout_ms)
+            node.shard: self._peers.call(node.node_id, CHANNEL, head, [cbor2.dumps(arguments)], timeout_ms)
             for node in self._catalogue.shards_of(self._catalogue.host_of(self._node_id))
             if node.shard != self.number
         }
         for number, call in calls.items():
             with suppress(PlaitError):
-                answers[number] = cbor2.loads(bytes((await call.wait())[1]))
+                _, payload = await call.wait()
+                answers[number] = cbor2.loads(bytes(payload))
         return answers
 
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
-        handler = self._handlers.get(head[0])
+        handler = self._handlers.get(AskShard.from_head(head).name)
         if handler is None:
             raise Unavailable(f"shard {self.number} does not serve {head!r:.60} yet; nothing was done")
         answer = handler(*cbor2.loads(bytes(payload)))

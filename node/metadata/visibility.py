@@ -18,17 +18,24 @@ from cluster.model.definition_commands import Bind, DeclareExchange, Definition
 from cluster.model.features import LEVEL_6
 from plait.wire.errors import BadRequest, PlaitError
 from replication.peers.channels import Response
+from replication.peers.messages import Message, acknowledged, parse
 from replication.peers.peers import Peers
 from replication.runtime.environment import NS_PER_MS
-from replication.runtime.promise import Promise, resolved
+from replication.runtime.promise import Promise
 
 CHANNEL = "catalogue-version"
-"""Peer channel whose request is [version]. Needs feature level 6."""
+"""Peer channel. Needs feature level 6."""
 CATCH_UP_MS = 5_000
 """Time limit for a node's catalogue to catch up with a version."""
 
 ReadLocally = AccountCommand | Definition | ChangeTopic | ResizeTopic
 """The commands that change what logins, declarations and Metadata read. A requested deletion is waited for too."""
+
+
+class AwaitVersion(Message):
+    """A node responds once it has applied this version of the catalogue."""
+
+    version: int
 
 
 class CatalogueVisibility:
@@ -76,7 +83,7 @@ class CatalogueVisibility:
             return
         version = self._catalogue.version
         calls = {
-            node: self._peers.call(node, CHANNEL, [version], timeout_ms=CATCH_UP_MS)
+            node: self._peers.call(node, CHANNEL, AwaitVersion(version).to_head(), timeout_ms=CATCH_UP_MS)
             for node in self._peers.nodes_up()
             if self._confirmed.get(node, 0) < version
         }
@@ -86,9 +93,10 @@ class CatalogueVisibility:
                 self._confirmed[node] = max(version, self._confirmed.get(node, 0))
 
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
-        if len(head) != 1 or type(head[0]) is not int:
+        request = parse(head, AwaitVersion)
+        if request is None or isinstance(request.version, bool):  # Python counts a bool as an int
             raise BadRequest(f"unknown request {head!r:.60} on channel {CHANNEL}; nothing was done")
-        if self._catalogue.version >= head[0]:
-            return resolved(([], []))
-        self.awaited_version = max(self.awaited_version, head[0])
-        return self._reach_version(head[0]).map(lambda _: ([], []))
+        if self._catalogue.version >= request.version:
+            return acknowledged()
+        self.awaited_version = max(self.awaited_version, request.version)
+        return self._reach_version(request.version).map(lambda _: ([], []))

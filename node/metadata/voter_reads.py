@@ -13,12 +13,17 @@ from node.raft_groups.command_replica import CommandReplica
 from replication.group.driver import Group
 from replication.group.witness import Witness, is_confirmed_by, witness_of
 from replication.peers.channels import ReceivedResponse, Response
+from replication.peers.messages import Message, acknowledged
 from replication.peers.peers import Peers
 from replication.runtime.promise import Promise, all_of, resolved
 
 CHANNEL = "catalogue-term"
-"""Peer channel whose request is [], and whose response is [replica, term] or []. Needs feature level 9."""
+"""Peer channel. Needs feature level 9."""
 TIMEOUT_MS = 500
+
+
+class AskTerm(Message):
+    """The response's head is the voter's `Witness`. It is empty if the voter has failed or knows no leader."""
 
 
 class VoterReads:
@@ -37,20 +42,29 @@ class VoterReads:
         confirmed: Promise[bool] = Promise()
         witnesses: list[Witness] = []
         others = [node for replica, node in group.membership.voters.items() if replica != group.replica]
-        calls = [self._peers.call(node, CHANNEL, [], timeout_ms=TIMEOUT_MS) for node in others]
+        calls = [self._peers.call(node, CHANNEL, AskTerm().to_head(), timeout_ms=TIMEOUT_MS) for node in others]
         for call in calls:
             call.then(partial(_on_answer, group, witnesses, confirmed))
         all_of(calls).then(lambda _: confirmed.resolve(False))
         return confirmed
 
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
-        return resolved((list(witness_of(self._replica.group) or ()), ()))
+        witness = witness_of(self._replica.group)
+        if witness is None:
+            return acknowledged()
+        return resolved((list(witness), ()))
 
 
 def _on_answer(
     group: Group, witnesses: list[Witness], confirmed: Promise[bool], answer: Promise[ReceivedResponse]
 ) -> None:
-    if answer.error is None and (fields := answer.result()[0]):
-        witnesses.append(Witness(*fields))
-        if 2 * (len(witnesses) + 1) > len(group.membership.voters):
-            confirmed.resolve(is_confirmed_by(group, *witnesses))
+    """Record a voter's term, and decide once a majority has answered."""
+    if answer.error is not None:
+        return
+    head, _ = answer.result()
+    if not head:
+        return
+    witnesses.append(Witness(*head))
+    answered = len(witnesses) + 1  # with this node
+    if 2 * answered > len(group.membership.voters):
+        confirmed.resolve(is_confirmed_by(group, *witnesses))

@@ -11,12 +11,13 @@ from typing import Any
 
 from node.monitoring.health import Health
 from node.monitoring.status import CHANNEL as STATUS_CHANNEL
-from node.monitoring.status import STATUS_MS
+from node.monitoring.status import STATUS_MS, AskStatus, NodeStatus
 from node.raft_groups.registry import GroupRegistry
 from plait.wire.errors import PlaitError
 from replication.group.driver import Group
 from replication.machine.interface import Role
 from replication.peers.channels import Response
+from replication.peers.messages import Message
 from replication.peers.peers import Peers
 from replication.raft.follower_lag import CAUGHT_UP_MS
 from replication.runtime.environment import NS_PER_MS, Clock
@@ -32,6 +33,18 @@ ROUNDS_MAX = 3
 ASK_MS = 10_000
 TARGETS_MAX = 1_000
 """Maximum groups in one response. A node that lags in more of them asks for the rest."""
+
+
+class AskTargets(Message):
+    """Asks a leader where the sender lags. The response's head is a list of Target, in the order of the groups."""
+
+    IGNORES_EXTRA = True
+    after_group: int = -1
+
+
+class Target(Message):
+    group: int
+    commit_index: int
 
 
 class CatchUpCheck:
@@ -104,25 +117,30 @@ class CatchUpCheck:
         targets: dict[int, int] = {}
         try:
             while True:
-                page, _ = await self._peers.call(
-                    node, CHANNEL, [max(targets, default=-1)], timeout_ms=ASK_MS
-                ).wait()
-                targets.update(page)
+                request = AskTargets(after_group=max(targets, default=-1))
+                page, _ = await self._peers.call(node, CHANNEL, request.to_head(), timeout_ms=ASK_MS).wait()
+                for target in map(Target.from_head, page):
+                    targets[target.group] = target.commit_index
                 if len(page) < TARGETS_MAX:
                     return targets
         except PlaitError:  # an older version has only its status
-            (status,), _ = await self._peers.call(node, STATUS_CHANNEL, ["facts"], timeout_ms=STATUS_MS).wait()
-            return None if any(each["node"] == self._groups.node_id for each in status["lagging"]) else {}
+            head, _ = await self._peers.call(
+                node, STATUS_CHANNEL, AskStatus().to_head(), timeout_ms=STATUS_MS
+            ).wait()
+            lagging = NodeStatus.from_head(head).status["lagging"]
+            return None if any(replica["node"] == self._groups.node_id for replica in lagging) else {}
 
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
-        after = head[0] if head else -1
-        targets = [
-            [group.group, core.commit]
-            for group in self._groups.opened.values()
-            if group.group > after and (core := group.core) is not None and core.role is Role.LEADER
-            for each in core.progress.values()
-            if each.node == node and each.match < core.commit and core.membership.is_voter(each.replica)
-        ]
+        after_group = AskTargets.from_head(head).after_group
+        targets = []
+        for group in self._groups.opened.values():
+            core = group.core
+            if group.group <= after_group or core is None or core.role is not Role.LEADER:
+                continue
+            for follower in core.progress.values():
+                is_behind = follower.node == node and follower.match < core.commit
+                if is_behind and core.membership.is_voter(follower.replica):
+                    targets.append(Target(group.group, core.commit).to_head())
         return resolved((sorted(targets)[:TARGETS_MAX], []))
 
     async def _pause(self) -> None:

@@ -30,6 +30,7 @@ from plait.version import __version__
 from plait.wire.errors import BadRequest, PlaitError
 from replication.group.driver import Group
 from replication.peers.channels import Response
+from replication.peers.messages import Message, parse
 from replication.peers.peers import Peers
 from replication.runtime.environment import NS_PER_MS, Environment
 from replication.runtime.pacing import paced
@@ -46,6 +47,20 @@ LAGGING_PARTITIONS = 20
 """Maximum under-replicated partitions that one node lists. The total is always reported."""
 LISTED_PARTITIONS = 30
 """Maximum lagging replicas listed across all nodes."""
+
+
+class AskStatus(Message):
+    """The response is NodeStatus."""
+
+    TAG = "facts"
+
+
+class NodeStatus(Message):
+    """The payload is the node's `Leaderships` as CBOR."""
+
+    IGNORES_EXTRA = True
+    status: dict[str, Any]
+    """The result of `StatusService.local`."""
 
 
 class StatusService:
@@ -86,7 +101,7 @@ class StatusService:
         own = self._groups.node_id
         nodes = self._catalogue.nodes()
         pending = {
-            node.node_id: self._peers.call(node.node_id, CHANNEL, ["facts"], timeout_ms=STATUS_MS)
+            node.node_id: self._peers.call(node.node_id, CHANNEL, AskStatus().to_head(), timeout_ms=STATUS_MS)
             for node in nodes
             if node.node_id != own and self._peers.is_up(node.node_id)
         }
@@ -95,7 +110,7 @@ class StatusService:
         for node_id, promise in pending.items():
             try:
                 head, payload = await promise.wait()
-                reports[node_id] = dict(head[0])
+                reports[node_id] = dict(NodeStatus.from_head(head).status)
                 if payload:  # version 0.1 sends none
                     led[node_id] = dict(cbor2.loads(bytes(payload)))
             except (PlaitError, LookupError, TypeError, ValueError, cbor2.CBORError):
@@ -186,7 +201,7 @@ class StatusService:
         ]
 
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
-        if head != ["facts"]:
+        if parse(head, AskStatus) is None:
             raise BadRequest(f"unknown request {head!r:.60} on channel {CHANNEL}")
         response: Promise[Response] = Promise()
         self._tasks.spawn("status", self._respond, response)
@@ -194,7 +209,7 @@ class StatusService:
 
     async def _respond(self, response: Promise[Response]) -> None:
         try:
-            response.resolve(([await self.local()], [cbor2.dumps(self._led)]))
+            response.resolve(NodeStatus(await self.local()).to_response(cbor2.dumps(self._led)))
         except Exception as error:  # a bug in status collection must fail only this request
             response.reject(error)
 

@@ -21,9 +21,10 @@ from plait.wire.addresses import is_dns_name
 from plait.wire.errors import BadRequest
 from replication.group.driver import Group
 from replication.peers.channels import ReceivedResponse, Response
+from replication.peers.messages import Message, acknowledged, parse
 from replication.peers.peers import Peers
 from replication.runtime.actor import Actor, Host
-from replication.runtime.promise import Promise, resolved
+from replication.runtime.promise import Promise
 
 CHANNEL = "announce"
 """Peer channel for announcements."""
@@ -39,6 +40,18 @@ LEADERSHIPS_MAX = 2_000
 """Maximum leaderships in one announcement, which must fit in a request header."""
 
 Address = tuple[str, int]
+
+
+class Announce(Message):
+    IGNORES_EXTRA = True
+    addresses: list[tuple[str, str, int]]
+    """The (name, host, port) of each of the sender's listeners."""
+    leaderships: list[tuple[int, int]]
+    """The (Raft group, term) of the leaderships that the receiver has not been told yet."""
+    wants_everything: bool
+    """Whether the receiver must announce its whole state again."""
+    is_starting: object = False
+    """True until the sender has opened its listeners. Any other value counts as False."""
 
 
 class _Outbox(Struct):
@@ -174,9 +187,10 @@ class Announcements(Actor):
         for group in groups:
             del outbox.groups[group]
         outbox.due, outbox.in_flight = bool(outbox.groups), True
-        addresses = [[name, *address] for name, address in self._addresses[self.node_id].items()]
-        leaderships = [[group, self._led[group]] for group in groups if group in self._led]
-        head = [addresses, leaderships, node not in self._current, self._starting[self.node_id]]
+        addresses = [(name, host, port) for name, (host, port) in self._addresses[self.node_id].items()]
+        leaderships = [(group, self._led[group]) for group in groups if group in self._led]
+        wants_everything = node not in self._current
+        head = Announce(addresses, leaderships, wants_everything, self._starting[self.node_id]).to_head()
         self._peers.call(node, CHANNEL, head, timeout_ms=TIMEOUT_MS).then(partial(self._on_response, node, outbox))
 
     def _on_response(self, node: int, outbox: _Outbox, done: Promise[ReceivedResponse]) -> None:
@@ -188,21 +202,27 @@ class Announcements(Actor):
             self._schedule()
 
     def _on_announcement(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
-        match head:
-            case [list(addresses), list(leaderships), bool(wants_everything), *rest]:
-                before = node in self._current, self._starting.get(node), self._addresses.get(node)
-                self._starting[node] = rest[:1] == [True]
-                self._addresses[node] = {name: (host, port) for name, host, port in addresses}
-                self._current.add(node)
-                for group, term in leaderships:
-                    if not self._catalogue.group_is_deleted(group):
-                        self._leaders.confirm(group, node, term)
-                if wants_everything:
-                    self._outboxes.pop(node, None)
-                if wants_everything or before != (True, self._starting[node], self._addresses[node]):
-                    self._schedule()
-                return resolved(([], ()))
-        raise BadRequest(f"unknown announcement {head!r:.60} on channel {CHANNEL}")
+        announcement = parse(head, Announce)
+        if announcement is None:
+            raise BadRequest(f"unknown announcement {head!r:.60} on channel {CHANNEL}")
+        is_starting = announcement.is_starting is True
+        addresses = {name: (host, port) for name, host, port in announcement.addresses}
+        has_changed = (
+            node not in self._current
+            or self._starting.get(node) != is_starting
+            or self._addresses.get(node) != addresses
+        )
+        self._starting[node] = is_starting
+        self._addresses[node] = addresses
+        self._current.add(node)
+        for group, term in announcement.leaderships:
+            if not self._catalogue.group_is_deleted(group):
+                self._leaders.confirm(group, node, term)
+        if announcement.wants_everything:
+            self._outboxes.pop(node, None)
+        if announcement.wants_everything or has_changed:
+            self._schedule()
+        return acknowledged()
 
     def _node_changed(self, node: int, up: bool) -> None:
         """Start over with a peer that went down or came up, since it may have restarted with other addresses."""

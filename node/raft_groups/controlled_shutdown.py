@@ -18,10 +18,11 @@ from plait.wire.errors import PlaitError
 from replication.group.driver import Group
 from replication.machine.interface import Role
 from replication.peers.channels import Response
+from replication.peers.messages import Message, acknowledged
 from replication.peers.peers import Peers
 from replication.raft.follower_lag import FollowerStatus
 from replication.runtime.environment import NS_PER_MS, Clock
-from replication.runtime.promise import Promise, resolved
+from replication.runtime.promise import Promise
 
 CHANNEL = "ending"
 """Peer channel for shutdown announcements."""
@@ -37,6 +38,10 @@ RETRY_MS = 50
 """Delay after a round in which every transfer failed."""
 
 _logger = structlog.get_logger("plait.node")
+
+
+class AnnounceShutdown(Message):
+    """Tells a peer that the sender is about to stop."""
 
 
 class ControlledShutdown:
@@ -66,7 +71,7 @@ class ControlledShutdown:
     def _on_announcement(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
         _logger.info("node is about to end", node=node)
         self._stopping_peers[node] = None
-        return resolved(([], []))
+        return acknowledged()
 
     async def run(self) -> None:
         """Transfer as many leaderships as possible in time."""
@@ -89,7 +94,8 @@ class ControlledShutdown:
 
     async def _announce(self) -> None:
         announcements = [
-            self._peers.call(node, CHANNEL, [], timeout_ms=ANNOUNCE_TIMEOUT_MS) for node in self._peers.nodes_up()
+            self._peers.call(node, CHANNEL, AnnounceShutdown().to_head(), timeout_ms=ANNOUNCE_TIMEOUT_MS)
+            for node in self._peers.nodes_up()
         ]
         await _wait_all(announcements)
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import Any
+from typing import Any, Literal
 
 import structlog
 
@@ -18,18 +18,31 @@ from cluster.admission.limits import NodePressure, Storage
 from plait.wire.errors import BadRequest
 from replication.group.driver import Group
 from replication.peers.channels import ReceivedResponse, Response
+from replication.peers.messages import Message, acknowledged, parse
 from replication.peers.peers import Peers
 from replication.runtime.environment import NS_PER_MS
-from replication.runtime.promise import Promise, resolved
+from replication.runtime.promise import Promise
 
 CHANNEL = "space"
 """Peer channel for disk pressure reports."""
 REPORT_TIMEOUT_MS = 1_000
 """Timeout and retry interval of a disk pressure report."""
-WITHDRAWN = "withdrawn"
-"""Follows the level in a report. Older nodes refuse it, and elect other leaders after their usual timeouts."""
 
 _logger = structlog.get_logger("plait.node")
+
+
+class DiskReport(Message):
+    level: Storage
+    """How short of space the sender's disk is: "none", "low" or "critical"."""
+
+
+class HungDiskReport(DiskReport):
+    """Also says that the sender has withdrawn from replication.
+
+    Older nodes refuse it, and elect other leaders after their usual timeouts.
+    """
+
+    state: Literal["withdrawn"]
 
 
 class DiskAlarms:
@@ -48,11 +61,11 @@ class DiskAlarms:
         self._pressure = pressure
         self._changed = changed
         self._local = DiskPressure()
-        self._acknowledged: dict[int, list[str]] = {}
+        self._acknowledged: dict[int, DiskReport] = {}
         """The report that each peer last acknowledged."""
         self._sent_ns: dict[int, int] = {}
         """Send time of the unacknowledged report to each peer."""
-        self._known_to_all: list[str] | None = None
+        self._known_to_all: DiskReport | None = None
         peers.serve(CHANNEL, self._on_report)
         peers.on_node.append(self._node_changed)
 
@@ -79,7 +92,8 @@ class DiskAlarms:
             self._changed()
         if self._pressure.peer_disk_pressure:
             self._forget_removed()
-        report: list[str] = [self._local.level, WITHDRAWN] if peers.has_withdrawn else [self._local.level]
+        level = self._local.level
+        report = HungDiskReport(level, "withdrawn") if peers.has_withdrawn else DiskReport(level)
         if report == self._known_to_all:
             return
         outdated = [node for node in peers.nodes_up() if self._acknowledged.get(node) != report]
@@ -107,13 +121,13 @@ class DiskAlarms:
             del self._pressure.peer_disk_pressure[node]
             self._changed()
 
-    def _report(self, node: int, now_ns: int, report: list[str]) -> None:
+    def _report(self, node: int, now_ns: int, report: DiskReport) -> None:
         self._sent_ns[node] = now_ns
         self._acknowledged.pop(node, None)  # the peer may get the report even if its response is lost
-        pending = self._peers.call(node, CHANNEL, report, timeout_ms=REPORT_TIMEOUT_MS)
+        pending = self._peers.call(node, CHANNEL, report.to_head(), timeout_ms=REPORT_TIMEOUT_MS)
         pending.then(partial(self._on_acknowledged, node, report))
 
-    def _on_acknowledged(self, node: int, report: list[str], done: Promise[ReceivedResponse]) -> None:
+    def _on_acknowledged(self, node: int, report: DiskReport, done: Promise[ReceivedResponse]) -> None:
         if done.error is None:  # otherwise `update` sends the report again
             self._acknowledged[node] = report
             self._known_to_all = None
@@ -121,22 +135,22 @@ class DiskAlarms:
 
     def _on_report(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
         before = self._pressure.peer_disk_pressure.get(node, "none")
-        withdrawn = head[1:] == [WITHDRAWN]
-        match head[:1] if withdrawn else head:
-            case ["none"]:
-                self._pressure.peer_disk_pressure.pop(node, None)
-            case ["low" | "critical" as level]:
-                self._pressure.peer_disk_pressure[node] = level
-            case _:
-                raise BadRequest(f"unknown disk pressure level {head!r:.60} on channel {CHANNEL}")
-        if head[0] != before:
-            _logger.info("disk space of a node changed", node=node, space=head[0])
+        report = parse(head, DiskReport, HungDiskReport)
+        if report is None or report.level not in ("none", "low", "critical"):
+            raise BadRequest(f"unknown disk pressure level {head!r:.60} on channel {CHANNEL}")
+        withdrawn = isinstance(report, HungDiskReport)
+        if report.level == "none":
+            self._pressure.peer_disk_pressure.pop(node, None)
+        else:
+            self._pressure.peer_disk_pressure[node] = report.level
+        if report.level != before:
+            _logger.info("disk space of a node changed", node=node, space=report.level)
             self._changed()
         if withdrawn != (node in self._peers.withdrawn):
             _logger.warning("disk of a node is hung" if withdrawn else "node rejoined replication", node=node)
             self._peers.set_withdrawn(node, withdrawn)
             self._changed()
-        return resolved(([], ()))
+        return acknowledged()
 
     def _node_changed(self, node: int, up: bool) -> None:
         """Resend this node's disk pressure to a peer that went down or came up, since it may have restarted."""

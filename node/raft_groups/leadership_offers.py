@@ -12,7 +12,8 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable
-from typing import Any
+from functools import partial
+from typing import Any, Literal
 
 from cluster.catalogue.machine import Catalogue
 from cluster.model.features import LEVEL_8
@@ -21,22 +22,43 @@ from node.raft_groups.outages import Outages
 from node.slow_hosts.judgement import WELL_MS
 from plait.wire.addresses import STALE_ADDRESS_MS
 from plait.wire.errors import BadRequest
-from replication.peers.channels import Response
+from replication.peers.channels import ReceivedResponse, Response
+from replication.peers.messages import Message, parse
 from replication.peers.peers import Peers
 from replication.runtime.environment import NS_PER_MS, Clock
 from replication.runtime.promise import Promise, resolved
 
 CHANNEL = "lead"
-"""Peer channel whose request is [catalogue version], and whose response is [whether the node accepts]."""
-ACCEPTS: list[Any] = [True]
-ACCEPTS_BUT_SLOW: list[Any] = [True, "slow"]
-"""A host knows before its peers that it is slow. They would otherwise hand its leaderships straight back."""
 TIMEOUT_MS = 5_000
 """Long enough for a node with a slow link."""
 HOLD_MS = 15_000
 """How long a node waits for leaderships after it went down, for each other recent time that it did."""
 RECENT_HOLDS = 20
 """A loss is recent for this many times HOLD_MS."""
+
+
+class OfferLeadership(Message):
+    """The response is OfferAnswer. A node accepts only after it has applied this version of the catalogue."""
+
+    catalogue_version: int
+
+
+class OfferAnswer(Message):
+    accepts: bool
+
+
+class SlowHostAnswer(OfferAnswer):
+    """A host knows before its peers that it is slow. They would otherwise hand its leaderships straight back."""
+
+    state: Literal["slow"]
+
+
+def _is_accepted(response: ReceivedResponse, *, allows_slow: bool) -> bool:
+    head, _ = response
+    answer = parse(head, OfferAnswer, SlowHostAnswer)
+    if answer is None or not answer.accepts:
+        return False
+    return allows_slow or not isinstance(answer, SlowHostAnswer)
 
 
 class LeadershipOffers:
@@ -77,9 +99,10 @@ class LeadershipOffers:
             return resolved(False)
         if self._catalogue.features < LEVEL_8:
             return resolved(True)
-        call = self._peers.call(node, CHANNEL, [self._catalogue.version], timeout_ms=TIMEOUT_MS)
-        accepted = (ACCEPTS, ACCEPTS_BUT_SLOW) if self._outages.bridges else (ACCEPTS,)
-        return call.map(lambda response: response[0] in accepted)
+        request = OfferLeadership(self._catalogue.version)
+        call = self._peers.call(node, CHANNEL, request.to_head(), timeout_ms=TIMEOUT_MS)
+        # While this node lacks a peer link, even a slow host serves clients better.
+        return call.map(partial(_is_accepted, allows_slow=bool(self._outages.bridges)))
 
     def wait_ms(self, node: int) -> int:
         """Estimate how long a peer should still lead nothing, for a node that cannot keep its leaderships."""
@@ -100,18 +123,19 @@ class LeadershipOffers:
         return has_restarted and self._announcements.may_use_dns(node)
 
     def _on_offer(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
-        if len(head) != 1 or type(head[0]) is not int:
+        offer = parse(head, OfferLeadership)
+        if offer is None or isinstance(offer.catalogue_version, bool):  # Python counts a bool as an int
             raise BadRequest(f"unknown request {head!r:.60} on channel {CHANNEL}; nothing was done")
         if not self._is_serving():
-            return resolved(([False], ()))
+            return resolved(OfferAnswer(accepts=False).to_response())
         if self._outages.lacked_link_since(self._clock.monotonic_ns() - self._hold_ns):
-            return resolved(([False], ()))
+            return resolved(OfferAnswer(accepts=False).to_response())
         uptime_ms = (self._clock.monotonic_ns() - self._started_ns) // NS_PER_MS
         own = self._peers.identity.node_id
         if uptime_ms < STALE_ADDRESS_MS and self._may_have_moved(own):
-            return resolved(([False], ()))
-        answer = ACCEPTS_BUT_SLOW if self._is_slow(own) else ACCEPTS
-        return self._reach_version(head[0]).map(lambda _: (answer, ()))
+            return resolved(OfferAnswer(accepts=False).to_response())
+        answer = SlowHostAnswer(accepts=True, state="slow") if self._is_slow(own) else OfferAnswer(accepts=True)
+        return self._reach_version(offer.catalogue_version).map(lambda _: answer.to_response())
 
     def _node_changed(self, node: int, up: bool) -> None:
         now_ns = self._clock.monotonic_ns()

@@ -16,6 +16,7 @@ import structlog
 from cluster.catalogue.machine import METADATA_GROUP, Catalogue
 from cluster.model.features import LEVEL_7, LEVEL_8
 from replication.peers.channels import ReceivedResponse, Response
+from replication.peers.messages import Message
 from replication.peers.peers import Peers
 from replication.runtime.actor import Actor, Host
 from replication.runtime.environment import NS_PER_MS
@@ -24,7 +25,6 @@ from replication.runtime.promise import Promise, resolved
 _logger = structlog.get_logger("plait.node")
 
 CHANNEL = "reach"
-"""Peer channel whose request lists nodes, and whose response lists those that are up. No nodes means all."""
 HOSTS_ASKED = 4
 ASK_MS = 1_000
 """Interval and timeout of the requests."""
@@ -32,6 +32,22 @@ AGREEING_ANSWERS = 5
 """How many answers in a row must name a node. Nodes do not all notice a loss or a return at the same moment."""
 BRIDGE_ANSWERS = 3
 """How many are enough to move leaderships, which is harmless if the link is about to return."""
+
+
+class NodeList(Message):
+    """A request lists nodes, and its response those that the peer reaches. An empty request asks about all.
+
+    The list is the whole head.
+    """
+
+    nodes: list[int]
+
+    def to_head(self) -> list[Any]:
+        return self.nodes
+
+    @classmethod
+    def from_head(cls, head: list[Any]) -> NodeList:
+        return cls(head)
 
 
 class Outages(Actor):
@@ -93,8 +109,10 @@ class Outages(Actor):
         if not unreachable:
             self._answers.clear()
             return
-        for peer in self._peers_to_ask() if self._catalogue.features >= LEVEL_7 else ():
-            self._peers.call(peer, CHANNEL, unreachable, timeout_ms=ASK_MS).then(partial(self._on_answer, peer))
+        if self._catalogue.features >= LEVEL_7:
+            for peer in self._peers_to_ask():
+                call = self._peers.call(peer, CHANNEL, NodeList(unreachable).to_head(), timeout_ms=ASK_MS)
+                call.then(partial(self._on_answer, peer))
         self._schedule()
 
     def _peers_to_ask(self) -> list[int]:
@@ -115,12 +133,17 @@ class Outages(Actor):
 
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
         up = self._peers.nodes_up()
-        return resolved((sorted(set(head).intersection(up)) if head else up, ()))
+        asked = NodeList.from_head(head).nodes
+        reached = sorted(set(asked).intersection(up)) if asked else up
+        return resolved(NodeList(reached).to_response())
 
     def _on_answer(self, peer: int, answer: Promise[ReceivedResponse]) -> None:
         before = self._answers.pop(peer, {})
-        if answer.error is None and (reached := set(answer.result()[0]).intersection(self.unreachable_nodes())):
-            self._answers[peer] = {node: before.get(node, 0) + 1 for node in reached}
+        if answer.error is None:
+            head, _ = answer.result()
+            reached = set(NodeList.from_head(head).nodes).intersection(self.unreachable_nodes())
+            if reached:
+                self._answers[peer] = {node: before.get(node, 0) + 1 for node in reached}
         if before or peer in self._answers:
             self._update_bridges()
 

@@ -24,7 +24,20 @@ from node.dispatch.consumer import (
 )
 from node.partition.mailbox import Attach, Poll
 from node.replicas import Replicas
-from node.routing.remote_consumers import ATTACH, CHANNEL, DELIVERIES, FOREVER_MS, OPEN, PAUSE, PREFETCH, THROTTLE
+from node.routing.messages import (
+    DETACHED_ROW_LENGTH,
+    TIMED_OUT_ROW_LENGTH,
+    AttachConsumer,
+    ConsumerAttached,
+    ConsumerDetached,
+    DeliveredRun,
+    LeaseTimedOut,
+    OpenSession,
+    PauseConsumer,
+    SetPrefetch,
+    ThrottleConsumer,
+)
+from node.routing.remote_consumers import CHANNEL, DELIVERIES, FOREVER_MS
 from node.routing.rpc_client import RPC_TIMEOUT_MS, RpcClient, is_transient, no_leader_error, search_timeout_error
 from node.rpc.base import Rpc, post
 from node.rpc.partition import ReleaseLeasesRpc
@@ -32,6 +45,7 @@ from node.structures.reorder_buffer import ReorderBuffer
 from plait.wire.batch import RecordRun
 from plait.wire.errors import BadRequest, NotFound, NotLeader, PlaitError, Unavailable, from_wire
 from replication.peers.channels import ReceivedResponse, Response
+from replication.peers.messages import Message
 from replication.peers.peers import Peers
 from replication.runtime.environment import NS_PER_MS, Clock, Tasks
 from replication.runtime.promise import Promise, rejected, resolved
@@ -42,6 +56,7 @@ RETRY_MS = 100
 """Pause before a request that must be applied is sent again."""
 
 _Delivery = tuple[list[list[Any]], memoryview]
+"""The rows and the payload of a DeliveryFrame."""
 
 
 class DeliveryReceiver(Protocol):
@@ -286,12 +301,12 @@ class _Session:
         self.stream: ReorderBuffer[_Delivery] = ReorderBuffer()
         self.stream.begin((number, 0))
         self._peers = peers
-        peers.call(node, CHANNEL, [OPEN, number], timeout_ms=FOREVER_MS).then(self._on_closed)
+        peers.call(node, CHANNEL, OpenSession(number).to_head(), timeout_ms=FOREVER_MS).then(self._on_closed)
 
     async def attach(self, consumer: ConsumerProxy) -> int:
         """Attach a consumer and return its attach time in ms. Raises PlaitError."""
-        head = [
-            ATTACH,
+        lease_id, offset = consumer.delivered
+        request = AttachConsumer(
             self.number,
             consumer.group,
             consumer.consumer_id,
@@ -299,24 +314,28 @@ class _Session:
             consumer.prefetch,
             consumer.lease_ms,
             consumer.paused,
-            *consumer.delivered,
-        ]
-        # Omit the defaults, so older nodes can decode the request.
+            lease_id,
+            offset,
+        )
         if consumer.options != DEFAULT_DISPATCH_OPTIONS:
-            head.append(list(consumer.options))
-        fields, _ = await self._peers.call(self.node, CHANNEL, head, timeout_ms=RPC_TIMEOUT_MS).wait()
-        return int(fields[0]) if fields else consumer.options.since_ms
+            request.options = list(consumer.options)
+        head, _ = await self._call(request).wait()
+        since_ms = ConsumerAttached.from_head(head).since_ms
+        return consumer.options.since_ms if since_ms is None else since_ms
 
     def pause(self, number: int, paused: bool) -> None:
         """Pause or resume a consumer. No retry is needed, because a lost request means the session has ended."""
-        self._peers.call(self.node, CHANNEL, [PAUSE, self.number, number, paused], timeout_ms=RPC_TIMEOUT_MS)
+        self._call(PauseConsumer(self.number, number, paused))
 
     def throttle(self, number: int, throttled: bool) -> None:
         """Tell the leader to stop or resume assigning messages to a consumer. Older nodes do not support this."""
-        self._peers.call(self.node, CHANNEL, [THROTTLE, self.number, number, throttled], timeout_ms=RPC_TIMEOUT_MS)
+        self._call(ThrottleConsumer(self.number, number, throttled))
 
     def set_prefetch(self, number: int, prefetch: int) -> None:
-        self._peers.call(self.node, CHANNEL, [PREFETCH, self.number, number, prefetch], timeout_ms=RPC_TIMEOUT_MS)
+        self._call(SetPrefetch(self.number, number, prefetch))
+
+    def _call(self, request: Message) -> Promise[ReceivedResponse]:
+        return self._peers.call(self.node, CHANNEL, request.to_head(), timeout_ms=RPC_TIMEOUT_MS)
 
     def receive(self, sequence: int, delivery: _Delivery) -> None:
         """Accept a delivery frame and dispatch all frames that are now in sequence."""
@@ -324,23 +343,32 @@ class _Session:
             self._dispatch(rows, raw)
 
     def _dispatch(self, rows: list[list[Any]], raw: memoryview) -> None:
-        at = 0
-        runs: dict[int, list[LeasedRun]] = {}
-        for number, *fields in rows:
-            if len(fields) in (0, 2):  # lease timeout or detach; deliver the earlier runs first
+        """Pass a frame's records to their consumers. Records precede a later timeout or detach in the frame."""
+        position = 0
+        runs: dict[int, list[LeasedRun]] = {}  # by consumer number
+        for row in rows:
+            if len(row) == TIMED_OUT_ROW_LENGTH:
+                number = LeaseTimedOut.from_head(row).consumer
                 self._deliver(number, runs.pop(number, []))
-                consumer = self.consumers.get(number)
-                if consumer is not None and fields:
-                    consumer.on_detached(from_wire(fields[0], fields[1], {}))
-                elif consumer is not None:
-                    consumer.deliver([])
-                continue
-            lease_id, deliveries, base, base_ms, append_time, first, count, length, *isolation = fields
-            run = RecordRun(base, base_ms, append_time, first, count, raw[at : at + length])
-            at += length
-            runs.setdefault(number, []).append(LeasedRun(lease_id, deliveries, run, *isolation))
-        for number, leased in runs.items():
-            self._deliver(number, leased)
+                if number in self.consumers:
+                    self.consumers[number].deliver([])
+            elif len(row) == DETACHED_ROW_LENGTH:
+                detached = ConsumerDetached.from_head(row)
+                number = detached.consumer
+                self._deliver(number, runs.pop(number, []))
+                if number in self.consumers:
+                    self.consumers[number].on_detached(from_wire(detached.error_code, detached.error_message, {}))
+            else:
+                sent = DeliveredRun(*row)  # `from_head` without its Python call
+                body = raw[position : position + sent.size_bytes]
+                position += sent.size_bytes
+                run = RecordRun(
+                    sent.base_offset, sent.base_timestamp_ms, sent.append_time, sent.first_delta, sent.count, body
+                )
+                leased = LeasedRun(sent.lease_id, sent.deliveries, run, sent.isolation_ms)
+                runs.setdefault(sent.consumer, []).append(leased)
+        for number, consumer_runs in runs.items():
+            self._deliver(number, consumer_runs)
 
     def _deliver(self, number: int, runs: list[LeasedRun]) -> None:
         consumer = self.consumers.get(number)
@@ -450,7 +478,7 @@ class ConsumerRouter:
 
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
         match head:
-            case [int(number), int(sequence), list(rows)]:
+            case [int(number), int(sequence), list(rows)]:  # a DeliveryFrame; `parse` would add Python calls
                 session = self._sessions.get(node)
                 if session is None or session.closed or session.number != number:
                     return rejected(Unavailable(f"consumer session {number} is closed; delivery dropped"))

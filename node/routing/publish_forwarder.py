@@ -13,6 +13,7 @@ from functools import cached_property, partial
 from typing import Any, NamedTuple
 
 from msgspec import Struct, field
+from msgspec.structs import astuple
 
 from cluster.admission.limits import NodePressure
 from cluster.model.features import LEVEL_7
@@ -21,9 +22,10 @@ from node.partition.mailbox import ClientGone, Published
 from node.partition.publish import PUBLISH_WAIT_MS, BatchKind, Publish, behind_refused_error
 from node.raft_groups.leader_cache import LeaderCache
 from node.replicas import Replicas
+from node.routing.messages import PUBLISH_HEAD_LENGTH_MIN, ClientDisconnected, EndStream, ForwardPublish
 from node.routing.pipelining import Pipelining
 from node.routing.rpc_client import is_transient, no_leader_error, search_timeout_error
-from node.routing.rpc_server import CHANNEL, CLIENT_GONE, END_STREAM, PUBLISH, remote_client_id
+from node.routing.rpc_server import CHANNEL, remote_client_id
 from node.state.forward_dedup import FORWARD_WINDOW, SENDER_IDLE_MS_MAX
 from plait.wire.batch import BatchHeader
 from plait.wire.errors import Closed, NotFound, NotLeader, OutcomeUnknown, Overloaded, PlaitError, StorageDamaged
@@ -239,7 +241,7 @@ class PublishQueue(Actor):
             if partition is not None:
                 partition.post(ClientGone(client), always=True)
         else:
-            head = [CLIENT_GONE, self._group, self._forwarder.remote_client_id(client)]
+            head = ClientDisconnected(self._group, self._forwarder.remote_client_id(client)).to_head()
             self._forwarder.peers.call(self._target, CHANNEL, head, timeout_ms=CLIENT_GONE_MS)
 
     def handle(self, messages: list[Any]) -> None:
@@ -337,11 +339,7 @@ class PublishQueue(Actor):
             self._stream, self._sequence = self._stream + 1, 0
         sequence, self._sequence = self._sequence, self._sequence + 1
         kind = int(pending.kind) if pending.kind and forwarder.features() >= LEVEL_7 else 0
-        optional = [after, kind, pending.producers]
-        while optional and not optional[-1]:  # older nodes do not know them
-            optional.pop()
-        head = [
-            PUBLISH,
+        request = ForwardPublish(
             self._group,
             self._term,
             incarnation,
@@ -350,8 +348,13 @@ class PublishQueue(Actor):
             sequence,
             pending.client,
             pending.wait_left_ms(now_ns),
-            *optional,
-        ]
+            after,
+            kind,
+            pending.producers,
+        )
+        head = [ForwardPublish.TAG, *astuple(request)]  # `to_head` without its Python call
+        while not head[-1] and len(head) > PUBLISH_HEAD_LENGTH_MIN:
+            head.pop()  # an unused optional field, which older nodes do not know
         left_ms = PUBLISH_TIMEOUT_MS - (now_ns - pending.arrived_ns) // NS_PER_MS
         window = forwarder.window(self._target)
         window.sent(pending.size_bytes)
@@ -429,7 +432,7 @@ class PublishQueue(Actor):
     def _end_stream(self) -> None:
         """Ask the leader to reject the in-flight publishes, which it may be holding behind one that was lost."""
         if self._in_flight and self._target != self._forwarder.node_id:
-            head = [END_STREAM, self._group, self._forwarder.incarnation, self._stream + 1]
+            head = EndStream(self._group, self._forwarder.incarnation, next_stream=self._stream + 1).to_head()
             self._forwarder.peers.call(self._target, CHANNEL, head, timeout_ms=CLIENT_GONE_MS)
             self._stream += 1
 
@@ -622,4 +625,5 @@ def _complete_attempt(
     if done.error is not None:
         attempt.reject(done.error)
     else:
-        attempt.resolve(Published(*done.result()[0]))
+        head, _ = done.result()
+        attempt.resolve(Published(*head))  # a PublishStored has the same leading fields

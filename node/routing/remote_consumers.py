@@ -1,36 +1,49 @@
 """Serve consumers that are connected to other nodes from the partitions this node leads.
 
-A peer opens a session with OPEN and adds consumers with ATTACH. OPEN gets its response only when the session ends,
-which tells the peer to reattach its consumers. Delivery frames carry a sequence number, and each response returns
-flow-control credit. Leases are partition state and outlive the session.
+A peer opens a session and attaches its consumers to it (messages.py). OpenSession gets its response only when the
+session ends, which tells the peer to reattach its consumers. Delivery frames carry a sequence number, and each
+response returns flow-control credit. Leases are partition state and outlive the session.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import Any
 
 from msgspec import Struct
+from msgspec.structs import astuple
 
 from node.dispatch.consumer import Consumer, DispatchOptions, LeasedRun
 from node.partition.consuming.orphaned_leases import has_owner_without_deadline
 from node.partition.mailbox import Attach, Detach, PeerDown, Poll
 from node.replicas import Replicas
+from node.routing.messages import (
+    AttachConsumer,
+    ConsumerAttached,
+    ConsumerDetached,
+    DeliveredRun,
+    DeliveryFrame,
+    LeaseTimedOut,
+    OpenSession,
+    PauseConsumer,
+    SetPrefetch,
+    ThrottleConsumer,
+)
 from node.rpc.base import post
 from plait.wire.errors import BadRequest, NotLeader, PlaitError, Unavailable
 from replication.peers.channels import ReceivedResponse, Response
+from replication.peers.messages import acknowledged, parse
 from replication.peers.peers import Peers
 from replication.runtime.actor import Actor, Host
 from replication.runtime.environment import Buffer
-from replication.runtime.promise import Promise, rejected, resolved
+from replication.runtime.promise import Promise, rejected
 
 CHANNEL = "consumers"
 """Peer channel for requests from the consumer's node to the leader."""
 DELIVERIES = "deliveries"
 """Peer channel for deliveries from the leader to the consumer's node."""
-OPEN, ATTACH, PAUSE, THROTTLE, PREFETCH = 1, 2, 3, 4, 5
 DELIVERY_RUNS = 500
 """Maximum ranges of consecutive records per delivery frame, so that their metadata fits in the header."""
 DELIVERY_BYTES = 1 << 20
@@ -46,7 +59,7 @@ MESSAGE_CHARACTERS = 1_000
 PRUNE_THRESHOLD = 1_024
 """Minimum number of consumers in a session before detached ones are pruned."""
 FOREVER_MS = 1 << 40
-"""An effectively infinite timeout for the OPEN request, which is answered only when the session ends."""
+"""An effectively infinite timeout for OpenSession, which is answered only when the session ends."""
 
 Item = tuple[int, list[LeasedRun] | PlaitError]
 """A consumer number with either the records to deliver to it or the error that detached it."""
@@ -76,26 +89,24 @@ class Session(Actor):
         self._in_flight_bytes = 0
         self._sequence = 0
 
-    def attach(self, fields: list[Any]) -> Promise[Response]:
+    def attach(self, request: AttachConsumer) -> Promise[Response]:
         """Attach a remote consumer. Resolves once the partition has accepted it."""
-        group, name, subscription, prefetch, lease_ms, paused, lease_id, offset, *options = fields
-        number = int(name.rsplit(".", 1)[1])
+        number = int(request.consumer_id.rsplit(".", 1)[1])  # the id ends with the consumer's number
         consumer = Consumer(
-            name,
-            subscription,
-            prefetch,
-            lease_ms,
+            request.consumer_id,
+            request.subscription,
+            request.prefetch,
+            request.lease_ms,
             partial(self._deliver, number),
             partial(self._on_detached, number),
-            DispatchOptions(*(options[0] if options else ())),
-            paused=paused or self._congested,
+            DispatchOptions(*request.options),
+            paused=request.paused or self._congested,
         )
         response: Promise[Response] = Promise()
-        message = Attach(consumer, (lease_id, offset))
-        message.promise.then(
-            partial(self._on_attached, response, number, _RemoteConsumer(group, consumer), paused)
-        )
-        post(self._replicas, group, message, message.promise)
+        message = Attach(consumer, (request.delivered_lease_id, request.delivered_offset))
+        remote = _RemoteConsumer(request.group, consumer)
+        message.promise.then(partial(self._on_attached, response, number, remote, request.paused))
+        post(self._replicas, request.group, message, message.promise)
         return response
 
     def pause(self, number: int, paused: bool) -> None:
@@ -160,7 +171,7 @@ class Session(Actor):
         if paused:
             self._paused[number] = None
         self._set_paused(number)
-        response.resolve(([remote.consumer.options.since_ms], ()))
+        response.resolve(ConsumerAttached(remote.consumer.options.since_ms).to_response())
 
     def _prune_detached(self) -> None:
         """Prune detached consumers. The session is not notified when a consumer leaves."""
@@ -190,36 +201,36 @@ class Session(Actor):
     # Sending
 
     def _send(self) -> None:
-        rows: list[list[Any]] = []
+        """Send one delivery frame. `astuple` does the work of `to_head` without a Python call."""
+        rows: list[Sequence[Any]] = []
         bodies: list[Buffer] = []
         size_bytes = 0
         for number, item in self._dequeue_frame():
             if item is None:
-                rows.append([number])
+                rows.append(LeaseTimedOut(number).to_head())
             elif isinstance(item, PlaitError):
-                rows.append([number, item.code, item.message[:MESSAGE_CHARACTERS]])
+                rows.append(ConsumerDetached(number, item.code, item.message[:MESSAGE_CHARACTERS]).to_head())
             else:
                 run = item.run
-                rows.append(
-                    [
-                        number,
-                        item.lease_id,
-                        item.deliveries,
-                        run.base_offset,
-                        run.base_timestamp_ms,
-                        run.append_time,
-                        run.first_delta,
-                        run.count,
-                        len(run.body),
-                    ]
+                delivered = DeliveredRun(
+                    number,
+                    item.lease_id,
+                    item.deliveries,
+                    run.base_offset,
+                    run.base_timestamp_ms,
+                    run.append_time,
+                    run.first_delta,
+                    run.count,
+                    len(run.body),
+                    item.isolation_ms,
                 )
-                if item.isolation_ms:  # suspects exist only from feature level 6 on
-                    rows[-1].append(item.isolation_ms)
+                row = astuple(delivered)
+                rows.append(row if item.isolation_ms else row[:-1])  # older nodes do not know `isolation_ms`
                 bodies.append(run.body)
                 size_bytes += len(run.body)
         self._waiting_bytes -= size_bytes
         self._in_flight_bytes += size_bytes
-        head = [self.number, self._sequence, rows]
+        head = list(astuple(DeliveryFrame(self.number, self._sequence, rows)))
         self._sequence += 1
         pending = self._peers.call(self._node, DELIVERIES, head, bodies, DELIVERY_TIMEOUT_MS)
         pending.then(partial(self._on_acknowledged, size_bytes))
@@ -286,25 +297,38 @@ class RemoteConsumers:
         peers.on_node.append(self._node_changed)
 
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
-        session = self._sessions.get(node)
         match head:
-            case [1, int(number)]:
+            case [AttachConsumer.TAG, int(number), *_]:
+                return self._attach(node, number, head)
+        match parse(head, PauseConsumer, ThrottleConsumer, SetPrefetch, OpenSession):
+            case OpenSession(number):
                 return self._open(node, number)
-            case [2, int(number), *fields]:
-                if session is None or session.number != number or session.stopped:
-                    return rejected(Unavailable(f"consumer session {number} is not open; open a new one"))
-                response: Promise[Response] = Promise()
-                session.attach(fields).then(partial(self._on_attached, fields[0], response))
-                return response
-            case [3 | 4 as kind, int(number), int(consumer), bool(on)]:
-                if session is not None and session.number == number:
-                    (session.pause if kind == PAUSE else session.throttle)(consumer, on)
-                return resolved(([], ()))
-            case [5, int(number), int(consumer), int(prefetch)]:
-                if session is not None and session.number == number:
+            case PauseConsumer(number, consumer, paused):
+                if session := self._session(node, number):
+                    session.pause(consumer, paused)
+            case ThrottleConsumer(number, consumer, throttled):
+                if session := self._session(node, number):
+                    session.throttle(consumer, throttled)
+            case SetPrefetch(number, consumer, prefetch):
+                if session := self._session(node, number):
                     session.set_prefetch(consumer, prefetch)
-                return resolved(([], ()))
-        raise BadRequest(f"unknown request {head!r:.60} on channel {CHANNEL}; nothing was done")
+            case _:
+                raise BadRequest(f"unknown request {head!r:.60} on channel {CHANNEL}; nothing was done")
+        return acknowledged()
+
+    def _session(self, node: int, number: int) -> Session | None:
+        """Return a peer's current session if it has this number. A late request may name an earlier one."""
+        session = self._sessions.get(node)
+        return session if session is not None and session.number == number else None
+
+    def _attach(self, node: int, number: int, head: list[Any]) -> Promise[Response]:
+        session = self._session(node, number)
+        if session is None or session.stopped:
+            return rejected(Unavailable(f"consumer session {number} is not open; open a new one"))
+        request = AttachConsumer.from_head(head)
+        response: Promise[Response] = Promise()
+        session.attach(request).then(partial(self._on_attached, request.group, response))
+        return response
 
     def _open(self, node: int, number: int) -> Promise[Response]:
         previous = self._sessions.get(node)

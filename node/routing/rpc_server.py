@@ -12,27 +12,30 @@ from functools import partial
 from typing import Any
 
 from msgspec import Struct
+from msgspec.structs import astuple
 
 from node.partition.mailbox import ClientGone, ClientsGone, Published
 from node.partition.publish import Publish
 from node.replicas import Replicas
+from node.routing.messages import (
+    PUBLISH_HEAD_LENGTH_MAX,
+    ClientDisconnected,
+    EndStream,
+    ForwardPublish,
+    PublishStored,
+)
 from node.rpc.base import Rpc, no_replica_error, run_rpc
 from node.rpc.registry import RPC_TYPES
 from node.structures.reorder_buffer import ReorderBuffer, StreamNumber
 from plait.wire.batch import read_header
 from plait.wire.errors import BadRequest, NotFound, NotLeader, OutcomeUnknown, PlaitError, Unavailable
 from replication.peers.channels import Response
+from replication.peers.messages import acknowledged, parse
 from replication.peers.peers import Peers
-from replication.runtime.promise import Promise, rejected, resolved
+from replication.runtime.promise import Promise, rejected
 
 CHANNEL = "partition"
-"""Peer channel for forwarded requests."""
-PUBLISH = 0
-"""Request kind of a forwarded publish. The RPCs are declared in node/rpc/."""
-CLIENT_GONE = 100
-"""Request kind that reports a client's disconnect from the calling node."""
-END_STREAM = 101
-"""Request kind that tells the leader to reject the publishes it has buffered behind a failed one."""
+"""Peer channel for the RPCs in node/rpc/, and for the publishes in messages.py."""
 
 
 def remote_client_id(node: int, incarnation: int, client: str) -> str:
@@ -72,26 +75,30 @@ class RpcServer:
 
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
         match head:
-            case [0, *fields]:
-                return self._publish(node, fields, payload)
-            case [100, group, client]:
-                partition = self._replicas.partition_of(group)
-                if partition is not None:
-                    partition.post(ClientGone(client), always=True)
-                return resolved(([], ()))
-            case [101, int(group), int(incarnation), int(number)]:
-                return self._end_stream(node, group, (incarnation, number))
+            case [ForwardPublish.TAG, *_]:
+                # This is `from_head` without its Python call.
+                return self._publish(node, ForwardPublish(*head[1:PUBLISH_HEAD_LENGTH_MAX]), payload)
             case [int(kind), int(group), *rpc_fields] if kind in RPC_TYPES:
                 if RPC_TYPES[kind].IS_TRAFFIC:
                     self._replicas.traffic[group, node] += 1
                 return self._handle_rpc(group, RPC_TYPES[kind].decode_request(rpc_fields, payload))
+            case [ClientDisconnected.TAG, _, _]:
+                return self._client_gone(ClientDisconnected.from_head(head))
+        if ending := parse(head, EndStream):
+            return self._end_stream(node, ending.group, (ending.incarnation, ending.next_stream))
         raise BadRequest(f"unknown request {head!r:.60} on channel {CHANNEL}; nothing was done")
+
+    def _client_gone(self, request: ClientDisconnected) -> Promise[Response]:
+        partition = self._replicas.partition_of(request.group)
+        if partition is not None:
+            partition.post(ClientGone(request.client), always=True)
+        return acknowledged()
 
     def _end_stream(self, node: int, group: int, number: StreamNumber) -> Promise[Response]:
         stream = self._streams.get(node, {}).get(group)
         for dropped in stream.begin(number) if stream is not None else ():
             dropped.publish.promise.reject(_out_of_order_error())
-        return resolved(([], ()))
+        return acknowledged()
 
     def _handle_rpc(self, group: int, request: Rpc[Any]) -> Promise[Response]:
         response: Promise[Response] = Promise()
@@ -110,25 +117,27 @@ class RpcServer:
 
     # Publishes
 
-    def _publish(self, node: int, fields: list[Any], payload: memoryview) -> Promise[Response]:
-        group, term, incarnation, request, number, sequence, client, wait_ms, *optional = fields
-        owner = remote_client_id(node, incarnation & 0xFFFFFFFF, client)
+    def _publish(self, node: int, request: ForwardPublish, payload: memoryview) -> Promise[Response]:
+        group = request.group
+        start_count = request.incarnation & 0xFFFFFFFF  # the high bits are the node's id
+        owner = remote_client_id(node, start_count, request.client)
         if self._is_deleted(group):
             return rejected(_deleted_error())
-        publish = Publish(
-            payload, read_header(payload), owner, (incarnation, request), via_node=node, wait_ms=wait_ms
-        )
-        publish.after, publish.kind, publish.producers = (*optional, *(0, 0, b"")[len(optional) :])[:3]
-        forwarded = _ForwardedPublish((incarnation, number), term, publish)
+        forward_id = (request.incarnation, request.number)
+        publish = Publish(payload, read_header(payload), owner, forward_id, via_node=node, wait_ms=request.wait_ms)
+        publish.after = request.after
+        publish.kind = request.kind
+        publish.producers = request.producers
+        forwarded = _ForwardedPublish((request.incarnation, request.stream), request.term, publish)
         streams = self._streams.setdefault(node, {})
         stream = streams.get(group) or streams.setdefault(group, ReorderBuffer())
         for dropped in stream.begin(forwarded.stream):
             dropped.publish.promise.reject(_out_of_order_error())
-        if not stream.accepts(forwarded.stream, sequence):
+        if not stream.accepts(forwarded.stream, request.sequence):
             return rejected(self._with_leader_hint(group, _out_of_order_error()))
         response: Promise[Response] = Promise()
         publish.promise.then(partial(self._on_published, group, stream, forwarded, response))
-        for ready in stream.push(sequence, forwarded):
+        for ready in stream.push(request.sequence, forwarded):
             self._post(group, stream, ready)
         return response
 
@@ -158,8 +167,10 @@ class RpcServer:
         error = done.error
         if error is None:
             result = done.result()
-            fields = [result.partition, result.base_offset, result.timestamp_ms, result.throttle_ms]
-            response.resolve(([*fields, result.duplicate], ()))
+            stored = PublishStored(
+                result.partition, result.base_offset, result.timestamp_ms, result.throttle_ms, result.duplicate
+            )
+            response.resolve((list(astuple(stored)), ()))  # `to_response` without its Python calls
             return
         if isinstance(error, NotLeader | Unavailable | OutcomeUnknown) and forwarded.stream == stream.number:
             for dropped in stream.abort():  # the sender will retry, and later publishes must not overtake

@@ -28,15 +28,29 @@ from node.slow_hosts.judgement import (
 )
 from plait.wire.errors import BadRequest
 from replication.peers.channels import ReceivedResponse, Response
+from replication.peers.messages import Message
 from replication.peers.peers import Peers
 from replication.runtime.environment import NS_PER_MS
 from replication.runtime.promise import Promise, resolved
 
 CHANNEL = "delays"
-"""Peer channel whose request is [a shard's Delays], and whose response is [Report]. Needs feature level 9."""
+"""Peer channel. Needs feature level 9."""
 INTERVAL_MS = 1_000
 
 _logger = structlog.get_logger("plait.node")
+
+
+class ExchangeDelays(Message):
+    """The response is DelayReport."""
+
+    delays: Delays
+    """The sender's delays if it is a shard of the receiver's host, otherwise empty."""
+
+
+class DelayReport(Message):
+    IGNORES_EXTRA = True
+    report: dict[str, Any]
+    """The fields of a `Report`."""
 
 
 class Report(Struct, frozen=True):
@@ -145,25 +159,26 @@ class SlowHosts:
         for node, probe in self._probes.items():
             if probe.sent_ms is None:
                 probe.sent_ms = self._now_ms()
-                self._peers.call(node, CHANNEL, [delays]).then(partial(self._on_response, probe))
+                call = self._peers.call(node, CHANNEL, ExchangeDelays(delays).to_head())
+                call.then(partial(self._on_response, probe))
 
     def _on_response(self, probe: _Probe, done: Promise[ReceivedResponse]) -> None:
         assert probe.sent_ms is not None, "a response has a request"
         if done.error is None:
             head, _ = done.result()
-            probe.report = msgspec.convert(head[0], Report, str_keys=True)
+            probe.report = msgspec.convert(DelayReport.from_head(head).report, Report, str_keys=True)
             probe.round_trip_ms = self._now_ms() - probe.sent_ms
         probe.sent_ms = None
 
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
         try:
-            (delays,) = msgspec.convert(head, tuple[Delays])
-        except msgspec.ValidationError:
+            delays = msgspec.convert(ExchangeDelays.from_head(head).delays, Delays)
+        except (TypeError, msgspec.ValidationError):
             raise BadRequest(f"unknown request {head!r:.60} on channel {CHANNEL}") from None
         keep_worst(self._shard_delays, delays)
         is_own_shard = self._catalogue.host_of(node) == self._node_id
         report = Report(self._reported, self._recovery.slowness, self._set_aside if is_own_shard else {})
-        return resolved(([msgspec.to_builtins(report, str_keys=True)], ()))
+        return resolved(DelayReport(msgspec.to_builtins(report, str_keys=True)).to_response())
 
     def _now_ms(self) -> int:
         return self._peers.environment.clock.monotonic_ns() // NS_PER_MS

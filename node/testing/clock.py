@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Awaitable, Callable
-from typing import Any, NamedTuple
+from functools import partial
+from typing import Any
 
 from cluster.model.topic_settings import has_dead_letter_target
 from node.clock.cluster_clock import STEP_MS
@@ -13,8 +14,10 @@ from node.partition.actor import Partition
 from node.partition.mailbox import Alarm
 from node.testing.event_log import EventLog
 from plait.wire.errors import BadRequest, PlaitError, TimedOut
+from replication.peers.channels import Response
+from replication.peers.messages import Message
 from replication.runtime.environment import NS_PER_MS, Clock
-from replication.runtime.promise import resolved
+from replication.runtime.promise import Promise, resolved
 
 CHANNEL = "testing-clock"
 PEER_MS = 1_000
@@ -28,7 +31,14 @@ EXACT_STEPS = 200
 OFFSET_MS_MAX = 100 * 365 * 86_400_000
 
 
-class Progress(NamedTuple):
+class AskProgress(Message):
+    """The response is Progress."""
+
+    IGNORES_EXTRA = True
+    now_ms: int
+
+
+class Progress(Message):
     """How far one node has caught up with the time."""
 
     busy: str
@@ -57,7 +67,7 @@ class MovableClock:
         if self.log.is_shared:
             node.clock.set(self.wall_ms())
             node.clock_monitor.voters = lambda _: []  # a peer's reading from before a step would look wrong
-            node.peers.serve(CHANNEL, lambda _, head, __: resolved((list(_progress(node, head[0])), ())))
+            node.peers.serve(CHANNEL, partial(_serve, node))
 
     def wall_ms(self) -> int:
         self._follow(self.log.read())
@@ -166,13 +176,19 @@ async def _ask_peers(node: Node, now_ms: int) -> list[Progress]:
     found = []
     for peer in node.peers.nodes_up():
         try:
-            head, _ = await node.peers.call(peer, CHANNEL, [now_ms], timeout_ms=PEER_MS).wait()
-            found.append(Progress(*head))
+            head, _ = await node.peers.call(
+                peer, CHANNEL, AskProgress(now_ms).to_head(), timeout_ms=PEER_MS
+            ).wait()
+            found.append(Progress.from_head(head))
         except PlaitError:
             found.append(Progress(f"node {peer}", [], [], []))
     if 2 * len(found) < len(node.peers.nodes_known()):  # this node may just have been reconnected
         found.append(Progress("a majority of the nodes", [], [], []))
     return found
+
+
+def _serve(node: Node, peer: int, head: list[Any], payload: memoryview) -> Promise[Response]:
+    return resolved(_progress(node, AskProgress.from_head(head).now_ms).to_response())
 
 
 def _progress(node: Node, now_ms: int) -> Progress:

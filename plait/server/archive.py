@@ -15,6 +15,7 @@ import trio
 from msgspec import convert, msgpack, to_builtins
 
 from cluster.model.features import LEVEL_8
+from node.broker.backup.restores import DescribeArchive, RestoreResult, StartRestore
 from node.monitoring.collector import MetricsCollector
 from node.monitoring.health import STOPPING
 from node.monitoring.metrics import ARCHIVER_BUSY
@@ -35,6 +36,7 @@ from plait.restore import child as restore_child
 from plait.wire import Buffer
 from plait.wire.errors import InUse, PlaitError, Unavailable
 from replication.peers.channels import Response
+from replication.peers.messages import Message, parse
 from replication.runtime.promise import Promise, resolved
 
 CHANNEL = "archiver"
@@ -48,6 +50,15 @@ LISTING_S = 30
 """Minimum time between two searches for the oldest checkpoint."""
 
 _logger = structlog.get_logger("plait.archive")
+
+
+class AskArchiver(Message):
+    """Asks a node whether it can run the archiver. The response is ArchiverOffer."""
+
+
+class ArchiverOffer(Message):
+    url: str
+    """The archive that the node can write to, or "" if it cannot at present."""
 
 
 def archive_settings(settings: Settings) -> ArchiveSettings:
@@ -112,7 +123,8 @@ class ArchiverSupervisor:
         self._busy_time.set_busy(msgpack.decode(payload, type=bool))
 
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
-        return resolved(([self._settings.url if self._is_able() else ""], []))
+        url = self._settings.url if self._is_able() else ""
+        return resolved(ArchiverOffer(url).to_response())
 
     def _is_able(self) -> bool:
         metadata = self._node.metadata
@@ -126,7 +138,8 @@ class ArchiverSupervisor:
             earlier.insert(0, peers.hosts.first_shard)
         for other in earlier:
             with suppress(PlaitError):
-                if (await peers.call(other, CHANNEL, [], timeout_ms=ASK_MS).wait())[0] == [self._settings.url]:
+                head, _ = await peers.call(other, CHANNEL, AskArchiver().to_head(), timeout_ms=ASK_MS).wait()
+                if parse(head, ArchiverOffer) == ArchiverOffer(self._settings.url):
                     return False
         return self._is_able()
 
@@ -170,11 +183,14 @@ class _Restores:
     def serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
         if self._node.health.stage == STOPPING:
             raise Unavailable(f"node {self._node.node_id} is stopping; try again")
-        if head[0] == "describe" and not self._is_listing:
+        tag = head[0]
+        if tag == StartRestore.TAG:
+            job = self._start(convert(StartRestore.from_head(head).request, RestoreRequest))
+            return resolved(RestoreResult(to_builtins(job)).to_response())
+        if tag == DescribeArchive.TAG and not self._is_listing:
             self._is_listing = True
             self._nursery.start_soon(self._find_oldest)
-        result = self._start(convert(head[1], RestoreRequest)) if head[0] == "start" else self._source
-        return resolved(([to_builtins(result)], []))
+        return resolved(RestoreResult(to_builtins(self._source)).to_response())
 
     def _start(self, request: RestoreRequest) -> RestoreJob:
         jobs = self._source.restores

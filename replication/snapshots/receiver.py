@@ -19,9 +19,11 @@ from msgspec import Struct
 
 from plait.wire.errors import OutcomeUnknown, Overloaded, PlaitError, Unavailable
 from replication.machine.interface import Entry, PrepareRestore
+from replication.peers.messages import Message, parse
 from replication.raft.messages import SnapshotOffer
 from replication.runtime.environment import Buffer, Environment
 from replication.runtime.promise import Promise
+from replication.snapshots.messages import EntriesChunk, FetchEntries, FetchState, Hurry, SnapshotMoved, Wait
 from replication.snapshots.protocol import (
     CHANNEL,
     Handler,
@@ -112,7 +114,7 @@ class SnapshotTransfers:
         last_ns = self._hurried_ns.get(node_id)
         if last_ns is None or now_ns - last_ns >= HURRY_NS // 4:
             self._hurried_ns[node_id] = now_ns
-            self._peers.call(node_id, CHANNEL, ["hurry"], (), self._settings.timeout_ms)
+            self._peers.call(node_id, CHANNEL, Hurry().to_head(), (), self._settings.timeout_ms)
 
     async def fetch(
         self,
@@ -262,8 +264,8 @@ class _Download:
             raise Unavailable(f"the snapshot of group {self._group} kept changing during the transfer; try again")
         return await self._fetch_state(max(state.index, index))
 
-    def _state_request(self, index: int, position: int) -> list[Any]:
-        return ["state", self._group, index, position, self._settings.chunk_bytes]
+    def _state_request(self, index: int, position: int) -> FetchState:
+        return FetchState(self._group, index, position, self._settings.chunk_bytes)
 
     def _add_chunk(self, state: PartialState, chunk: memoryview) -> None:
         state.data += chunk
@@ -282,10 +284,10 @@ class _Download:
             head, payload = await (
                 self._call(request) if pending is None else self._await_response(pending, request)
             )
-            match head:
-                case ["moved", int(index)]:
+            match parse(head, SnapshotMoved, EntriesChunk):
+                case SnapshotMoved(index):
                     return index
-                case ["entries", int(index), int() | None as following] if index == install.index:
+                case EntriesChunk(index, following) if index == install.index:
                     pass
                 case _:
                     raise Unavailable("malformed response to a snapshot entries request")
@@ -301,8 +303,8 @@ class _Download:
             await self._stage(install, entries)
         return None
 
-    def _entries_request(self, index: int, offset: int, skip: list[list[int]]) -> list[Any]:
-        return ["entries", self._group, index, offset, self._settings.chunk_bytes, skip]
+    def _entries_request(self, index: int, offset: int, skip: list[list[int]]) -> FetchEntries:
+        return FetchEntries(self._group, index, offset, self._settings.chunk_bytes, skip)
 
     async def _stage(self, install: SnapshotInstall, entries: list[Entry]) -> None:
         try:
@@ -313,13 +315,13 @@ class _Download:
 
     # ---- requests
 
-    def _send(self, request: list[Any]) -> Promise[ReceivedResponse]:
-        return self._peers.call(self._node_id, CHANNEL, request, (), self._settings.timeout_ms)
+    def _send(self, request: Message) -> Promise[ReceivedResponse]:
+        return self._peers.call(self._node_id, CHANNEL, request.to_head(), (), self._settings.timeout_ms)
 
-    async def _call(self, request: list[Any]) -> ReceivedResponse:
+    async def _call(self, request: Message) -> ReceivedResponse:
         return await self._await_response(self._send(request), request)
 
-    async def _await_response(self, pending: Promise[ReceivedResponse], request: list[Any]) -> ReceivedResponse:
+    async def _await_response(self, pending: Promise[ReceivedResponse], request: Message) -> ReceivedResponse:
         """Wait for a response, retrying if the request is lost or the sender is busy. Raises PlaitError."""
         failures = 0
         while True:
@@ -332,7 +334,7 @@ class _Download:
                     raise
                 await self._pause(self._settings.retry_ms)
             else:
-                if not head or head[0] != "wait":
+                if not head or head[0] != Wait.TAG:
                     return head, payload
                 failures = 0
                 await self._pause(self._settings.wait_ms)

@@ -18,7 +18,9 @@ from node.rpc.queues import QueueCountsRpc, WitnessedCountsRpc
 from node.state.commands import usage
 from plait.wire.errors import InUse, NotFound, PlaitError, Unavailable
 from replication.group.witness import witness_of
-from replication.runtime.promise import resolved
+from replication.peers.channels import Response
+from replication.peers.messages import Message
+from replication.runtime.promise import Promise, resolved
 
 CHANNEL = "exclusive-owner"
 """Peer channel that asks whether the connection that owns an exclusive queue is open."""
@@ -28,6 +30,17 @@ DELETION_WAIT_MS = 10_000
 DELETION_POLL_MS = 5
 """The first interval between checks for that. It doubles up to DELETION_POLL_MS_MAX."""
 DELETION_POLL_MS_MAX = 250
+
+
+class AskOwner(Message):
+    """Asks a node about one of its connections. The response is OwnerState."""
+
+    IGNORES_EXTRA = True
+    owner: str
+
+
+class OwnerState(Message):
+    is_open: bool
 
 
 class QueueStatus(Struct, frozen=True):
@@ -55,7 +68,7 @@ class DeclaredQueues(BrokerService):
         super().__init__(context)
         self._admin = admin
         self._exclusives = exclusives
-        context.peers.serve(CHANNEL, lambda node, head, _: resolved(([exclusives.is_open(head[0])], ())))
+        context.peers.serve(CHANNEL, self._serve)
 
     @spawned("queue-status")
     async def status(self, name: str, client: str, touch: bool, exact: bool) -> QueueStatus | None:
@@ -110,10 +123,14 @@ class DeclaredQueues(BrokerService):
         if is_known or node == self._metadata.node_id:
             return is_known
         try:
-            (is_open,), _ = await self._peers.call(node, CHANNEL, [owner], timeout_ms=ASK_MS).wait()
+            head, _ = await self._peers.call(node, CHANNEL, AskOwner(owner).to_head(), timeout_ms=ASK_MS).wait()
         except PlaitError:  # it may be ending or starting, so ask again; an older version never answers
             return self._catalogue.features >= LEVEL_7
-        return not is_open
+        return not OwnerState.from_head(head).is_open
+
+    def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
+        is_open = self._exclusives.is_open(AskOwner.from_head(head).owner)
+        return resolved(OwnerState(is_open).to_response())
 
     async def _count(self, topic: Topic, touch: bool, exact: bool) -> QueueStatus | None:
         """Ask the partitions' leaders. Return None if the queue is about to be deleted."""

@@ -39,6 +39,7 @@ from plait.wire import Buffer
 from plait.wire.errors import BadRequest, InUse, PlaitError
 from plait.wire.native.requests.backup import MARKER_PREFIX
 from replication.peers.channels import ReceivedResponse, Response
+from replication.peers.messages import Message, parse
 from replication.runtime.environment import NS_PER_MS
 from replication.runtime.pacing import paced
 from replication.runtime.promise import Promise, all_of, resolved
@@ -54,6 +55,48 @@ READ_MS = 25_000
 TRY_MS = 20_000
 _KINDS: dict[str, Kind] = {COORDINATOR_TOPIC: "offsets", STRINGS_TOPIC: "strings"}
 _decode_read = msgpack.Decoder(ReadState | ReadBatches | CountRecords).decode
+
+
+# The requests on CHANNEL. A response has an empty head, and its result as a MessagePack payload.
+
+
+class Ping(Message):
+    TAG = "ping"
+
+
+class PauseForCut(Message):
+    """Stop applying entries, for at most `limit_ms`. The result is `Paused`."""
+
+    TAG = "pause"
+    cut: str
+    limit_ms: int
+
+
+class BeginCut(Message):
+    """Save the states and resume. The payload lists the committed transactions. The result is a `Report`."""
+
+    TAG = "begin"
+    cut: str
+
+
+class KeepCut(Message):
+    """Keep a cut's saved states for longer, or release them."""
+
+    TAG = "keep"
+    cut: str
+    keeps: bool
+
+
+class TryArchive(Message):
+    """Try to read the archive's `Span` in the payload. The result says why that failed, or is empty."""
+
+    TAG = "try"
+
+
+class ReadCut(Message):
+    """Run the ReadState, ReadBatches or CountRecords in the payload."""
+
+    TAG = "read"
 
 
 class Cuts(BrokerService):
@@ -75,7 +118,7 @@ class Cuts(BrokerService):
             check_features(LEVEL_8, self._catalogue.features)
             self._check_restored()
             others = self._others_up()
-            others = list(await _answers(self._ask(others, ["ping"]), PING_MS))  # a hung node must not pause all
+            others = list(await _answers(self._ask(others, Ping()), PING_MS))  # a hung node must not pause all
             name = f"{self._metadata.node_id}.{self._metadata.incarnation}.{next(self._numbers)}"
             try:
                 cut, took_part = await self._attempt(name, others, wait_ms, request.known_version)
@@ -90,7 +133,7 @@ class Cuts(BrokerService):
             retry_ms = min(2 * retry_ms, RETRY_MS_MAX)
 
     def keep(self, cut: str, keeps: bool) -> None:
-        self._ask(self._others_up(), ["keep", cut, keeps])
+        self._ask(self._others_up(), KeepCut(cut, keeps))
         self._local.keep(cut, keeps)
 
     async def read(self, request: ReadState | ReadBatches | CountRecords) -> Buffer:
@@ -99,14 +142,14 @@ class Cuts(BrokerService):
         try:
             if node == self._metadata.node_id:
                 return msgpack.encode(await self._local.read(request))
-            return (await self._ask([node], ["read"], request)[node].wait())[1]
+            return (await self._ask([node], ReadCut(), request)[node].wait())[1]
         except PlaitError as error:
             if is_transient(error):
                 raise cut_lost(f"node {node} could not be read ({error.message.partition(';')[0]})") from None
             raise
 
     async def find_unreadable(self, span: Span, on_all_nodes: bool) -> str:
-        calls = self._ask(self._others_up() if on_all_nodes else [], ["try"], span)
+        calls = self._ask(self._others_up() if on_all_nodes else [], TryArchive(), span)
         causes = [await self._try(span)]
         for call in calls.values():
             _, payload = await call.wait()
@@ -154,7 +197,7 @@ class Cuts(BrokerService):
     async def _attempt(self, name: str, others: list[int], wait_ms: int, known_version: int) -> tuple[Cut, int]:
         """Return a cut, and how many of the `others` took part in it."""
         catalogue, own = self._catalogue, self._metadata.node_id
-        answers = await _answers(self._ask(others, ["pause", name, 2 * wait_ms]), wait_ms)
+        answers = await _answers(self._ask(others, PauseForCut(name, limit_ms=2 * wait_ms)), wait_ms)
         paused = {node: msgpack.decode(answer, type=Paused) for node, answer in answers.items()}
         if (version := max((each.catalogue_version for each in paused.values()), default=0)) > catalogue.version:
             with trio.move_on_after(wait_ms / 2_000), suppress(PlaitError):
@@ -167,8 +210,8 @@ class Cuts(BrokerService):
             {*self._local.committed(), *(key for each in paused.values() for key in each.committed)}
         )
         self._local.begin(name, committed, after_pause=False)
-        calls = self._ask(list(paused), ["begin", name], committed)
-        self._ask([node for node in others if node not in paused], ["keep", name, False])
+        calls = self._ask(list(paused), BeginCut(name), committed)
+        self._ask([node for node in others if node not in paused], KeepCut(name, keeps=False))
         if catalogue.version != known_version:
             self._local.add_definitions(name)
         cut = self._new_cut(name)
@@ -207,26 +250,28 @@ class Cuts(BrokerService):
         found = [reports[node].replicas.get(group) for node in assignment.voters.values() if node in reports]
         return 2 * len(found) > len(assignment.voters) and not any(each and each.is_used for each in found)
 
-    def _ask(self, nodes: list[int], head: list[Any], body: object = None) -> dict[int, Promise[ReceivedResponse]]:
+    def _ask(
+        self, nodes: list[int], request: Message, body: object = None
+    ) -> dict[int, Promise[ReceivedResponse]]:
         payload = [msgpack.encode(body)]
-        return {node: self._peers.call(node, CHANNEL, head, payload, READ_MS) for node in nodes}
+        return {node: self._peers.call(node, CHANNEL, request.to_head(), payload, READ_MS) for node in nodes}
 
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
         result: Promise[Any] = resolved(None)
-        match head:
-            case ["ping"]:
+        match parse(head, Ping, PauseForCut, BeginCut, KeepCut, TryArchive, ReadCut):
+            case Ping():
                 pass
-            case ["pause", str(cut), int(limit_ms)]:
+            case PauseForCut(cut, limit_ms):
                 result = resolved(self._local.pause(cut, min(limit_ms, 2 * WAIT_MS_MAX)))
-            case ["begin", str(cut)]:
+            case BeginCut(cut):
                 committed = msgpack.decode(payload, type=list[tuple[int, int]])
                 pause_ms = self._local.begin(cut, committed, after_pause=True)
                 result = self._spawn("cut/report", self._local.report(cut, pause_ms))
-            case ["keep", str(cut), bool(keeps)]:
+            case KeepCut(cut, keeps):
                 self._local.keep(cut, keeps)
-            case ["try"]:
+            case TryArchive():
                 result = self._spawn("cut/try", self._try(msgpack.decode(payload, type=Span)))
-            case ["read"]:
+            case ReadCut():
                 result = self._spawn("cut/read", self._local.read(_decode_read(payload)))
             case _:
                 raise BadRequest(f"unknown request {head!r:.60} on channel {CHANNEL}; nothing was done")

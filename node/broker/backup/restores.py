@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from typing import Any
 
 from msgspec import UNSET, convert, to_builtins
 
@@ -10,11 +11,40 @@ from cluster.model.features import LEVEL_9, check_features
 from node.broker.service import BrokerContext, BrokerService
 from plait.backup_protocol.restores import RestoreJob, RestoreRequest, RestoreSource
 from plait.wire.errors import AlreadyExists, BadRequest, NotFound, PlaitError
+from replication.peers.messages import Message
 from replication.peers.peers import Handler
 
 CHANNEL = "restores"
-"""Takes ["list"], ["describe"] or ["start", request]. Only a node with an archive serves it."""
+"""Peer channel. Only a node with an archive serves it (plait/server/archive.py)."""
 ASK_MS = 2_000
+
+
+class ListRestores(Message):
+    """Asks for the node's `RestoreSource`: its archive and its recent restores."""
+
+    TAG = "list"
+
+
+class DescribeArchive(Message):
+    """Like ListRestores, and makes the node look up the archive's oldest checkpoint."""
+
+    TAG = "describe"
+
+
+class StartRestore(Message):
+    """Starts a restore. The result is its `RestoreJob`."""
+
+    TAG = "start"
+    IGNORES_EXTRA = True
+    request: dict[str, Any]
+    """The fields of a `RestoreRequest`."""
+
+
+class RestoreResult(Message):
+    """The response to all three requests."""
+
+    IGNORES_EXTRA = True
+    fields: dict[str, Any]
 
 
 class ArchiveRestores(BrokerService):
@@ -29,7 +59,7 @@ class ArchiveRestores(BrokerService):
     async def describe(self) -> RestoreSource | None:
         if not (jobs := await self._jobs_by_node()):
             return None
-        source = convert(await self._ask(min(jobs), "describe"), RestoreSource)
+        source = convert(await self._ask(min(jobs), DescribeArchive()), RestoreSource)
         source.restores = sorted((job for each in jobs.values() for job in each), key=lambda job: -job.started_ms)
         return source
 
@@ -50,20 +80,26 @@ class ArchiveRestores(BrokerService):
             raise AlreadyExists(
                 f"{request.new_name!r} exists, and a restore never overwrites live data; choose another name"
             )
-        return convert(await self._ask(min(busy or jobs), "start", to_builtins(request)), RestoreJob)
+        return convert(await self._ask(min(busy or jobs), StartRestore(to_builtins(request))), RestoreJob)
 
     async def _jobs_by_node(self) -> dict[int, list[RestoreJob]]:
         """Covers the nodes with this node's archive, or, if it has none, with that of the first that has one."""
         own, peers = self._metadata.node_id, self._peers
-        calls = {node: peers.call(node, CHANNEL, ["list"], timeout_ms=ASK_MS) for node in peers.nodes_up()}
-        found = {own: convert(await self._ask(own, "list"), RestoreSource)} if self._local else {}
+        calls = {
+            node: peers.call(node, CHANNEL, ListRestores().to_head(), timeout_ms=ASK_MS)
+            for node in peers.nodes_up()
+        }
+        found = {own: convert(await self._ask(own, ListRestores()), RestoreSource)} if self._local else {}
         for node, call in calls.items():
             with suppress(PlaitError):
-                found[node] = convert((await call.wait())[0][0], RestoreSource)
+                head, _ = await call.wait()
+                found[node] = convert(RestoreResult.from_head(head).fields, RestoreSource)
         url = next((each.url for each in found.values()), "")
         return {node: each.restores for node, each in found.items() if each.url == url}
 
-    async def _ask(self, node: int, *head: object) -> object:
+    async def _ask(self, node: int, request: Message) -> dict[str, Any]:
         if self._local and node == self._metadata.node_id:
-            return (await self._local(node, [*head], memoryview(b"")).wait())[0][0]
-        return (await self._peers.call(node, CHANNEL, [*head], timeout_ms=ASK_MS).wait())[0][0]
+            head, _ = await self._local(node, request.to_head(), memoryview(b"")).wait()
+        else:
+            head, _ = await self._peers.call(node, CHANNEL, request.to_head(), timeout_ms=ASK_MS).wait()
+        return RestoreResult.from_head(head).fields

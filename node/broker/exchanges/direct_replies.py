@@ -11,7 +11,8 @@ from collections.abc import Callable
 from typing import Any
 
 from plait.wire.errors import BadRequest
-from replication.peers.channels import Response
+from replication.peers.channels import ReceivedResponse, Response
+from replication.peers.messages import Message, parse
 from replication.peers.peers import Peers
 from replication.runtime.promise import Promise, resolved
 
@@ -21,6 +22,24 @@ _ADDRESS = re.compile(r"([0-9]{1,9})\..+")
 
 Deliver = Callable[[bytes], bool]
 """Passes a reply to its client, and returns False if the client cannot take it."""
+
+
+class SendReply(Message):
+    """The payload is the reply. The response is ReplyTaken."""
+
+    namespace: str
+    address: str
+
+
+class ReplyTaken(Message):
+    IGNORES_EXTRA = True
+    count: int
+    """1 if the client took the reply, otherwise 0."""
+
+
+def _count_taken(response: ReceivedResponse) -> int:
+    head, _ = response
+    return int(ReplyTaken.from_head(head).count)
 
 
 class DirectReplies:
@@ -52,14 +71,15 @@ class DirectReplies:
             return resolved(self._deliver(namespace, address, reply))
         if not self._peers.is_up(node):
             return resolved(0)
-        pending = self._peers.call(node, CHANNEL, [namespace, address], [reply], SEND_TIMEOUT_MS)
-        return pending.map(lambda response: int(response[0][0]))
+        head = SendReply(namespace, address).to_head()
+        return self._peers.call(node, CHANNEL, head, [reply], SEND_TIMEOUT_MS).map(_count_taken)
 
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
-        match head:
-            case [str(namespace), str(address)]:
-                return resolved(([self._deliver(namespace, address, bytes(payload))], ()))
-        raise BadRequest(f"unknown request {head!r:.60} on channel {CHANNEL}; nothing was done")
+        request = parse(head, SendReply)
+        if request is None:
+            raise BadRequest(f"unknown request {head!r:.60} on channel {CHANNEL}; nothing was done")
+        count = self._deliver(request.namespace, request.address, bytes(payload))
+        return resolved(ReplyTaken(count).to_response())
 
     def _deliver(self, namespace: str, address: str, reply: bytes) -> int:
         deliver = self._receivers.get((namespace, address))

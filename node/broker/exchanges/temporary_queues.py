@@ -10,7 +10,7 @@ the catalogue, so a reply to a deleted queue does not wait for the node that had
 from __future__ import annotations
 
 import re
-from collections import OrderedDict
+from collections import OrderedDict, defaultdict
 from collections.abc import Awaitable, Callable
 from itertools import takewhile
 from typing import Any
@@ -25,6 +25,7 @@ from node.partition.consuming.orphaned_leases import SILENT_MS
 from plait.wire.errors import OutcomeUnknown, Unavailable
 from plait.wire.headers.delivery import ONCE, TTL
 from replication.peers.channels import Response
+from replication.peers.messages import Message, acknowledged
 from replication.runtime.environment import NS_PER_MS
 from replication.runtime.promise import Promise, resolved
 
@@ -39,6 +40,44 @@ _PLAIN = QueueSettings()
 
 Receive = Callable[[bytes | None, bytes | None, bytes], bool]
 """Delivers a value, key and encoded headers at once, or returns False."""
+
+
+class AnnounceSettled(Message):
+    """The payload is a MessagePack list of the sender's newly settled names."""
+
+
+class CreateDeferred(Message):
+    """Asks a queue's node to add the queue to the catalogue now."""
+
+    queue: str
+
+
+class DeliverDirectly(Message):
+    """The payload is a MessagePack list of (value, key, headers). The response is DeliveredDirectly."""
+
+    queue: str
+    number: int
+    """Identifies the request, so that a retry delivers nothing twice."""
+    oldest_unanswered: int
+    """The sender will not retry a request with a lower number."""
+
+
+class DeliveredDirectly(Message):
+    count: int
+    """How many messages the consumer took, from the first on."""
+
+
+_REQUESTS: tuple[type[Message], ...] = (AnnounceSettled, CreateDeferred, DeliverDirectly)
+_REQUEST_BY_LENGTH = {len(kind.__struct_fields__): kind for kind in _REQUESTS}
+"""These requests were released without tags, so only their lengths tell them apart."""
+
+
+class _Answers(Struct):
+    """The results of one peer's DeliverDirectly requests that it may still retry."""
+
+    oldest_unanswered: int = 0
+    counts: dict[int, int] = {}
+    """The number of delivered messages, by request number."""
 
 
 def node_of_queue(key: str) -> int:
@@ -61,8 +100,7 @@ class TemporaryQueues(BrokerService):
         self._has_timer = False
         self._unannounced: list[str] = []  # this node's settled names
         self._settled: OrderedDict[str, None] = OrderedDict()  # other nodes' names, oldest first
-        self._answers: dict[int, tuple[int, dict[int, int]]] = {}
-        """By node: the number of its oldest unanswered call, and the results since."""
+        self._answers: defaultdict[int, _Answers] = defaultdict(_Answers)  # by node
         self._changed_ns = {0: self._clock.monotonic_ns()}  # when a node went up or down; 0 for the start
         self._peers.on_node.append(lambda node, _: self._changed_ns.update({node: self._clock.monotonic_ns()}))
         self._peers.serve(CHANNEL, self._serve)
@@ -113,7 +151,7 @@ class TemporaryQueues(BrokerService):
             payload = msgpack.encode(keys)
             for node in self._peers.nodes_up():
                 if node != self._metadata.node_id:
-                    self._peers.call(node, CHANNEL, [], [payload])
+                    self._peers.call(node, CHANNEL, AnnounceSettled().to_head(), [payload])
 
     def _create(self, key: str) -> Promise[None]:
         if (deferred := self._deferred.get(key)) is None:
@@ -127,7 +165,7 @@ class TemporaryQueues(BrokerService):
             await self._create(key).wait()
         elif node and self._catalogue.topic(key) is None and self.may_be_deferred(key) and not self.is_lost(node):
             try:
-                await self._peers.call(node, CHANNEL, [key]).wait()
+                await self._peers.call(node, CHANNEL, CreateDeferred(key).to_head()).wait()
             except OutcomeUnknown:
                 raise Unavailable(f"node {node}, which has {key}, did not answer; try again") from None
 
@@ -150,19 +188,31 @@ class TemporaryQueues(BrokerService):
         return True
 
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
-        if not head:
-            for key in msgpack.decode(payload, type=list[str]):
-                self.note_settled(key)
-            return resolved(([], ()))
-        if len(head) == 1:
-            return self._create(head[0]).map(lambda _: ([], ()))
-        (queue, number, oldest), (floor, answers) = head, self._answers.get(node, (0, {}))
-        self._answers[node] = (floor := max(floor, oldest)), answers
-        for answered in list(takewhile(floor.__gt__, answers)):
-            del answers[answered]
-        if number >= floor and number not in answers:
-            answers[number] = len([*takewhile(lambda each: self.deliver(queue, *each), msgpack.decode(payload))])
-        return resolved(([answers.get(number, 0)], ()))
+        request = _REQUEST_BY_LENGTH[len(head)].from_head(head)
+        match request:
+            case DeliverDirectly():
+                return resolved(DeliveredDirectly(self._deliver_once(node, request, payload)).to_response())
+            case CreateDeferred(queue):
+                return self._create(queue).map(lambda _: ([], ()))
+            case AnnounceSettled():
+                for key in msgpack.decode(payload, type=list[str]):
+                    self.note_settled(key)
+        return acknowledged()
+
+    def _deliver_once(self, node: int, request: DeliverDirectly, payload: memoryview) -> int:
+        """Deliver messages until the consumer refuses one, and return their count. A retry gets the same count."""
+        answers = self._answers[node]
+        answers.oldest_unanswered = max(answers.oldest_unanswered, request.oldest_unanswered)
+        for number in list(takewhile(lambda number: number < answers.oldest_unanswered, answers.counts)):
+            del answers.counts[number]
+        if request.number >= answers.oldest_unanswered and request.number not in answers.counts:
+            count = 0
+            for value, key, headers in msgpack.decode(payload):
+                if not self.deliver(request.queue, value, key, headers):
+                    break
+                count += 1
+            answers.counts[request.number] = count
+        return answers.counts.get(request.number, 0)
 
 
 def _holds_back(settings: Settings) -> bool:

@@ -8,7 +8,13 @@ from itertools import islice
 
 from msgspec import msgpack
 
-from node.broker.exchanges.temporary_queues import CHANNEL, TemporaryQueues, node_of_queue
+from node.broker.exchanges.temporary_queues import (
+    CHANNEL,
+    DeliverDirectly,
+    DeliveredDirectly,
+    TemporaryQueues,
+    node_of_queue,
+)
 from node.broker.service import BrokerContext, BrokerService
 from node.routing.accumulator import (
     WAITING_BYTES_MAX,
@@ -82,8 +88,9 @@ class TemporarySender(BrokerService):
         unanswered[number] = None
         while not self._queues.is_lost(node):
             with suppress(PlaitError):
-                call = self._peers.call(node, CHANNEL, [queue, number, next(iter(unanswered))], [payload])
-                (taken,), _ = await call.wait()
+                request = DeliverDirectly(queue, number, oldest_unanswered=next(iter(unanswered)))
+                head, _ = await self._peers.call(node, CHANNEL, request.to_head(), [payload]).wait()
+                taken = DeliveredDirectly.from_head(head).count
                 break
             await self._clock.sleep_ms(RETRY_MS)
         del unanswered[number]

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Awaitable, Iterable, Mapping
 from contextlib import suppress
-from typing import Any, Protocol, TypeVar
+from typing import Any, Literal, NamedTuple, Protocol, TypeVar
 
 import trio
 from msgspec import msgpack
@@ -34,6 +34,7 @@ from node.broker.results import Stuck
 from node.broker.service import BrokerContext, BrokerService, spawned
 from plait.wire.errors import BadRequest, NotFound, PlaitError, Unavailable
 from replication.peers.channels import Response
+from replication.peers.messages import Message
 from replication.runtime.pacing import paced
 from replication.runtime.promise import Promise, resolved
 
@@ -51,6 +52,30 @@ A peer gets as much time in addition to PEER_TIMEOUT_MS to report its partitions
 """
 FALLBACK_MS = 90_000
 """How long an expired overview can stand in for one that is late. It covers a scrape interval of a minute."""
+
+
+Query = Literal["groups", "readers", "partitions", "connections", "declarations", "audit", "details", "close"]
+
+
+class AskOverview(Message):
+    """The query's argument and its result are MessagePack payloads. Four queries take an argument:
+
+    - "readers": a topic id
+    - "partitions": the `Offsets` whose ages the node should report
+    - "details": the name of a protocol
+    - "close": a `CloseConnection`
+    """
+
+    IGNORES_EXTRA = True
+    query: Query
+
+
+class CloseConnection(NamedTuple):
+    node: int
+    protocol: str
+    number: int
+    connected_ms: int
+    reason: str
 
 
 class Gateway(Protocol):
@@ -136,7 +161,7 @@ class ClusterOverview(BrokerService):
     @spawned("close connection")
     async def close_connection(self, found: ConnectionInfo, reason: str) -> None:
         """Begin to close a connection if it is still open. Rejects with Unavailable."""
-        argument = found.node, found.protocol, found.id, found.connected_ms, reason
+        argument = CloseConnection(found.node, found.protocol, found.id, found.connected_ms, reason)
         if found.node not in await self._ask({found.node} - {self._node_id}, "close", argument, bool):
             raise Unavailable(f"node {found.node}, which has the connection, did not respond; try again")
 
@@ -265,16 +290,20 @@ class ClusterOverview(BrokerService):
                     found[node][group] = wanted
         return found
 
-    async def _ask(self, peers: Iterable[int], request: str, argument: Any, result: type[T]) -> dict[int, T]:
+    async def _ask(self, peers: Iterable[int], request: Query, argument: Any, result: type[T]) -> dict[int, T]:
         """Return the response of this node and of each of `peers` that gives one."""
         return await self._ask_each(dict.fromkeys((self._node_id, *peers), argument), request, result)
 
     async def _ask_each(
-        self, arguments: Mapping[int, Any], request: str, result: type[T], extra_ms: int = 0
+        self, arguments: Mapping[int, Any], request: Query, result: type[T], extra_ms: int = 0
     ) -> dict[int, T]:
         calls = {
             node: self._peers.call(
-                node, CHANNEL, [request], [msgpack.encode(argument)], PEER_TIMEOUT_MS + extra_ms
+                node,
+                CHANNEL,
+                AskOverview(request).to_head(),
+                [msgpack.encode(argument)],
+                PEER_TIMEOUT_MS + extra_ms,
             )
             for node, argument in arguments.items()
             if node != self._node_id
@@ -287,7 +316,7 @@ class ClusterOverview(BrokerService):
                 continue
         return responses
 
-    def _handle(self, request: str, argument: Any) -> Awaitable[Any]:
+    def _handle(self, request: Query, argument: Any) -> Awaitable[Any]:
         match request:
             case "groups":
                 return self._local.groups()
@@ -304,7 +333,7 @@ class ClusterOverview(BrokerService):
             case "details":
                 return self._local_details(argument)
             case "close":
-                return self._close(*argument)
+                return self._close(CloseConnection(*argument))
         raise BadRequest(f"unknown request {request!r:.60} on channel {CHANNEL}")
 
     async def _local_connections(self) -> list[ConnectionInfo]:
@@ -318,18 +347,19 @@ class ClusterOverview(BrokerService):
         listed = paced(self.clock, gateway.list_connections(self._node_id))
         return [ConnectionDetails(each, gateway.details_of(each.id)) async for each in listed]
 
-    async def _close(self, node: int, protocol: str, number: int, connected_ms: int, reason: str) -> bool:
-        if node == self._node_id and protocol in self.gateways:
-            self.gateways[protocol].close_connection(number, connected_ms, reason)
+    async def _close(self, request: CloseConnection) -> bool:
+        if request.node == self._node_id and request.protocol in self.gateways:
+            self.gateways[request.protocol].close_connection(request.number, request.connected_ms, request.reason)
         return True
 
     @spawned("overview report")
     async def _serve(self, node: int, head: list[Any], payload: memoryview) -> Response:
-        result = await self._handle(head[0], msgpack.decode(payload))
-        if head[0] == "partitions" and self._catalogue.features < LEVEL_8:
+        query = AskOverview.from_head(head).query
+        result = await self._handle(query, msgpack.decode(payload))
+        if query == "partitions" and self._catalogue.features < LEVEL_8:
             known = LEVEL_6_FIELDS if self._catalogue.features < LEVEL_7 else LEVEL_7_FIELDS
             result = {group: report[:known] for group, report in result.items()}
-        if head[0] == "groups" and self._catalogue.features < LEVEL_7:
+        if query == "groups" and self._catalogue.features < LEVEL_7:
             result = {group: [each[:LEVEL_6_GROUP_FIELDS] for each in found] for group, found in result.items()}
         return [], [msgpack.encode(result)]
 

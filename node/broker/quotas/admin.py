@@ -17,12 +17,26 @@ from node.metadata.visibility import CatalogueVisibility
 from plait.wire.errors import BadRequest, PlaitError
 from plait.wire.quotas import CONNECTIONS, QUEUES, QUOTAS, STORED_BYTES, USER
 from replication.peers.channels import Response
+from replication.peers.messages import Message, parse
 from replication.runtime.pacing import paced
 from replication.runtime.promise import Promise, resolved
 
 CHANNEL = "quotas"
-"""Peer channel whose requests are ["use"] and ["reached", key]. It is used only while quotas are set."""
+"""Peer channel. It is used only while quotas are set."""
 PEER_TIMEOUT_MS = 500
+
+
+class AskUse(Message):
+    """The response's payload is a MessagePack list of (holder's kind, holder's name, quota, use on that node)."""
+
+    TAG = "use"
+
+
+class AskReached(Message):
+    """The response's payload is a MessagePack list of the quotas that the queue or topic `key` has reached."""
+
+    TAG = "reached"
+    key: str
 
 
 class QuotaInfo(Struct, frozen=True, omit_defaults=True):
@@ -61,7 +75,7 @@ class QuotaAdmin(BrokerService):
             return []
         await self._usage.measure()
         used: defaultdict[Holder, Counter[str]] = defaultdict(Counter)
-        for kind, name, quota, value in await self._ask_all(["use"]):
+        for kind, name, quota, value in await self._ask_all(AskUse()):
             used[Holder(kind, name)] |= Counter({quota: value})
         async for topic in paced(self._clock, list(self._catalogue.topics())):
             for holder in () if topic.internal else table.holders_of(topic.name):
@@ -88,10 +102,11 @@ class QuotaAdmin(BrokerService):
             for holder in self._table.holders_of(key)
             if holder in full
         ]
-        return [f"quota {cause}" for cause in [*await self._ask_all(["reached", key]), *causes]]
+        return [f"quota {cause}" for cause in [*await self._ask_all(AskReached(key)), *causes]]
 
-    async def _ask_all(self, head: list[Any]) -> list[Any]:
+    async def _ask_all(self, request: AskUse | AskReached) -> list[Any]:
         """Join the lists of this node and of the others that respond."""
+        head = request.to_head()
         others = [node for node in self._peers.nodes_up() if node != self._metadata.node_id]
         calls = [self._peers.call(node, CHANNEL, head, timeout_ms=PEER_TIMEOUT_MS) for node in others]
         found = self._local(head)
@@ -102,10 +117,10 @@ class QuotaAdmin(BrokerService):
 
     def _local(self, head: list[Any]) -> list[Any]:
         usage, now_ns = self._usage, self._clock.monotonic_ns()
-        match head:
-            case ["reached", str(key)]:
+        match parse(head, AskUse, AskReached):
+            case AskReached(key):
                 return usage.reached(key)
-            case ["use"]:
+            case AskUse():
                 rates = [
                     (*holder, quota, rate.bytes_per_s(now_ns)) for (holder, quota), rate in usage.rates.items()
                 ]

@@ -15,14 +15,19 @@ from zlib import crc32
 
 from plait.wire.errors import PlaitError
 from replication.peers.channels import Response
+from replication.peers.messages import Message, acknowledged
 from replication.peers.peers import Peers
-from replication.runtime.promise import Promise, all_of, resolved, spawn
+from replication.runtime.promise import Promise, all_of, spawn
 
 CHANNEL = "pubsub-interest"
-"""Peer channel on which [] makes a node forget the sender's interest. Needs feature level 9."""
+"""Peer channel. Needs feature level 9."""
 BITS = 16_384
 TIMEOUT_MS = 10_000
 RETRY_MS = 100
+
+
+class ForgetInterest(Message):
+    """Makes a node forget its copy of the sender's interest."""
 
 
 def bit_of(namespace: str, channel: bytes | None) -> int:
@@ -91,13 +96,13 @@ class Interest:
         connection = link.bulk_connections
         while link.can_call() and link.bulk_connections == connection:
             with suppress(PlaitError):
-                await self._peers.call(node, CHANNEL, [], timeout_ms=TIMEOUT_MS).wait()
+                await self._peers.call(node, CHANNEL, ForgetInterest().to_head(), timeout_ms=TIMEOUT_MS).wait()
                 return
             await self._peers.environment.clock.sleep_ms(RETRY_MS)
 
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
         self._known.pop(node, None)
-        return resolved(([], ()))
+        return acknowledged()
 
 
 def _is_set(bitmap: bytes, bit: int) -> bool:

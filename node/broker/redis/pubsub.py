@@ -21,6 +21,7 @@ from node.broker.redis.interest import Interest, bit_of
 from node.broker.service import BrokerContext, BrokerService
 from plait.wire.errors import BadRequest, LimitReached, OutcomeUnknown, PlaitError, Unavailable, cause_of
 from replication.peers.channels import ReceivedResponse, Response
+from replication.peers.messages import Message, parse
 from replication.runtime.promise import Promise, resolved
 
 CHANNEL = "pubsub"
@@ -44,6 +45,32 @@ class SubscriptionKind(IntEnum):
 
 Deliver = Callable[[SubscriptionKind, bytes, bytes, bytes], bool]
 """Takes the subscription's kind and name, the channel and the message. Returns whether the client took it."""
+
+
+class PublishToChannel(Message):
+    """The payload is the message. The response is Deliveries."""
+
+    TAG = "publish"
+    namespace: str
+    kind: int
+    """A `SubscriptionKind` other than PATTERN."""
+    channel: bytes
+
+
+class Deliveries(Message):
+    """A node that has no subscriber for the channel adds its interest bitmap as the payload."""
+
+    IGNORES_EXTRA = True
+    count: int
+
+
+class CountSubscribers(Message):
+    """The MessagePack payload has the names, or None for all. That of the response has a count by name."""
+
+    TAG = "count"
+    namespace: str
+    kind: int
+    """A `SubscriptionKind`."""
 
 
 class PubSub(BrokerService):
@@ -87,13 +114,13 @@ class PubSub(BrokerService):
         """Resolve with the number of confirmed deliveries. To keep order, await it above ORDERED_BYTES_MAX."""
         check_name(channel)
         nodes = self.interest.peers_for(bit_of(namespace, channel), bit_of(namespace, None))
-        calls = self._call_peers(nodes, ["publish", namespace, int(kind), channel], message)
+        calls = self._call_peers(nodes, PublishToChannel(namespace, int(kind), channel), message)
         for node, call in zip(nodes, calls, strict=True):
             call.then(partial(self._on_published, node))
         local = self._deliver(namespace, kind, channel, message)
 
         async def total() -> int:
-            return local + sum(int(head[0]) for head, _ in await _responses(calls))
+            return local + sum(int(Deliveries.from_head(head).count) for head, _ in await _responses(calls))
 
         return self._spawn("pubsub publish", total()) if calls else resolved(local)
 
@@ -101,7 +128,9 @@ class PubSub(BrokerService):
         self, namespace: str, kind: SubscriptionKind, names: Sequence[bytes] | None
     ) -> Promise[Counter[bytes]]:
         """Count the subscribers of `names`, or of all names, on all nodes. Names without any are left out."""
-        calls = self._call_peers(self._peers.nodes_up(), ["count", namespace, int(kind)], msgpack.encode(names))
+        calls = self._call_peers(
+            self._peers.nodes_up(), CountSubscribers(namespace, int(kind)), msgpack.encode(names)
+        )
         counts = Counter(self._count(namespace, kind, names))
 
         async def total() -> Counter[bytes]:
@@ -111,22 +140,23 @@ class PubSub(BrokerService):
 
         return self._spawn("pubsub count", total())
 
-    def _call_peers(self, nodes: list[int], head: list[Any], payload: bytes) -> list[Promise[ReceivedResponse]]:
+    def _call_peers(self, nodes: list[int], request: Message, payload: bytes) -> list[Promise[ReceivedResponse]]:
         check_features(LEVEL_6, self._catalogue.features)
-        return [self._peers.call(node, CHANNEL, head, [payload], PEER_TIMEOUT_MS) for node in nodes]
+        return [self._peers.call(node, CHANNEL, request.to_head(), [payload], PEER_TIMEOUT_MS) for node in nodes]
 
     def _on_published(self, node: int, response: Promise[ReceivedResponse]) -> None:
         if response.error is None and (bitmap := response.result()[1]):
             self.interest.remember(node, bytes(bitmap))
 
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
-        match head:
-            case ["publish", str(namespace), 0 | 2 as kind, bytes(channel)]:
+        match parse(head, PublishToChannel, CountSubscribers):
+            case PublishToChannel(namespace, SubscriptionKind.CHANNEL | SubscriptionKind.SHARD as kind, channel):
                 is_wanted = self.interest.has_any(bit_of(namespace, channel), bit_of(namespace, None))
                 if not is_wanted and self._catalogue.features >= LEVEL_9:
-                    return resolved(([0], [self.interest.bitmap_for(node)]))
-                return resolved(([self._deliver(namespace, SubscriptionKind(kind), channel, bytes(payload))], ()))
-            case ["count", str(namespace), 0 | 1 | 2 as kind]:
+                    return resolved(Deliveries(0).to_response(self.interest.bitmap_for(node)))
+                count = self._deliver(namespace, SubscriptionKind(kind), channel, bytes(payload))
+                return resolved(Deliveries(count).to_response())
+            case CountSubscribers(namespace, kind) if kind in list(SubscriptionKind):
                 counts = self._count(namespace, SubscriptionKind(kind), msgpack.decode(payload))
                 return resolved(([], [msgpack.encode(counts)]))
         raise BadRequest(f"unknown request {head!r:.60} on channel {CHANNEL}; nothing was done")

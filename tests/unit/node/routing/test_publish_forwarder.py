@@ -25,9 +25,10 @@ from node.records import validation
 from node.records.decompress import INLINE_BYTES_MAX
 from node.records.validation import BatchValidator
 from node.replicas import Replicas
+from node.routing.messages import ForwardPublish
 from node.routing.partitioner import Partitioner
 from node.routing.publish_forwarder import PublishForwarder
-from node.routing.rpc_server import PUBLISH, RpcServer
+from node.routing.rpc_server import RpcServer
 from node.state.forward_dedup import incarnation_of
 from plait.wire.batch import BatchBuilder, BatchLimits, read_header
 from plait.wire.errors import BadRequest, NotLeader
@@ -145,7 +146,7 @@ async def test_forwarded_publishes_stay_ordered_across_a_term_change(nursery: tr
     server, term = RpcServer(peers, node.replicas, lambda group: False), node.queue.group.term
 
     def ask(place: int, value: bytes) -> Promise[Response]:
-        head = [PUBLISH, 1, term, incarnation_of(2, 1), 1 + place, 1, place, "client", 1_000]
+        head = [ForwardPublish.TAG, 1, term, incarnation_of(2, 1), 1 + place, 1, place, "client", 1_000]
         return server._serve(2, head, memoryview(batch_of(value)))
 
     large = ask(0, LARGE)

@@ -11,6 +11,7 @@ from node.dispatch.consumer import Consumer
 from node.partition.mailbox import Attach
 from node.replicas import Replicas
 from node.routing import remote_consumers
+from node.routing.messages import AttachConsumer
 from node.routing.remote_consumers import Session
 from plait.wire.errors import Unavailable
 from replication.peers.peers import Peers
@@ -53,7 +54,7 @@ def session(partition: Partition) -> Session:
 
 
 def attach(to: Session, number: int) -> Any:
-    return to.attach([1, f"2.1.{number}", "", 10, 30_000, False, -1, -1])
+    return to.attach(AttachConsumer(1, 1, f"2.1.{number}", "", 10, 30_000, False, -1, -1))
 
 
 def test_consumer_is_removed_if_its_node_disconnects_during_attach() -> None:

@@ -1,0 +1,180 @@
+"""The messages with which a node forwards publishes to a partition's leader, and consumes from it.
+
+Publishes and deliveries are encoded with `astuple` and decoded with the constructor. Both run in C, whereas
+`to_head` and `from_head` would add Python calls to every message.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from msgspec import field
+
+from replication.peers.messages import Message
+
+# The channel "partition", served by rpc_server.py. Its other tags are the numbers of the RPCs in node/rpc/.
+
+
+class ForwardPublish(Message):
+    """The payload is a record batch. The response is PublishStored.
+
+    Trailing fields that have their default are not sent, because older nodes do not know them.
+    """
+
+    TAG = 0
+    IGNORES_EXTRA = True
+    group: int
+    term: int
+    """The leader refuses the publish in any other Raft term."""
+    incarnation: int
+    """Identifies the sending node and its current start."""
+    number: int
+    """Stays the same in a retry, so that the leader can deduplicate the publish."""
+    stream: int
+    """Identifies a series of publishes that the leader must store in the order of their `sequence`."""
+    sequence: int
+    client: str
+    wait_ms: int
+    """How long backpressure may hold the publish back."""
+    after: int = 0
+    """The `number` of a publish that the leader must have accepted first, or 0."""
+    kind: int = 0
+    """A `BatchKind`."""
+    producers: bytes = b""
+    """See `Publish.producers`."""
+
+
+PUBLISH_HEAD_LENGTH_MAX = 1 + len(ForwardPublish.__struct_fields__)  # with the tag
+PUBLISH_HEAD_LENGTH_MIN = PUBLISH_HEAD_LENGTH_MAX - len(ForwardPublish.__struct_defaults__)
+
+
+class PublishStored(Message):
+    """The leading fields of `Published`, into which the receiver decodes it directly."""
+
+    partition: int
+    base_offset: int
+    timestamp_ms: int
+    throttle_ms: int
+    duplicate: bool
+
+
+class ClientDisconnected(Message):
+    """Tells the leader to drop the waiting publishes of one of the sender's clients."""
+
+    TAG = 100
+    group: int
+    client: str
+
+
+class EndStream(Message):
+    """Tells the leader to reject the publishes that it has buffered behind a failed one."""
+
+    TAG = 101
+    group: int
+    incarnation: int
+    next_stream: int
+
+
+# The channel "consumers", from a consumer's node to the leader, served by remote_consumers.py.
+
+
+class OpenSession(Message):
+    """Opens the session for all consumers of the sender. It is answered, with an error, when the session ends."""
+
+    TAG = 1
+    session: int
+
+
+class AttachConsumer(Message):
+    """Adds a consumer to a session. The response is ConsumerAttached."""
+
+    TAG = 2
+    IGNORES_EXTRA = True
+    session: int
+    group: int
+    consumer_id: str
+    """Ends with a dot and the number by which the other messages name the consumer."""
+    subscription: str
+    prefetch: int
+    lease_ms: int
+    paused: bool
+    delivered_lease_id: int
+    delivered_offset: int
+    """With `delivered_lease_id`, the last record that the consumer has received."""
+    options: list[Any] = field(default_factory=list)
+    """The fields of `DispatchOptions`, or empty for the default options."""
+
+    def to_head(self) -> list[Any]:
+        head = super().to_head()
+        if not self.options:  # older nodes do not know the field
+            head.pop()
+        return head
+
+
+class ConsumerAttached(Message):
+    IGNORES_EXTRA = True
+    since_ms: int | None = None
+    """When the consumer first attached. Older nodes do not send it."""
+
+
+class PauseConsumer(Message):
+    TAG = 3
+    session: int
+    consumer: int
+    paused: bool
+
+
+class ThrottleConsumer(Message):
+    TAG = 4
+    session: int
+    consumer: int
+    throttled: bool
+
+
+class SetPrefetch(Message):
+    TAG = 5
+    session: int
+    consumer: int
+    prefetch: int
+
+
+# The channel "deliveries", from the leader to a consumer's node, served by consumer_proxy.py.
+
+
+class DeliveryFrame(Message):
+    """The payload is the records of all DeliveredRun rows, in order."""
+
+    session: int
+    sequence: int
+    rows: list[Any]
+    """Heads of DeliveredRun, LeaseTimedOut and ConsumerDetached. Only their lengths tell them apart."""
+
+
+class DeliveredRun(Message):
+    """Consecutive records under one lease. `LeasedRun` and `RecordRun` describe the fields."""
+
+    consumer: int
+    lease_id: int
+    deliveries: int
+    base_offset: int
+    base_timestamp_ms: int
+    append_time: bool
+    first_delta: int
+    count: int
+    size_bytes: int
+    isolation_ms: int = 0
+    """Not sent if it is 0, which it always is below feature level 6."""
+
+
+class LeaseTimedOut(Message):
+    consumer: int
+
+
+class ConsumerDetached(Message):
+    consumer: int
+    error_code: str
+    error_message: str
+
+
+TIMED_OUT_ROW_LENGTH = len(LeaseTimedOut.__struct_fields__)
+DETACHED_ROW_LENGTH = len(ConsumerDetached.__struct_fields__)
