@@ -1,6 +1,6 @@
 """Collect single messages into record batches, with one accumulator per partition for all of a node's clients.
 
-An accumulator sends a batch at the end of the turn, and further ones while that commits (pipelining.py). Each
+An accumulator sends a batch after this event loop turn, and more while that commits (pipelining.py). Each
 names the batch before it, and the leader refuses it unless it has accepted that one. After a refusal, batches
 go one at a time, so that the refused one can be split and resent without reordering. The forwarder handles leader
 changes.
@@ -71,8 +71,12 @@ class WaitingMessage(Promise[int]):
     ) -> None:
         """`size_bytes` is the size of the key, body and encoded headers, which must be valid."""
         Promise.__init__(self)
-        self.client, self.body, self.key, self.headers = client, body, key, headers
-        self.size_bytes, self.flow = size_bytes, flow
+        self.client = client
+        self.body = body
+        self.key = key
+        self.headers = headers
+        self.size_bytes = size_bytes
+        self.flow = flow
 
     def copy(self) -> WaitingMessage:
         return WaitingMessage(self.client, self.body, self.key, self.headers, self.size_bytes, self.flow)
@@ -102,9 +106,11 @@ class Accumulator(Actor):
     def __init__(self, owner: Accumulators, topic: Topic, partition: int) -> None:
         super().__init__(owner.forwarder.host, f"accumulator/{topic.name}/{partition}")
         self.topic = topic
-        self._version = -1  # of the catalogue when the limits were computed
-        self._records_max = self._bytes_max = 0
-        self._blocks = self._dead_letters_rejected = False
+        self._version = -1  # the metadata version from which the limits were computed
+        self._records_max = 0
+        self._bytes_max = 0
+        self._blocks = False  # whether a full queue makes publishes wait
+        self._dead_letters_rejected = False  # whether a full queue dead-letters the publishes that it refuses
         self._owner = owner
         self._group = topic.groups[partition]
         self._partition_name = f"{topic.name}/{partition}"
@@ -115,16 +121,18 @@ class Accumulator(Actor):
         self._parts: list[list[WaitingMessage]] = []  # the parts of a refused batch; the last is sent next
         self._rejection: PlaitError | None = None  # set while the next part is sent only to be dead-lettered
         self._sent: list[_Sent] = []
-        self._may_pipeline = False  # under the partition's limits
-        self._has_failed = False  # until a batch that was sent alone is stored
+        self._may_pipeline = False  # whether the partition's limits allow several batches in flight
+        self._has_failed = False  # set by a failure, until a batch that was sent alone is stored
         self._retry_ns = 0
         self._busy = False  # whether messages wait, and `handle` is therefore going to run
         self._sent_ns = 0  # when the last batch was sent; stands in for the arrival time of later messages
 
     def put(self, message: WaitingMessage) -> None:
-        client, flow = message.client, message.flow
+        client = message.client
+        flow = message.flow
         if not self._busy:
-            self._busy, self._sent_ns = True, self.host.clock.monotonic_ns()
+            self._busy = True
+            self._sent_ns = self.host.clock.monotonic_ns()
             self.post(None, always=True)
         message.arrived_ns = self._sent_ns
         waiting = self._waiting.get(client)
@@ -135,7 +143,8 @@ class Accumulator(Actor):
                 message.reject(too_many_waiting_error(self._partition_name))
                 return
         if waiting is None:
-            waiting = self._waiting[client] = deque()
+            waiting = deque()
+            self._waiting[client] = waiting
         waiting.append(message)
         self._waiting_count += 1
         self._waiting_bytes += message.size_bytes
@@ -178,7 +187,7 @@ class Accumulator(Actor):
     def _next_in_pipeline_ns(self) -> int | None:
         if self._has_failed or not self._may_pipeline:
             return None
-        size_bytes = sum([each.pending.size_bytes for each in self._sent])
+        size_bytes = sum([sent.pending.size_bytes for sent in self._sent])
         pipelining = self._owner.forwarder.pipelining
         return pipelining.next_batch_ns(len(self._sent), size_bytes, self._sent[-1].pending.arrived_ns)
 
@@ -198,14 +207,14 @@ class Accumulator(Actor):
         pending.promise.then(partial(self._on_result, sent))
 
     def _update_limits(self) -> None:
-        """Keep batches within the native limits, since admission would let a larger batch overshoot them."""
+        """Derive the batch limits from the queue's backlog and rate limits, which a larger batch would exceed."""
         catalogue = self._owner.catalogue
         self._version = catalogue.version
         self.topic = catalogue.topic_by_id(self.topic.topic_id) or self.topic
         length = length_limit_of(self.topic.settings, catalogue.features)
         limits = admission_limits(limits_of(self.topic.settings, catalogue.settings), length)
-        self._records_max = _least(BATCH_RECORDS, limits.backlog_records, limits.records_per_s)
-        self._bytes_max = _least(self._owner.batch_bytes, limits.backlog_bytes, limits.bytes_per_s)
+        self._records_max = _batch_limit(BATCH_RECORDS, limits.backlog_records, limits.records_per_s)
+        self._bytes_max = _batch_limit(self._owner.batch_bytes, limits.backlog_bytes, limits.bytes_per_s)
         self._blocks = limits.overflow == "block"
         # Batches that queue at the leader would keep this node's clients from taking turns.
         self._may_pipeline = not (self._blocks or limits.records_per_s or limits.bytes_per_s)
@@ -213,13 +222,18 @@ class Accumulator(Actor):
 
     def _take(self) -> list[WaitingMessage]:
         """Take the next batch. If not everything fits, take one message from each client in turn."""
-        records_max, bytes_max = self._records_max, self._bytes_max
-        waiting, count = self._waiting, self._waiting_count
+        records_max = self._records_max
+        bytes_max = self._bytes_max
+        waiting = self._waiting
+        count = self._waiting_count
         if count <= records_max and self._waiting_bytes + count * RECORD_OVERHEAD_BYTES <= bytes_max:
             messages = [message for queue in waiting.values() for message in queue]
-            self._waiting, self._waiting_count, self._waiting_bytes = {}, 0, 0
+            self._waiting = {}
+            self._waiting_count = 0
+            self._waiting_bytes = 0
             return messages
-        messages, size_bytes = [], 0
+        messages = []
+        size_bytes = 0
         while waiting and len(messages) < records_max:
             client = next(iter(waiting))
             size_bytes += waiting[client][0].size_bytes + RECORD_OVERHEAD_BYTES
@@ -241,8 +255,12 @@ class Accumulator(Actor):
     def _on_result(self, sent: _Sent, result: Promise[Published]) -> None:
         error = result.error
         sent.pending.on_stall = None  # or the batch would be freed only by the garbage collector
-        if sent.shared is not None and not (error is None and sent.shared.on_stored(self)):
-            sent.messages = sent.shared.copies_for(self)
+        if sent.shared is not None:
+            is_counted = False  # whether the fanout answers the messages itself
+            if error is None:
+                is_counted = sent.shared.on_stored(self)
+            if not is_counted:
+                sent.messages = sent.shared.copies_for(self)
         if error is None and self._rejection is None:
             self._sent.remove(sent)
             if not (self._sent or self._parts):
@@ -261,7 +279,11 @@ class Accumulator(Actor):
             self._busy = False
 
     def _end_unless_refused(self, sent: _Sent, error: Exception | None) -> None:
-        """Answer the messages of a batch that is not in the queue, or may not be, and that is not sent again."""
+        """Answer the messages of a failed batch that must not be sent again.
+
+        That is so if its outcome is unknown, its queue was deleted, or it was stored as dead letters. A batch that
+        the leader has definitely refused is left to `_take_back_refused`.
+        """
         if isinstance(error, PlaitError) and not (error.unknown or isinstance(error, NotFound)):
             return
         self._sent.remove(sent)
@@ -276,7 +298,10 @@ class Accumulator(Actor):
 
     def _take_back_refused(self) -> None:
         """Return refused batches to the line, newest first. Only the oldest one's error says what to do."""
-        while self._sent and (error := self._sent[-1].pending.promise.error) is not None:
+        while self._sent:
+            error = self._sent[-1].pending.promise.error
+            if error is None:  # still in flight
+                return
             sent = self._sent.pop()
             unanswered = [message for message in sent.messages if not message.done]
             self._busy = True  # a client that is answered below may publish again at once
@@ -286,14 +311,19 @@ class Accumulator(Actor):
             was_rejected = self._rejection is not None
             self._rejection = None
             if unanswered:
-                delay_ns = self._on_refused(unanswered, not sent.pending.wait_ms, error, was_rejected=was_rejected)
+                probed = sent.pending.wait_ms == 0
+                delay_ns = self._on_refused(unanswered, probed, error, was_rejected=was_rejected)
                 if self._waiting:
                     self._retry_ns = self.host.clock.monotonic_ns() + delay_ns
 
     def _on_refused(
         self, messages: list[WaitingMessage], probed: bool, error: Exception, *, was_rejected: bool
     ) -> int:
-        """Split, requeue or reject the messages of a failed batch. Return the delay before the next batch."""
+        """Split, requeue or reject the messages of a failed batch. Return the delay before the next batch.
+
+        `probed` means that the batch was not allowed to wait for room. `was_rejected` means that it was already
+        sent to be dead-lettered.
+        """
         if len(messages) > 1 and _part_may_fit(error, probed):
             half = len(messages) // 2
             self._parts += (messages[half:], messages[:half])
@@ -303,31 +333,43 @@ class Accumulator(Actor):
             return 0
         reason = error.reason
         if reason == "backlog" and self._dead_letters_rejected and not was_rejected:
-            while self._parts and all(_fits_no_better(messages[0], message) for message in self._parts[-1]):
-                messages += self._parts.pop()
-            self._parts.append(messages)
-            self._rejection = error
+            self._resend_as_dead_letters(messages, error)
             return 0
-        if reason == "backlog" and not self._blocks:  # the queue's policy, which also refuses larger messages
-            refused = messages + self._take_parts(partial(_fits_no_better, messages[0]))
-            if self._owner.catalogue.features >= LEVEL_7:
-                self._drops.add(
-                    sum(message.flow is not None and message.flow.unacknowledged for message in refused)
-                )
-            _reject(refused, error)
+        if reason == "backlog" and not self._blocks:
+            self._reject_overflow(messages, error)
             return 0
-        held, failed = messages + self._take_parts(lambda _: True), []
-        if reason in LASTING_REASONS or not isinstance(error, Overloaded):
-            failed, held = (
-                [message for message in held if message.flow is None],
-                [message for message in held if message.flow],
-            )
+        return self._retry_later(messages, error)
+
+    def _resend_as_dead_letters(self, messages: list[WaitingMessage], error: PlaitError) -> None:
+        """Send refused messages again to be dead-lettered, along with the next parts that cannot fit either."""
+        while self._parts and all(_fits_no_better(messages[0], message) for message in self._parts[-1]):
+            messages += self._parts.pop()
+        self._parts.append(messages)
+        self._rejection = error
+
+    def _reject_overflow(self, messages: list[WaitingMessage], error: PlaitError) -> None:
+        """Reject what a full queue has refused, and the rest of the batch that cannot fit either."""
+        refused = messages + self._take_parts(partial(_fits_no_better, messages[0]))
+        if self._owner.catalogue.features >= LEVEL_7:
+            # Publishers without confirms never learn of the refusal, so the queue counts these as discarded.
+            unnoticed = [message for message in refused if message.flow and message.flow.unacknowledged]
+            self._drops.add(len(unnoticed))
+        _reject(refused, error)
+
+    def _retry_later(self, messages: list[WaitingMessage], error: PlaitError) -> int:
+        """Requeue the messages that can wait, and reject the others. Return the delay before the next batch."""
+        first = messages[0]
+        held = messages + self._take_parts(lambda _: True)
+        failed = []
+        if error.reason in LASTING_REASONS or not isinstance(error, Overloaded):
+            failed = [message for message in held if message.flow is None]
+            held = [message for message in held if message.flow is not None]
         self._requeue(held)
-        if (queue := self._waiting.pop(messages[0].client, None)) is not None:  # serve the other clients first
-            self._waiting[messages[0].client] = queue
+        if first.client in self._waiting:  # move it to the end, to serve the other clients first
+            self._waiting[first.client] = self._waiting.pop(first.client)
         _reject(failed + self._take_impatient(PUBLISH_WAIT_MS), error)
         self._report_wait(error)
-        return 0 if messages[0].done else retry_delay_ns(error)
+        return 0 if first.done else retry_delay_ns(error)
 
     def _on_stall(self, sent: _Sent, error: PlaitError) -> None:
         """Respond to the clients without flow control, while a batch that may be stored waits for a leader."""
@@ -347,14 +389,21 @@ class Accumulator(Actor):
 
     def _take_parts(self, is_taken: Callable[[WaitingMessage], bool]) -> list[WaitingMessage]:
         """Remove messages from the unsent parts of a refused batch, and return them in order."""
-        taken = [message for part in reversed(self._parts) for message in part if is_taken(message)]
-        parts = ([message for message in part if not is_taken(message)] for part in self._parts)
-        self._parts = [part for part in parts if part]
+        taken = []
+        for part in reversed(self._parts):
+            taken += [message for message in part if is_taken(message)]
+        remaining_parts = []
+        for part in self._parts:
+            remaining = [message for message in part if not is_taken(message)]
+            if remaining:
+                remaining_parts.append(remaining)
+        self._parts = remaining_parts
         return taken
 
     def _take_impatient(self, waited_ms: int) -> list[WaitingMessage]:
         """Remove the messages without flow control that have waited this long."""
-        taken, before_ns = [], self.host.clock.monotonic_ns() - waited_ms * NS_PER_MS
+        taken = []
+        before_ns = self.host.clock.monotonic_ns() - waited_ms * NS_PER_MS
         for client, queue in list(self._waiting.items()):
             while queue and queue[0].flow is None and queue[0].arrived_ns <= before_ns:
                 taken.append(self._pop(client))
@@ -399,19 +448,28 @@ def _reject(messages: list[WaitingMessage], error: Exception) -> None:
         message.reject(error)
 
 
-def _least(per_batch: int, backlog: int | None, per_s: int | None) -> int:
-    return min(per_batch, backlog or per_batch, per_s // RATE_BATCHES_PER_S + 1 if per_s else per_batch)
+def _batch_limit(per_batch: int, backlog: int | None, per_s: int | None) -> int:
+    """Lower a batch's limit, in records or bytes, to what the queue's backlog and rate limits allow."""
+    limit = per_batch
+    if backlog:
+        limit = min(limit, backlog)
+    if per_s:
+        limit = min(limit, per_s // RATE_BATCHES_PER_S + 1)
+    return limit
 
 
 def _fits_no_better(refused: WaitingMessage, message: WaitingMessage) -> bool:
-    """A native limit counts a message's stored size, and an AMQP limit its body."""
+    """Return whether `message` is at least as large as one that a full queue has refused.
+
+    Both sizes are compared, because a native limit counts a message's stored size, and an AMQP limit its body.
+    """
     return message.size_bytes >= refused.size_bytes and len(message.body or b"") >= len(refused.body or b"")
 
 
 def _part_may_fit(error: Exception, probed: bool) -> bool:
     """Return whether a batch was certainly not stored, for a reason that may not apply to all its records."""
     if isinstance(error, Overloaded):
-        return probed or error.reason in ("backlog", "specials")
+        return probed or error.reason in ("backlog", "specials")  # "specials": too many delivery options
     return isinstance(error, BadRequest | BatchInvalid)
 
 
@@ -426,7 +484,7 @@ class Accumulators:
         self.rpc = rpc
         self.batch_bytes = min(BATCH_BYTES, max_batch_bytes)
         self._by_group: dict[int, Accumulator] = {}
-        self._sweep_at = 64
+        self._sweep_at = 64  # the count at which the accumulators of deleted partitions are next removed
 
     def __contains__(self, group: int) -> bool:
         return group in self._by_group
@@ -437,7 +495,8 @@ class Accumulators:
         if accumulator is None:
             if len(self._by_group) >= self._sweep_at:
                 is_deleted = self.forwarder.is_deleted
-                self._by_group = {each: kept for each, kept in self._by_group.items() if not is_deleted(each)}
+                self._by_group = {other: kept for other, kept in self._by_group.items() if not is_deleted(other)}
                 self._sweep_at = 2 * len(self._by_group) + 64
-            accumulator = self._by_group[group] = Accumulator(self, topic, partition)
+            accumulator = Accumulator(self, topic, partition)
+            self._by_group[group] = accumulator
         return accumulator

@@ -4,6 +4,8 @@ After a leader change or a broken link, a proxy finds the new leader and attache
 and its last delivery. Leases are replicated under that id, so the client sees only a delay. The consumer is
 cancelled if the queue is deleted, or if a search takes REATTACH_MS while no other partition serves it. An AMQP
 consumer waits indefinitely, as on a quorum queue, because few AMQP programs consume again after a cancel.
+
+A *lease* is the leader's record that it has delivered a message to a consumer and awaits the ack.
 """
 
 from __future__ import annotations
@@ -85,7 +87,7 @@ class ConsumerProxy:
     ) -> None:
         self.group = group
         self.consumer_id = consumer_id
-        self.number = int(consumer_id.rsplit(".", 1)[1])
+        self.number = int(consumer_id.rsplit(".", 1)[1])  # the id ends with a number unique on this node
         self.subscription = subscription
         self.prefetch = prefetch
         self.lease_ms = lease_ms
@@ -104,7 +106,8 @@ class ConsumerProxy:
         self.is_served: Callable[[], bool] = lambda: False
         """Whether any partition of the queue serves this consumer."""
         self._router = router
-        self._receiver, self._partition = receiver, partition
+        self._receiver = receiver
+        self._partition = partition
         self._on_cancelled = on_cancelled
         self._local: Consumer | None = None
         """The dispatcher's consumer, while attached or attaching to a local leader."""
@@ -156,8 +159,8 @@ class ConsumerProxy:
     def close(self, *, cancelled: bool = False, loss: Loss = CRASHED) -> Promise[None]:
         """Close the consumer. Resolves once its leases are released or the release is queued for retry.
 
-        `cancelled` means that the client asked for this. A leader that is missing and has delivered nothing is not
-        waited for.
+        `cancelled` means that the client asked for this. A consumer that has received nothing and is still
+        searching for a leader resolves at once.
         """
         self.closed = True
         self._release = cancelled, loss
@@ -174,7 +177,9 @@ class ConsumerProxy:
         fresh = [leased for leased in runs if (leased.lease_id, leased.run.last_offset) > self.delivered]
         if fresh and not self.closed:
             self.delivered = fresh[-1].lease_id, fresh[-1].run.last_offset
-            if admitted := [leased for leased in fresh if not leased.isolation_ms or self.admits(leased)]:
+            # Only a suspected poison message has an `isolation_ms`.
+            admitted = [leased for leased in fresh if not leased.isolation_ms or self.admits(leased)]
+            if admitted:
                 self._receiver.deliver(self._partition, admitted)
 
     def on_detached(self, error: PlaitError) -> None:
@@ -207,17 +212,16 @@ class ConsumerProxy:
     def _detach(self) -> None:
         if self.session is not None:
             self.session.consumers.pop(self.number, None)
-        self.session = self._local = None
+        self.session = None
+        self._local = None
 
     async def _reattach(self) -> None:
         try:
             await self.attach(NO_DEADLINE_MS if self.lease_ms == NO_DEADLINE_MS else REATTACH_MS)
         except PlaitError as error:
-            if (
-                is_transient(error)
-                and self.is_served()
-                and not self._router.outages.is_served_elsewhere(self.group)
-            ):
+            # Keep searching while other partitions serve the consumer, unless another node would do better.
+            may_retry = is_transient(error) and self.is_served()
+            if may_retry and not self._router.outages.is_served_elsewhere(self.group):
                 self.on_detached(error)
             elif not self.closed:
                 self._on_cancelled(error)
@@ -233,7 +237,8 @@ class ConsumerProxy:
             self._router.release_leases(self, *self._release)
 
     async def _search(self, search_ms: int) -> None:
-        clock, search = self._router.clock, LeaderSearch()
+        clock = self._router.clock
+        search = LeaderSearch()
         deadline_ns = clock.monotonic_ns() + search_ms * NS_PER_MS
         error: PlaitError = no_leader_error()
         while not self.closed:
@@ -261,7 +266,7 @@ class ConsumerProxy:
                 return  # otherwise the consumer was detached again while attaching
 
     async def _attach_local(self) -> None:
-        consumer = self._local = Consumer(
+        consumer = Consumer(
             self.consumer_id,
             self.subscription,
             self.prefetch,
@@ -272,16 +277,20 @@ class ConsumerProxy:
             paused=self.paused,
             throttled=self.throttled,
         )
+        self._local = consumer
         message = Attach(consumer, self.delivered)
         post(self._router.replicas, self.group, message, message.promise)
         await message.promise.wait()
         self._set_attach_time(consumer.options.since_ms)
 
     async def _attach_remote(self, node: int) -> None:
-        session = self.session = self._router.session_with(node)
+        session = self._router.session_with(node)
+        self.session = session
         session.consumers[self.number] = self
-        paused, prefetch = self.paused, self.prefetch
+        paused = self.paused
+        prefetch = self.prefetch
         self._set_attach_time(await session.attach(self))
+        # Send what has changed during the attach. The request has no field for throttling.
         if paused is not self.paused:
             session.pause(self.number, self.paused)
         if self.throttled:
@@ -299,7 +308,7 @@ class _Session:
         self.consumers: dict[int, ConsumerProxy] = {}  # by consumer number
         self.closed = False
         self.stream: ReorderBuffer[_Delivery] = ReorderBuffer()
-        self.stream.begin((number, 0))
+        self.stream.begin((number, 0))  # all frames of a session form a single stream
         self._peers = peers
         peers.call(node, CHANNEL, OpenSession(number).to_head(), timeout_ms=FOREVER_MS).then(self._on_closed)
 
@@ -377,7 +386,8 @@ class _Session:
 
     def _on_closed(self, done: Promise[ReceivedResponse]) -> None:
         self.closed = True
-        consumers, self.consumers = self.consumers, {}
+        consumers = self.consumers
+        self.consumers = {}
         for consumer in consumers.values():
             consumer.on_detached(Unavailable(f"the link to node {self.node} is broken; nothing was done"))
 
@@ -420,14 +430,17 @@ class ConsumerRouter:
         if self.replicas.leads(group):
             return self.node_id, leaders.replicas(group)
         known = leaders.node(group)
-        return known if known != self.node_id else 0, leaders.replicas(group)
+        if known == self.node_id:  # outdated, since this node does not lead
+            known = 0
+        return known, leaders.replicas(group)
 
     def session_with(self, node: int) -> _Session:
         """Return the session with `node`, opening one if needed."""
         session = self._sessions.get(node)
         if session is None or session.closed:
             self._last_session += 1
-            session = self._sessions[node] = _Session(self._peers, node, self._last_session)
+            session = _Session(self._peers, node, self._last_session)
+            self._sessions[node] = session
         return session
 
     def on_rejected(self, group: int, node: int, error: PlaitError) -> None:

@@ -24,7 +24,8 @@ class DropCounter(Actor):
         self._forwarder = forwarder
         self._rpc = rpc
         self._group = group
-        self._total = self._committed = 0
+        self._total = 0
+        self._committed = 0
 
     def add(self, count: int) -> None:
         if count and self._total == self._committed:

@@ -31,5 +31,5 @@ async def through_failover(
             if isinstance(error, OutcomeUnknown):
                 unknown = error
             if clock.monotonic_ns() >= until_ns or gives_up(error):
-                raise unknown or error
+                raise unknown or error  # a later refusal must not hide that an attempt may have succeeded
         await clock.sleep_ms(RETRY_MS)

@@ -1,7 +1,9 @@
 """Sends messages to many queues in rounds, with one batch for all of them.
 
-A round costs each queue about the same, whatever its size. So the next one waits briefly for the publishers that
-the last one has confirmed. A queue that is busy, or refuses the batch, gets its own copies of the messages.
+A *round* builds one batch from the waiting messages and gives it to each queue's accumulator. It costs a queue
+about the same whatever its size, so larger rounds are cheaper. Publishers usually send again once they get their
+confirms, and the next round waits briefly for that. A queue that is busy, or refuses the batch, gets its own
+copies of the messages and stores them at its own pace.
 """
 
 from __future__ import annotations
@@ -19,28 +21,34 @@ from replication.runtime.promise import Promise, all_of
 
 QUEUES_MIN = 8
 LINGER_SHARE = 4
-"""The wait for confirmed publishers is at most this fraction of the last round."""
+"""The wait for the publishers' next messages is at most 1/LINGER_SHARE of the last round's duration."""
 ROUND_NS_MAX = 100 * NS_PER_MS
 """How long messages wait for a round. The queues that are still busy then get copies, and delay no later round."""
 
 
 class Fanout(Actor):
     def __init__(self, queues: Sequence[Accumulator], collecting: dict[str, Fanout]) -> None:
-        """`collecting` has the clients with unsent messages. Call `send` before one takes another route."""
+        """`collecting` is shared by all fanouts. It maps each client to the fanout that has its unsent messages.
+
+        To keep a client's order, call that fanout's `send` before the client publishes by another route.
+        """
         super().__init__(queues[0].host, "fanout")
-        self._queues, self._collecting = queues, collecting
+        self._queues = queues
+        self._collecting = collecting
         self._waiting: list[WaitingMessage] = []
-        self._size_bytes = self._expected = self._due_ns = 0
+        self._size_bytes = 0
+        self._expected = 0  # the next round starts once this many messages wait,
+        self._due_ns = 0  # or else at this time
         self._round: _Round | None = None
 
     def put(self, message: WaitingMessage) -> None:
-        """The message resolves to the number of its copies."""
+        """Add a message to the next round. It resolves to the number of queues that stored it."""
         self._waiting.append(message)
         self._collecting[message.client] = self
         self._size_bytes += message.size_bytes
         if len(self._waiting) >= BATCH_RECORDS or 2 * self._size_bytes >= BATCH_BYTES:
             self.send()
-        elif not self._mailbox:
+        elif not self._mailbox:  # `handle` is not scheduled yet
             self.post(None, always=True)
 
     def handle(self, _: list[Any]) -> None:
@@ -52,17 +60,22 @@ class Fanout(Actor):
             self.host.alarm(self._due_ns, self, None)
 
     def send(self) -> None:
-        messages, self._waiting, self._size_bytes = self._waiting, [], 0
+        messages = self._waiting
+        self._waiting = []
+        self._size_bytes = 0
         for message in messages:
             self._collecting.pop(message.client, None)
-        started = self._round = _Round(messages, len(self._queues), self.host.clock, self._on_ended)
-        self._expected, self._due_ns = BATCH_RECORDS, started.sent_ns + ROUND_NS_MAX
+        started = _Round(messages, len(self._queues), self.host.clock, self._on_ended)
+        self._round = started
+        self._expected = BATCH_RECORDS
+        self._due_ns = started.sent_ns + ROUND_NS_MAX
         for queue in self._queues:
             queue.put_shared(started)
 
     def _on_ended(self, ended: _Round) -> None:
         if ended is self._round:
-            now_ns, self._round = self.host.clock.monotonic_ns(), None
+            now_ns = self.host.clock.monotonic_ns()
+            self._round = None
             self._expected = len(self._waiting) + ended.header.count
             self._due_ns = now_ns + min(now_ns - ended.sent_ns, ROUND_NS_MAX) // LINGER_SHARE
             self.post(None, always=True)
@@ -74,22 +87,26 @@ class _Round:
     def __init__(
         self, messages: list[WaitingMessage], queues: int, clock: Clock, on_ended: Callable[[_Round], None]
     ) -> None:
-        self.batch, self.sent_ns = build_batch(messages, clock.wall_ms()), clock.monotonic_ns()
+        self.batch = build_batch(messages, clock.wall_ms())
+        self.sent_ns = clock.monotonic_ns()
         self.header = read_header(self.batch)
-        self._messages, self._queues, self._on_ended = messages, queues, on_ended
+        self._messages = messages
+        self._queues = queues
+        self._on_ended = on_ended
         self._copies: dict[Accumulator, list[WaitingMessage]] = {}
         self._stored = 0
 
     def copies_for(self, accumulator: Accumulator) -> list[WaitingMessage]:
+        """Return a queue's own copies of the messages. The round then no longer waits for that queue."""
         if accumulator not in self._copies:
-            self._copies[accumulator] = [each.copy() for each in self._messages]
-            for each in self._copies[accumulator]:
-                each.arrived_ns = self.sent_ns
+            self._copies[accumulator] = [message.copy() for message in self._messages]
+            for copy in self._copies[accumulator]:
+                copy.arrived_ns = self.sent_ns
             self._end_if_complete()
         return self._copies[accumulator]
 
     def on_stored(self, accumulator: Accumulator) -> bool:
-        """Return False if the queue has taken copies, which then get the result."""
+        """Count a queue that has stored the batch. Return False if it has taken copies, which get the result."""
         if accumulator in self._copies:
             return False
         self._stored += 1
@@ -99,7 +116,10 @@ class _Round:
     def _end_if_complete(self) -> None:
         if self._stored + len(self._copies) == self._queues:
             self._on_ended(self)
-            for message, *copies in zip(self._messages, *self._copies.values(), strict=True):
+            for index, message in enumerate(self._messages):
+                copies = []
+                for queue_copies in self._copies.values():
+                    copies.append(queue_copies[index])
                 total_stored(copies, self._stored).then(message.complete_from)
 
 
@@ -109,15 +129,20 @@ def is_queue_full(error: Exception) -> bool:
 
 
 def total_stored(copies: Sequence[Promise[int]], others: int = 0) -> Promise[int]:
-    """Resolve to the number of stored copies, or reject. A retry after a partial failure is unsafe."""
+    """Resolve to the number of stored copies, including `others` that are already stored, or reject.
+
+    If only some were stored, the error is OutcomeUnknown, because a retry would duplicate those.
+    """
 
     def count(_: None) -> int:
         stored = others + sum(copy.value or 0 for copy in copies)
         errors = [copy.error for copy in copies if copy.error is not None]
-        error = next((each for each in errors if not is_queue_full(each)), errors[0] if errors else None)
-        if error is None:
+        if not errors:
             return stored
-        if stored or any(isinstance(each, OutcomeUnknown) for each in errors):
+        # Report a full queue only if nothing else has gone wrong.
+        other_errors = [error for error in errors if not is_queue_full(error)]
+        error = other_errors[0] if other_errors else errors[0]
+        if stored or any(isinstance(failure, OutcomeUnknown) for failure in errors):
             message = (
                 f"{stored} of {others + len(copies)} destinations confirmed the message. One that did not: {error}"
             )

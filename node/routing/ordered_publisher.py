@@ -51,7 +51,9 @@ class _Sender(Actor):
     def __init__(self, publisher: OrderedPublisher, group: int, name: str, client: str) -> None:
         super().__init__(publisher.forwarder.host, f"ordered/{name}")
         self._publisher = publisher
-        self._group, self._partition_name, self._client = group, name, client
+        self._group = group
+        self._partition_name = name
+        self._client = client
         self._unsent: deque[_Entry] = deque()
         self._refused: list[_Entry] = []
         self._in_flight_bytes = 0
@@ -67,14 +69,17 @@ class _Sender(Actor):
 
     def handle(self, messages: list[Any]) -> None:
         """Resend after a refusal, or fail everything if the oldest batch cannot wait any longer."""
-        refusal, self._refusal = self._refusal, None
+        refusal = self._refusal
+        self._refusal = None
         if refusal is not None and self._unsent and self._gives_up(self._unsent[0], refusal):
-            failed, self._unsent = self._unsent, deque()
+            failed = self._unsent
+            self._unsent = deque()
             for entry in failed:
                 entry.promise.reject(refusal)
         self._send()
 
     def _gives_up(self, entry: _Entry, refusal: PlaitError) -> bool:
+        """Return whether the oldest batch should fail with `refusal` instead of being resent."""
         left_ns = entry.deadline_ns - self._publisher.forwarder.now_ns()
         if entry.flow.unacknowledged:
             forwarder = self._publisher.forwarder
@@ -97,12 +102,13 @@ class _Sender(Actor):
             self._publisher.remove(self._group, self._client, self)
 
     def _has_room(self, entry: _Entry) -> bool:
-        """One client alone stays within the partition's default limits, and so is never refused."""
+        """Return whether a batch fits the partition's default in-flight limits, so one client is never refused."""
         fits = self._in_flight_bytes + len(entry.batch) <= IN_FLIGHT_BYTES and len(self._sent) < FORWARD_WINDOW
         return fits or not self._sent
 
     def _attempt(self, entry: _Entry) -> None:
-        forwarder, (on_wait, unacknowledged) = self._publisher.forwarder, entry.flow
+        forwarder = self._publisher.forwarder
+        on_wait, unacknowledged = entry.flow
         if entry.promise.abandoned and not unacknowledged:
             entry.promise.reject(Closed("the client disconnected; its publish was not stored"))
             return
@@ -123,8 +129,12 @@ class _Sender(Actor):
 
     def _on_result(self, _: Promise[Published]) -> None:
         """Take the results that are next in order."""
-        while self._sent and (attempt := self._sent[0].attempt) is not None and attempt.promise.done:
-            entry, error = self._sent.popleft(), attempt.promise.error
+        while self._sent:
+            attempt = self._sent[0].attempt
+            if attempt is None or not attempt.promise.done:
+                break
+            entry = self._sent.popleft()
+            error = attempt.promise.error
             entry.attempt = None
             self._in_flight_bytes -= len(entry.batch)
             if isinstance(error, PlaitError) and can_resend(error):
@@ -172,7 +182,8 @@ class OrderedPublisher:
             entry.promise.when_abandoned(entry.abandon_attempt)
         sender = self._senders.get((group, client))
         if sender is None:
-            sender = self._senders[group, client] = _Sender(self, group, name, client)
+            sender = _Sender(self, group, name, client)
+            self._senders[group, client] = sender
         sender.add(entry)
         return entry.promise
 

@@ -37,7 +37,8 @@ class Partitioner:
             return header.producer_id % count
         chooser = self._choosers.get(topic.topic_id)
         if chooser is None or chooser.partitions != count:
-            chooser = self._choosers[topic.topic_id] = PartitionChooser(count, start=self._node_id)
+            chooser = PartitionChooser(count, start=self._node_id)
+            self._choosers[topic.topic_id] = chooser
         return chooser.choose(None, header.size_bytes)
 
     def forget(self, topic_id: int) -> None:

@@ -99,6 +99,7 @@ class PendingPublish(Struct, eq=False):
     """When `on_stall` was last called."""
 
     def follows_refused(self) -> bool:
+        """Return whether the previous publish was refused and may be resent, so this one must not overtake it."""
         error = self.after.promise.error if self.after is not None else None
         if not isinstance(error, PlaitError):
             return False
@@ -143,7 +144,8 @@ class PeerWindow:
     def has_capacity(self, queue: PublishQueue, size_bytes: int) -> bool:
         """Return whether `queue` may send `size_bytes` now. If not, register the queue to be woken later."""
         fits = not self._publishes or self._size_bytes + size_bytes <= LINK_BYTES
-        if fits and self._publishes < LINK_PUBLISHES and next(iter(self._waiters), queue) is queue:
+        is_next = next(iter(self._waiters), queue) is queue  # also true if no queue waits
+        if fits and is_next and self._publishes < LINK_PUBLISHES:
             self._waiters.pop(queue, None)
             return True
         self._waiters[queue] = None
@@ -246,7 +248,8 @@ class PublishQueue(Actor):
 
     def handle(self, messages: list[Any]) -> None:
         """Reject timed-out publishes and resume sending. Runs on a timer, or when the peer link has capacity."""
-        window, self._blocked_on = self._blocked_on, None
+        window = self._blocked_on
+        self._blocked_on = None
         if self._target:
             self._reject_expired()
         self._pump()
@@ -286,8 +289,9 @@ class PublishQueue(Actor):
             self._send(pending)
 
     def _has_capacity(self, pending: PendingPublish) -> bool:
-        if pending.number - next(iter(self._pending)) >= FORWARD_WINDOW:
-            return False
+        oldest_number = next(iter(self._pending))
+        if pending.number - oldest_number >= FORWARD_WINDOW:
+            return False  # the leader could no longer deduplicate a retry of the oldest
         if self._target == self._forwarder.node_id:
             return self._is_in_term()
         if pending.after and not pending.after.promise.done and self._forwarder.features() < LEVEL_7:
@@ -316,9 +320,13 @@ class PublishQueue(Actor):
         attempt = Attempt(pending)
         pending.attempt = attempt
         self._in_flight_bytes += pending.size_bytes
-        forwarder, incarnation, now_ns = self._forwarder, self._forwarder.incarnation, self._forwarder.now_ns()
+        forwarder = self._forwarder
+        incarnation = forwarder.incarnation
+        now_ns = forwarder.now_ns()
         attempt.then(partial(self._on_result, pending))
-        after = pending.after.number if pending.after is not None and not pending.after.promise.done else 0
+        after = 0
+        if pending.after is not None and not pending.after.promise.done:
+            after = pending.after.number
         if self._target == forwarder.node_id:
             forward_id = (incarnation, pending.number)
             publish = Publish(
@@ -336,8 +344,10 @@ class PublishQueue(Actor):
             forwarder.replicas.store(self._group, publish)
             return
         if self._in_flight == 1:  # start a new stream whenever nothing else is in flight
-            self._stream, self._sequence = self._stream + 1, 0
-        sequence, self._sequence = self._sequence, self._sequence + 1
+            self._stream += 1
+            self._sequence = 0
+        sequence = self._sequence
+        self._sequence += 1
         kind = int(pending.kind) if pending.kind and forwarder.features() >= LEVEL_7 else 0
         request = ForwardPublish(
             self._group,
@@ -375,10 +385,9 @@ class PublishQueue(Actor):
             self._search = None
             self._remove(pending)
             # A replica with a failed disk cannot tell whether an earlier attempt was stored.
-            definite = not isinstance(error, StorageDamaged)
-            pending.promise.reject(
-                error if definite or not pending.maybe_stored else unknown_outcome_error(self._partition_name)
-            )
+            if pending.maybe_stored and isinstance(error, StorageDamaged):
+                error = unknown_outcome_error(self._partition_name)
+            pending.promise.reject(error)
         else:
             assert isinstance(error, PlaitError), "only a PlaitError can be transient"
             self._requeue(pending, error)
@@ -441,6 +450,7 @@ class PublishQueue(Actor):
         self._draining = False
         self.host.cancel_alarm(self)
         known = self._forwarder.leaders.leader(self._group)
+        # A remote leader that refused only because of a stale term may be tried again at once.
         # A local rejection, as during a leadership transfer, is never caused by a stale term.
         remote = self._target != self._forwarder.node_id
         newer = known is not None and known.node_id == self._target and known.term > self._term
@@ -451,14 +461,17 @@ class PublishQueue(Actor):
 
     def _choose_target(self) -> bool:
         """Choose the next node to send to. Return False if there is no candidate yet."""
-        forwarder, leaders = self._forwarder, self._forwarder.leaders
+        forwarder = self._forwarder
+        leaders = self._forwarder.leaders
         now_ns = forwarder.now_ns()
         if self._search is None:
-            self._search, self._search_started_ns = LeaderSearch(), now_ns
+            self._search = LeaderSearch()
+            self._search_started_ns = now_ns
         elif self.alarm_ns is not None:
             return False  # backing off
         if forwarder.replicas.leads(self._group):
-            known, term = forwarder.node_id, 0
+            known = forwarder.node_id
+            term = 0
         else:
             leader = leaders.leader(self._group)
             known, term = (leader.node_id, leader.term) if leader is not None else (0, 0)
@@ -466,7 +479,8 @@ class PublishQueue(Actor):
         step = self._search.next(known, others or [forwarder.node_id])  # a sole replica can report its own failure
         local_allowed = forwarder.replicas.leads(self._group) or not others
         if isinstance(step, TryNode) and (step.node != forwarder.node_id or local_allowed):
-            self._target, self._term = step.node, term if step.node == known else 0
+            self._target = step.node
+            self._term = term if step.node == known else 0
             return True
         backoff_ms = step.backoff_ms if isinstance(step, Backoff) else 0
         self.host.alarm(now_ns + backoff_ms * NS_PER_MS, self, None)  # first, so that callbacks send nothing
@@ -493,14 +507,17 @@ class PublishQueue(Actor):
                 pending.on_stall(error)
                 continue
             self._remove(pending)
-            is_unknown = pending.maybe_stored and not (deleted and pending.on_stall)
-            pending.promise.reject(unknown_outcome_error(self._partition_name) if is_unknown else error)
+            # A publish that would have kept waiting learns of the deletion, which also removed any stored copy.
+            reports_deletion = deleted and pending.on_stall is not None
+            if pending.maybe_stored and not reports_deletion:
+                error = unknown_outcome_error(self._partition_name)
+            pending.promise.reject(error)
 
     def _remove(self, pending: PendingPublish) -> None:
         assert pending.attempt is None, "a publish in flight must wait for its result"
         del self._pending[pending.number]
         self._waiting.pop(pending.number, None)
-        if not self._pending:  # an emptied dict keeps its table
+        if not self._pending:  # free the memory, which a dict keeps when its items are deleted
             self._pending.clear()
             self._waiting.clear()
         pending.after = None  # a long burst must not stay in memory as one chain
@@ -554,7 +571,8 @@ class PublishForwarder:
             if self.is_deleted(group):  # deleted while the batch was being validated
                 pending.promise.reject(NotFound(f"{name} was deleted; the batch was not stored"))
                 return
-            queue = self._queues[group] = PublishQueue(self, group, name)
+            queue = PublishQueue(self, group, name)
+            self._queues[group] = queue
         queue.enqueue(pending)
 
     @cached_property
@@ -580,7 +598,8 @@ class PublishForwarder:
     def window(self, node: int) -> PeerWindow:
         window = self._windows.get(node)
         if window is None:
-            window = self._windows[node] = PeerWindow()
+            window = PeerWindow()
+            self._windows[node] = window
         return window
 
     @property
@@ -595,7 +614,8 @@ class PublishForwarder:
 
     def remote_client_id(self, client: str) -> str:
         """Return the id by which remote leaders know a client of this node."""
-        return remote_client_id(self.node_id, self.incarnation & 0xFFFFFFFF, client)
+        start_count = self.incarnation & 0xFFFFFFFF  # the high bits are the node's id
+        return remote_client_id(self.node_id, start_count, client)
 
 
 def can_resend(error: PlaitError) -> bool:

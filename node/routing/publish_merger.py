@@ -45,8 +45,9 @@ class _Partition(Actor):
         self.in_flight: list[PendingPublish] = []
 
     def handle(self, messages: list[Any]) -> None:
+        """Send the collected publishes, unless the batches in flight make them wait (pipelining.py)."""
         if self.in_flight:
-            size_bytes = sum([each.size_bytes for each in self.in_flight])
+            size_bytes = sum([merged.size_bytes for merged in self.in_flight])
             pipelining = self._merger.forwarder.pipelining
             due_ns = pipelining.next_batch_ns(len(self.in_flight), size_bytes, self.in_flight[-1].arrived_ns)
             if due_ns is None or not self.collected:
@@ -73,15 +74,20 @@ class PublishMerger(Actor):
         self, group: int, name: str, batch: Buffer, header: BatchHeader, client: str, wait_ms: int, is_alone: bool
     ) -> Promise[Published]:
         """Send a validated batch. `is_alone` says that all earlier publishes of the client have ended."""
-        forwarder, partition = self.forwarder, self._partitions.get(group)
+        forwarder = self.forwarder
+        partition = self._partitions.get(group)
         pending = PendingPublish(batch, len(batch), header, client, forwarder.now_ns(), wait_ms)
         if client in self.entry_nodes:
             pending.entry_node = self.entry_nodes[client]
         if partition is not None and client in partition.behind:
             partition.behind[client].append(pending)
-        elif is_alone and (partition is not None or forwarder.is_busy(group)) and self._can_merge(group, pending):
+            return pending.promise
+        # Merging helps only if other publishes to the partition are in flight.
+        is_worthwhile = is_alone and (partition is not None or forwarder.is_busy(group))
+        if is_worthwhile and self._can_merge(group, pending):
             if partition is None:
-                partition = self._partitions[group] = _Partition(self, group, name)
+                partition = _Partition(self, group, name)
+                self._partitions[group] = partition
             if not partition.collected:
                 partition.post(None, always=True)
             partition.collected.append(pending)
@@ -91,23 +97,31 @@ class PublishMerger(Actor):
         return pending.promise
 
     def _can_merge(self, group: int, pending: PendingPublish) -> bool:
+        """Return whether a publish is one small, plain record from an idempotent producer, and merging is on."""
         header = pending.header
-        if header.count > 1 or header.attributes or header.producer_id < 0 or pending.size_bytes > PART_BYTES_MAX:
+        is_plain_record = header.count <= 1 and not header.attributes  # not compressed or transactional
+        is_idempotent = header.producer_id >= 0
+        if not (is_plain_record and is_idempotent) or pending.size_bytes > PART_BYTES_MAX:
             return False
         if group in self._paused or self.forwarder.features() < LEVEL_7:
             return False
-        pending.batch = batch = bytes(pending.batch)
-        return batch.startswith(FIRST_RECORD_DELTAS, read_varint(batch, HEADER_BYTES)[1])
+        batch = bytes(pending.batch)
+        pending.batch = batch
+        _, after_length = read_varint(batch, HEADER_BYTES)
+        return batch.startswith(FIRST_RECORD_DELTAS, after_length)
 
     def handle(self, messages: list[Any]) -> None:
         """End the pause."""
         self._paused.clear()
 
     def send_next(self, partition: _Partition) -> None:
+        """Send the next merged batch. If fewer than two publishes can be merged, send them all singly."""
         parts: list[PendingPublish] = []
-        collected, room_bytes = partition.collected, 0 if partition.group in self._paused else self._bytes_max
+        collected = partition.collected
+        room_bytes = 0 if partition.group in self._paused else self._bytes_max
         while collected and len(parts) < MERGED_RECORDS_MAX and collected[0].size_bytes <= room_bytes:
-            if (part := collected.popleft()).promise.abandoned:
+            part = collected.popleft()
+            if part.promise.abandoned:
                 self._send_singly(partition, part)
             else:
                 parts.append(part)
@@ -134,6 +148,7 @@ class PublishMerger(Actor):
         partition.post(None, always=True)
         error = sent.error
         if isinstance(error, PlaitError) and not (error.unknown or isinstance(error, NotLeader | NotFound)):
+            # The leader has refused the batch, perhaps because of only one part.
             self._paused.add(partition.group)
             if self.alarm_ns is None:
                 self.host.alarm(self.forwarder.now_ns() + PAUSE_MS * NS_PER_MS, self, None)
@@ -163,12 +178,14 @@ def _merged(parts: list[PendingPublish], client: str) -> PendingPublish:
     builder = BatchBuilder()
     producers: list[bytes] = []
     for part in parts:
-        batch, header = bytes(part.batch), part.header
-        start = read_varint(batch, HEADER_BYTES)[1] + len(FIRST_RECORD_DELTAS)
+        batch = bytes(part.batch)
+        header = part.header
+        _, after_length = read_varint(batch, HEADER_BYTES)
+        start = after_length + len(FIRST_RECORD_DELTAS)
         builder.append_encoded(batch[start:], header.base_timestamp_ms)
         producers.append(PRODUCER.pack(header.producer_id, header.producer_epoch, header.base_sequence))
     batch = builder.build()
     merged = PendingPublish(batch, len(batch), read_header(batch), client, parts[-1].arrived_ns, wait_ms=0)
     merged.producers = b"".join(producers)
-    merged.entry_node = parts[len(parts) // 2].entry_node  # a sample is enough
+    merged.entry_node = parts[len(parts) // 2].entry_node  # only for traffic statistics, so one is enough
     return merged

@@ -139,11 +139,12 @@ class Session(Actor):
         """Detach all consumers, because the link broke or the peer opened a new session."""
         self.stop()
         self._items.clear()
-        remote, self._consumers = self._consumers, {}
-        for each in remote.values():
-            partition = self._replicas.partition_of(each.group)
-            name = each.consumer.consumer_id
-            if partition is not None and partition.dispatcher.find(name) is each.consumer:
+        consumers = self._consumers
+        self._consumers = {}
+        for remote in consumers.values():
+            partition = self._replicas.partition_of(remote.group)
+            name = remote.consumer.consumer_id
+            if partition is not None and partition.dispatcher.find(name) is remote.consumer:
                 partition.post(Detach([name]), always=True)
         self.closed.reject(Unavailable("the consumer session is closed; attach again"))
 
@@ -175,7 +176,9 @@ class Session(Actor):
 
     def _prune_detached(self) -> None:
         """Prune detached consumers. The session is not notified when a consumer leaves."""
-        self._consumers = {number: each for number, each in self._consumers.items() if not each.consumer.detached}
+        self._consumers = {
+            number: remote for number, remote in self._consumers.items() if not remote.consumer.detached
+        }
         self._paused = {number: None for number in self._paused if number in self._consumers}
         self._prune_threshold = max(PRUNE_THRESHOLD, 2 * len(self._consumers))
 
@@ -236,8 +239,9 @@ class Session(Actor):
         pending.then(partial(self._on_acknowledged, size_bytes))
 
     def _dequeue_frame(self) -> Iterator[tuple[int, LeasedRun | PlaitError | None]]:
-        """Dequeue as many items as fit in one delivery frame."""
-        runs = size_bytes = 0
+        """Dequeue as many items as fit in one delivery frame. Yields None for a lease timeout."""
+        runs = 0
+        size_bytes = 0
         while self._items and runs < DELIVERY_RUNS and size_bytes < DELIVERY_BYTES:
             number, item = self._items.popleft()
             if isinstance(item, PlaitError):
@@ -267,9 +271,9 @@ class Session(Actor):
     # Backpressure
 
     def _update_backpressure(self) -> None:
-        congested = self._waiting_bytes > (
-            DELIVERY_BYTES_WAITING // 2 if self._congested else DELIVERY_BYTES_WAITING
-        )
+        """Pause all consumers when too much is queued, and resume them when half of that is left."""
+        limit_bytes = DELIVERY_BYTES_WAITING // 2 if self._congested else DELIVERY_BYTES_WAITING
+        congested = self._waiting_bytes > limit_bytes
         if congested is not self._congested:
             self._congested = congested
             for number in self._consumers:
@@ -334,7 +338,8 @@ class RemoteConsumers:
         previous = self._sessions.get(node)
         if previous is not None:
             previous.close()
-        session = self._sessions[node] = Session(self._host, self._peers, self._replicas, node, number)
+        session = Session(self._host, self._peers, self._replicas, node, number)
+        self._sessions[node] = session
         return session.closed
 
     def _on_attached(self, group: int, response: Promise[Response], done: Promise[Response]) -> None:
@@ -348,6 +353,7 @@ class RemoteConsumers:
             response.complete_from(done)
 
     def _node_changed(self, node: int, up: bool) -> None:
+        """Close a lost peer's session, and notify the partitions whose leases would not time out by themselves."""
         if up:
             return
         for partition in self._replicas.all_partitions():
@@ -356,5 +362,6 @@ class RemoteConsumers:
             may_gain_owner = partition.dispatcher.has_holders() or partition.lifecycle.has_attaching
             if may_gain_owner or has_owner_without_deadline(partition.state):
                 partition.post(PeerDown(), always=True)
-        if (session := self._sessions.pop(node, None)) is not None:
+        session = self._sessions.pop(node, None)
+        if session is not None:
             session.close()

@@ -51,11 +51,14 @@ class RetryingPromise(Promise[T]):
 
     def reject(self, error: Exception) -> None:
         """Run the fallback or retry function if one applies, otherwise fail the promise."""
-        fallback, self._fallback = self._fallback, None
-        if fallback is not None and not (self.done or self.abandoned) and isinstance(error, PlaitError):
+        fallback = self._fallback
+        self._fallback = None
+        is_awaited = not (self.done or self.abandoned)
+        if fallback is not None and is_awaited and isinstance(error, PlaitError):
             fallback(self)
             return
-        retry, self._retry = self._retry, None
+        retry = self._retry
+        self._retry = None
         if retry is not None and not self.done and is_transient(error):
             assert isinstance(error, PlaitError)
             retry(self, error)
@@ -116,7 +119,7 @@ class RpcClient:
         search = partial(self._start_search, group, request, self._clock.monotonic_ns())
         promise: RetryingPromise[Fetched] = RetryingPromise(search, partial(self._call_leader, group, request))
         if self._leads(group):
-            promise.reject(no_replica_error())
+            promise.reject(no_replica_error())  # runs the fallback, which is the usual call to the leader
         else:
             replace(request, nearest=True).handle(self._replicas, group, promise)
         return promise
@@ -163,7 +166,13 @@ class RpcClient:
     async def _search(
         self, group: int, request: Rpc[T], began_ns: int, promise: Promise[T], error: PlaitError
     ) -> None:
-        clock, search = self._clock, LeaderSearch()
+        """Try the possible leaders in turn until one answers, or SEARCH_MS has passed.
+
+        Once an attempt may have changed state, the caller must not get a retriable error that says otherwise.
+        `unknown_outcome` keeps that attempt's error.
+        """
+        clock = self._clock
+        search = LeaderSearch()
         deadline_ns = clock.monotonic_ns() + SEARCH_MS * NS_PER_MS
         unknown_outcome = _unknown_outcome(request, error)
         while not promise.abandoned:
@@ -188,11 +197,14 @@ class RpcClient:
                 result = await attempt.wait()
             except PlaitError as refusal:
                 if not is_transient(refusal) or (refusal.unknown and not request.IDEMPOTENT):
-                    promise.reject(
-                        unknown_outcome if unknown_outcome is not None and refusal.retriable else refusal
-                    )
+                    if unknown_outcome is not None and refusal.retriable:
+                        promise.reject(unknown_outcome)
+                    else:
+                        promise.reject(refusal)
                     return
-                error, unknown_outcome = refusal, unknown_outcome or _unknown_outcome(request, refusal)
+                error = refusal
+                if unknown_outcome is None:
+                    unknown_outcome = _unknown_outcome(request, refusal)
             else:
                 if step.node != self.leaders.node_id:
                     self.leaders.on_served(group, step.node)

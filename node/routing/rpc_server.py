@@ -65,8 +65,9 @@ class RpcServer:
         """Drop a deleted partition's reorder buffers and reject the publishes waiting in them."""
         for streams in self._streams.values():
             stream = streams.pop(group, None)
-            for dropped in stream.abort() if stream is not None else ():
-                dropped.publish.promise.reject(_deleted_error())
+            if stream is not None:
+                for dropped in stream.abort():
+                    dropped.publish.promise.reject(_deleted_error())
 
     @property
     def streams(self) -> int:
@@ -96,8 +97,9 @@ class RpcServer:
 
     def _end_stream(self, node: int, group: int, number: StreamNumber) -> Promise[Response]:
         stream = self._streams.get(node, {}).get(group)
-        for dropped in stream.begin(number) if stream is not None else ():
-            dropped.publish.promise.reject(_out_of_order_error())
+        if stream is not None:
+            for dropped in stream.begin(number):
+                dropped.publish.promise.reject(_out_of_order_error())
         return acknowledged()
 
     def _handle_rpc(self, group: int, request: Rpc[Any]) -> Promise[Response]:
@@ -130,7 +132,10 @@ class RpcServer:
         publish.producers = request.producers
         forwarded = _ForwardedPublish((request.incarnation, request.stream), request.term, publish)
         streams = self._streams.setdefault(node, {})
-        stream = streams.get(group) or streams.setdefault(group, ReorderBuffer())
+        stream = streams.get(group)
+        if stream is None:
+            stream = ReorderBuffer()
+            streams[group] = stream
         for dropped in stream.begin(forwarded.stream):
             dropped.publish.promise.reject(_out_of_order_error())
         if not stream.accepts(forwarded.stream, request.sequence):
@@ -142,7 +147,8 @@ class RpcServer:
         return response
 
     def _post(self, group: int, stream: ReorderBuffer[_ForwardedPublish], forwarded: _ForwardedPublish) -> None:
-        publish, partition = forwarded.publish, self._replicas.partition_of(group)
+        publish = forwarded.publish
+        partition = self._replicas.partition_of(group)
         if stream.broken:  # an earlier publish in the stream was just rejected
             publish.promise.reject(_out_of_order_error())
         elif partition is None:

@@ -32,7 +32,9 @@ class ListOffsetsRpc(CoordinatorRead[list[StoredGroup]]):
 
     def read(self, coordinator: Coordinator) -> list[StoredGroup]:
         store = coordinator.state.positions
-        names, page, count = store.names(), [], 0
+        names = store.names()
+        page = []
+        count = 0
         for name in names[bisect_right(names, self.after) :]:
             offsets = stored_offsets(store, name, store.topic_ids(name), pending=True)
             page.append(StoredGroup(name, offsets, store.is_kafka_group(name), store.expires(name)))

@@ -2,6 +2,9 @@
 
 An RPC is a class under `@rpc`, whose base says where it runs. The same handler runs for local and remote callers;
 only remote calls are encoded.
+
+Plait's Raft leaders confirm with *ReadIndex*, a round of heartbeats, that they still lead before they answer a
+read.
 """
 
 from __future__ import annotations
@@ -125,14 +128,21 @@ def rpc(
     """Register an RPC class under the wire number `kind`. Never reuse a number.
 
     It is refused below the feature level `since`. A lost response leaves no unknown outcome if it is `read_only`,
-    and is retried if it is `idempotent`. Leaders follow `traffic`: the requests that carry or settle messages.
+    and is retried if it is `idempotent`. `traffic` marks the requests that carry or settle messages. They are
+    counted to move leaders near their clients (node/locality/).
     """
 
     def register(declared: Declared) -> Declared:
         assert kind not in DECLARED, f"RPC number {kind} is taken"
         cls: Any = declared
-        cls.KIND, cls.ENCODING, cls.SINCE, cls.WAIT_MS = kind, encoding, since, wait_ms
-        cls.READ_ONLY, cls.IDEMPOTENT, cls.RESULT = read_only, idempotent, get_args(cls.__orig_bases__[0])[0]
+        cls.KIND = kind
+        cls.ENCODING = encoding
+        cls.SINCE = since
+        cls.WAIT_MS = wait_ms
+        cls.READ_ONLY = read_only
+        cls.IDEMPOTENT = idempotent
+        generic_base = cls.__orig_bases__[0]  # such as PartitionRead[QueueCounts]
+        cls.RESULT = get_args(generic_base)[0]
         cls.IS_TRAFFIC = traffic
         DECLARED[kind] = cls
         return declared
@@ -207,15 +217,18 @@ class CoordinatorRead(CoordinatorRpc[T]):
 def run_rpc(request: Rpc[T], replicas: LocalReplicas, group: int, promise: Promise[T]) -> None:
     """Run a request on this node's replica. A final refusal or an empty result waits for ReadIndex.
 
-    If a limit refuses the request, `describe` will say so.
+    A refusal by a limit is recorded, so that the partition's description can name the limit.
     """
 
     def on_result(done: Promise[T]) -> None:
         if done.error is not None:
-            if (partition := replicas.partition_of(group)) is not None:
+            partition = replicas.partition_of(group)
+            if partition is not None:
                 partition.limits.refused(done.error)
             refuse(partial(replicas.read_index, group), promise, done.error)
-        elif request.needs_confirmation(result := done.result()):
+            return
+        result = done.result()
+        if request.needs_confirmation(result):
             replicas.read_index(group).map(lambda _: result).then(promise.complete_from)
         else:
             promise.resolve(result)

@@ -72,7 +72,7 @@ class FetchOffsetsRpc(CoordinatorRead[OffsetsBySubscription]):
 
     @classmethod
     def encode_response(cls, result: OffsetsBySubscription) -> Response:
-        rows = [[name, [list(each) for each in stored.items()]] for name, stored in result.items()]
+        rows = [[name, [list(pair) for pair in stored.items()]] for name, stored in result.items()]
         return [], [encode_plain(rows)]
 
     @classmethod
@@ -163,7 +163,7 @@ class WatchSeekRpc(CoordinatorRpc[Position]):
 
     @classmethod
     def encode_response(cls, result: Position) -> Response:
-        return [result.seek_epoch], [encode_plain([list(each) for each in result.offsets])]
+        return [result.seek_epoch], [encode_plain([list(pair) for pair in result.offsets])]
 
     @classmethod
     def decode_response(cls, fields: list[Any], payload: memoryview) -> Position:
@@ -182,7 +182,9 @@ class SeekStreamRpc(CoordinatorRpc[None]):
     positions: Sequence[tuple[int, int]]
 
     def execute(self, coordinator: Coordinator) -> Promise[None]:
-        name, topic_id, positions = self.subscription, self.topic_id, tuple(self.positions)
+        name = self.subscription
+        topic_id = self.topic_id
+        positions = tuple(self.positions)
         if not positions:
             return coordinator.replica.submit(encode_command(ForgetSubscription(name, topic_id)))
         command = CommitOffsets(name, topic_id, positions, coordinator.wall_ms(), is_seek=True)

@@ -41,7 +41,7 @@ class Cbor:
         return [], [cbor2.dumps(result)]
 
     def decode_result(self, kind: Any, header: list[Any], payload: memoryview) -> Any:
-        return _as(kind, cbor2.loads(bytes(payload)))
+        return _rebuild(kind, cbor2.loads(bytes(payload)))
 
 
 class Header(Struct, frozen=True):
@@ -59,28 +59,32 @@ class Header(Struct, frozen=True):
             header.pop()
         if not self.payload:
             return header, ()
-        return header, [encode_plain([_as_list(each) for each in getattr(request, self.payload)])]
+        return header, [encode_plain([_as_list(item) for item in getattr(request, self.payload)])]
 
     def decode_request(self, kind: Any, header: list[Any], payload: memoryview) -> Any:
         if not self.payload:
             return kind(*header)
         at = kind.__struct_fields__.index(self.payload)
-        items = [tuple(each) if isinstance(each, list) else each for each in decode_plain(bytes(payload))]
+        items = [tuple(item) if isinstance(item, list) else item for item in decode_plain(bytes(payload))]
         return kind(*header[:at], items, *header[at:])
 
     def encode_result(self, result: Any) -> Response:
         if self.result == "payload":
             return [], [encode_plain(_as_list(result))]
-        return [result] if self.result == "header" else [], ()
+        if self.result == "header":
+            return [result], ()
+        return [], ()
 
     def decode_result(self, kind: Any, header: list[Any], payload: memoryview) -> Any:
         if self.result == "payload":
-            return _as(kind, decode_plain(bytes(payload)))
+            return _rebuild(kind, decode_plain(bytes(payload)))
         return header[0] if self.result == "header" else None
 
 
 Encoding = MessagePack | Cbor | Header
-MESSAGE_PACK, CBOR, HEADER = MessagePack(), Cbor(), Header()
+MESSAGE_PACK = MessagePack()
+CBOR = Cbor()
+HEADER = Header()
 HEADER_NO_RESULT = Header(result="empty")
 
 
@@ -88,6 +92,6 @@ def _as_list(value: Any) -> Any:
     return list(value) if isinstance(value, tuple) else value
 
 
-def _as(kind: Any, plain: Any) -> Any:
+def _rebuild(kind: Any, plain: Any) -> Any:
     """Rebuild a result that is a named tuple."""
     return kind(*plain) if hasattr(kind, "_fields") else plain

@@ -72,7 +72,7 @@ class FindOffsetRpc(MailboxRpc[Located]):
     """Look up the start offset, the end offset, or the first offset at or after a timestamp (ms)."""
 
     at: str | int
-    """If negative, a pending start (see plait/wire/native/pending.py)."""
+    """A negative number encodes a subscription's unresolved start position (plait/wire/native/pending.py)."""
 
     def message(self, promise: Promise[Located]) -> object:
         if isinstance(self.at, str) or self.at >= 0:
@@ -106,21 +106,28 @@ class DescribeRpc(PartitionRpc[PartitionStats]):
 
     @classmethod
     def encode_response(cls, result: PartitionStats) -> Response:
-        shared: dict[str, list[Any]] = {name: list(each) for name, each in result.shared.items()}
-        for name, values in shared.items():  # older nodes read and send only the first three values
-            if result.stuck.get(name) or (name in result.attended and not values[2]):
-                values += [name in result.attended, *result.stuck.get(name, ())]
+        shared: dict[str, list[Any]] = {}
+        for name, (backlog, leased, consumers) in result.shared.items():
+            shared[name] = [backlog, leased, consumers]  # older nodes read and send only these
+            stuck = result.stuck.get(name, [])
+            is_attended = name in result.attended
+            if stuck or (is_attended and not consumers):
+                shared[name] += [is_attended, *stuck]
         return [result.partition, shared], ()
 
     @classmethod
     def decode_response(cls, fields: list[Any], payload: memoryview) -> PartitionStats:
         partition, shared = fields
-        return PartitionStats(
-            partition,
-            {name: (each[0], each[1], each[2]) for name, each in shared.items()},
-            {name: each[4:] for name, each in shared.items()},
-            frozenset(name for name, each in shared.items() if any(each[2:4])),
-        )
+        counts = {}
+        stuck = {}
+        attended = set()
+        for name, (backlog, leased, consumers, *optional) in shared.items():
+            is_attended, *stuck_codes = optional or [False]
+            counts[name] = (backlog, leased, consumers)
+            stuck[name] = stuck_codes
+            if consumers or is_attended:
+                attended.add(name)
+        return PartitionStats(partition, counts, stuck, frozenset(attended))
 
 
 @rpc(13, HEADER, idempotent=False)
@@ -151,7 +158,9 @@ class SettleLeasesRpc(CommandRpc):
 
     @classmethod
     def decode_response(cls, fields: list[Any], payload: memoryview) -> Settled:
-        return Settled(fields[0], [(first, last) for first, last in decode_plain(bytes(payload))])
+        records = fields[0]
+        lost = [(first, last) for first, last in decode_plain(bytes(payload))]
+        return Settled(records, lost)
 
 
 @rpc(5, HEADER_NO_RESULT)
@@ -175,8 +184,12 @@ class ReleaseLeasesRpc(MailboxRpc[None]):
 
     @classmethod
     def decode_request(cls, fields: list[Any], payload: memoryview) -> ReleaseLeasesRpc:
-        loss = Loss(*fields[1:4]) if fields[1:] else CRASHED
-        return cls([str(each) for each in decode_plain(bytes(payload))], bool(fields and fields[0]), loss)
+        consumers = [str(consumer) for consumer in decode_plain(bytes(payload))]
+        if not fields:  # from an older node
+            return cls(consumers)
+        cancelled, *loss_fields = fields
+        loss = Loss(*loss_fields[: len(Loss._fields)]) if loss_fields else CRASHED
+        return cls(consumers, bool(cancelled), loss)
 
 
 @rpc(25, HEADER)
@@ -211,10 +224,12 @@ class SettingsBarrierRpc(Rpc[None]):
             promise.reject(
                 Unavailable(f"this node has not applied catalogue version {self.version} yet; try again")
             )
-        else:  # applied after all proposals made under the old settings
-            if (partition := replicas.partition_of(group)) is not None:  # policies reach partitions in slices
-                replicas.apply_settings(partition.topic.topic_id)
-            post(replicas, group, Submit(queues.settings_barrier(self.version), promise), promise)
+            return
+        partition = replicas.partition_of(group)
+        if partition is not None:  # a new policy is applied gradually, and may not have reached this topic yet
+            replicas.apply_settings(partition.topic.topic_id)
+        # The barrier is applied after all proposals that were made under the old settings.
+        post(replicas, group, Submit(queues.settings_barrier(self.version), promise), promise)
 
 
 @rpc(35, Header(result="header"))

@@ -56,11 +56,13 @@ class ExportPageRpc(TransferRpc[ExportedPage]):
 
     @classmethod
     def encode_response(cls, result: ExportedPage) -> Response:
-        return list(result[:-1]), [result.data]
+        *fields, data = result
+        return list(fields), [data]
 
     @classmethod
     def decode_response(cls, fields: list[Any], payload: memoryview) -> ExportedPage:
-        return ExportedPage._make([*fields, bytes(payload)])
+        next_offset, next_position, is_last, records, total_records = fields
+        return ExportedPage(next_offset, next_position, is_last, records, total_records, bytes(payload))
 
 
 @rpc(261, HEADER, since=6, wait_ms=SNAPSHOT_WAIT_MS)

@@ -36,10 +36,12 @@ class QueueCountsRpc(PartitionRead[QueueCounts]):
     """Return a partition's current counts."""
 
     def read(self, partition: Partition) -> QueueCounts:
-        state, dispatcher = partition.state, partition.dispatcher
+        state = partition.state
+        dispatcher = partition.dispatcher
         if not state.is_queue:
-            return QueueCounts(state.next_offset - state.start_offset, 0, False)
+            return QueueCounts(state.next_offset - state.start_offset, consumers=0, ending=False)
         window = state.shared[QUEUE_SUBSCRIPTION].window
+        # A soft lease is a delivery that only the leader's memory records so far.
         leased = window.leased_count + dispatcher.soft.records(QUEUE_SUBSCRIPTION)
         ready = max(0, state.backlog_records() - leased - state.shared[QUEUE_SUBSCRIPTION].evicting)
         consumers = dispatcher.consumer_count(QUEUE_SUBSCRIPTION)
@@ -49,7 +51,7 @@ class QueueCountsRpc(PartitionRead[QueueCounts]):
 
 @rpc(401, HEADER, since=9, read_only=True)
 class WitnessedCountsRpc(QueueCountsRpc):
-    """The same from a node with a replica, in one round trip (replication/group/witness.py)."""
+    """Like QueueCountsRpc, from a follower. Its Raft term may confirm the leader without a round of heartbeats."""
 
     replica: int
     term: int
@@ -88,4 +90,8 @@ class FindOriginalsRpc(PartitionRead[Originals]):
     dedup_ids: list[str]
 
     def read(self, partition: Partition) -> Originals:
-        return {each: found for each in self.dedup_ids if (found := partition.state.dedup.original(each))}
+        originals = {}
+        for dedup_id in self.dedup_ids:
+            if original := partition.state.dedup.original(dedup_id):
+                originals[dedup_id] = original
+        return originals

@@ -49,8 +49,17 @@ class ReceiveRpc(MailboxRpc[ReceiveResult]):
     max_wait_ms: int
 
     def message(self, promise: Promise[ReceiveResult]) -> object:
-        limits = self.max_records, self.max_bytes, self.lease_ms, self.max_wait_ms
-        return Receive(self.subscription, self.owner, self.attempt, *limits, promise, self.whole_groups)
+        return Receive(
+            self.subscription,
+            self.owner,
+            self.attempt,
+            self.max_records,
+            self.max_bytes,
+            self.lease_ms,
+            self.max_wait_ms,
+            promise,
+            self.whole_groups,
+        )
 
     def needs_confirmation(self, result: ReceiveResult) -> bool:
         return not (result.runs or result.available)
@@ -59,23 +68,31 @@ class ReceiveRpc(MailboxRpc[ReceiveResult]):
     def encode_response(cls, result: ReceiveResult) -> Response:
         rows = [
             [
-                *(lease_id, deliveries, isolation_ms, len(run.body)),
-                *(run.base_offset, run.base_timestamp_ms, run.append_time, run.first_delta, run.count),
+                lease_id,
+                deliveries,
+                isolation_ms,
+                len(run.body),
+                run.base_offset,
+                run.base_timestamp_ms,
+                run.append_time,
+                run.first_delta,
+                run.count,
             ]
             for lease_id, deliveries, run, isolation_ms in result.runs
         ]
-        times = [list(each) for each in result.times]
+        times = [list(lease_times) for lease_times in result.times]
         return [result.available, rows, result.ready, times], [leased.run.body for leased in result.runs]
 
     @classmethod
     def decode_response(cls, fields: list[Any], payload: memoryview) -> ReceiveResult:
         available, rows, ready, times = fields
-        runs, at = [], 0
+        runs = []
+        at = 0
         for lease_id, deliveries, isolation_ms, length, base, base_ms, append_time, first, count in rows:
             run = RecordRun(base, base_ms, append_time, first, count, payload[at : at + length])
             runs.append(LeasedRun(lease_id, deliveries, run, isolation_ms))
             at += length
-        return ReceiveResult(runs, available, ready, [LeaseTimes(*each) for each in times])
+        return ReceiveResult(runs, available, ready, [LeaseTimes(*row) for row in times])
 
 
 @rpc(111, HEADER_NO_RESULT, since=6)
@@ -106,12 +123,16 @@ class SettleReceivedRpc(SettleLeasesRpc):
             return
 
         def on_result(done: Promise[Settled]) -> None:
+            """Remove from the lost leases those that an earlier attempt has settled, or whose records are gone."""
             partition = replicas.partition_of(group)
             shared = partition.state.shared.get(subscription) if partition is not None else None
-            if done.value is None or not done.value.lost or partition is None or shared is None:
+            if done.value is None or not done.value.lost:
                 promise.complete_from(done)
                 return
-            lease_ids = {item[0] for item in items}
+            if partition is None or shared is None:  # deleted meanwhile, so there is no history to check
+                promise.complete_from(done)
+                return
+            lease_ids = {lease_id for lease_id, *_ in items}
             gone = shared.history.ranges_of(_EVENTS[kind], lease_ids)
             gone += shared.history.ranges_of((DROPPED,), lease_ids, SHARE_REQUEST)
             settled = done.value._replace(lost=subtract(done.value.lost, normalize(gone)))

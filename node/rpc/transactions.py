@@ -1,4 +1,8 @@
-"""RPCs to transaction coordinators and to the partitions that take part in a transaction."""
+"""RPCs to transaction coordinators and to the partitions that take part in a transaction.
+
+A *serial* identifies one transaction of a producer. In Kafka's transaction protocol 1, the producer adds each
+partition itself. In protocol 2 (KIP-890), the broker adds it with the first write.
+"""
 
 from __future__ import annotations
 
@@ -154,8 +158,12 @@ class ExtendTransactionRpc(CoordinatorRpc[tuple[int, int]]):
     """The user to whom the id must belong, or None if the sender may use any user's."""
 
     def execute(self, coordinator: Coordinator) -> Promise[tuple[int, int]]:
-        found = coordinator.state.transactions.table.get(self.name)
-        if found and found.current.producer_id == self.producer_id and self.owner not in (None, found.user):
+        transaction = coordinator.state.transactions.table.get(self.name)
+        if (
+            transaction
+            and transaction.current.producer_id == self.producer_id
+            and self.owner not in (None, transaction.user)
+        ):
             raise PermissionDenied(f"the transactional id {self.name} belongs to another user; choose another id")
         now_ms = coordinator.wall_ms()
         command = ExtendTransaction(self.name, self.producer_id, self.epoch, tuple(self.groups), now_ms)
@@ -171,18 +179,22 @@ class VerifyParticipantRpc(CoordinatorRpc[tuple[int, int] | None]):
     epoch: int
     group: int
     newest_serial: int
-    """The producer's newest that the partition knows."""
+    """The serial of the producer's newest transaction that the partition knows."""
 
     def execute(self, coordinator: Coordinator) -> Promise[tuple[int, int] | None]:
-        found = self._find(coordinator)
-        if found is not None and found[0] > self.newest_serial:
-            return resolved(found)  # if it is stale, the transaction's marker is yet to reach the partition
+        ongoing = self._find(coordinator)
+        if ongoing is not None:
+            serial, _ = ongoing
+            if serial > self.newest_serial:
+                # This needs no leadership check. Even if the transaction has ended meanwhile, its marker has yet
+                # to reach the partition, and will end it there.
+                return resolved(ongoing)
         return coordinator.replica.when_current(lambda: self._find(coordinator))
 
     def _find(self, coordinator: Coordinator) -> tuple[int, int] | None:
         producer = ProducerEpoch(self.producer_id, self.epoch)
-        found = coordinator.state.transactions.table.ongoing_with(self.name, producer, self.group)
-        return None if found is None else (found.serial, found.until_ms)
+        transaction = coordinator.state.transactions.table.ongoing_with(self.name, producer, self.group)
+        return None if transaction is None else (transaction.serial, transaction.until_ms)
 
 
 @rpc(45, HEADER)
@@ -205,5 +217,5 @@ class TransactionMarkerRpc(Rpc[None]):
         if coordinator is None:
             post(replicas, group, Submit(transactions.end(*marker), promise=promise), promise)
             return
-        command = SettleOffsets(*marker, coordinator.wall_ms(), coordinator.has_level_7())
+        command = SettleOffsets(*marker, coordinator.wall_ms(), supersedes=coordinator.has_level_7())
         coordinator.replica.submit(encode_transaction_command(command)).then(promise.complete_from)

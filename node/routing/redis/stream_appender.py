@@ -41,6 +41,7 @@ _Waiting = tuple[Append, int, OnAdded]
 
 class _Sent(Struct):
     request: AppendRpc
+    """The request without its link to the previous one, as it is sent in a retry."""
     taken: list[_Waiting]
     size_bytes: int
     sent_ns: int
@@ -56,14 +57,15 @@ class StreamAppenders:
         self.tasks = tasks
         self.rpc = rpc
         self.batch_bytes = min(BATCH_BYTES, max_batch_bytes)
-        self.next_number: Callable[[], int] = count(1).__next__
+        self.request_numbers = count(1)
         self.by_group: dict[int, _Appender] = {}
 
     def add(self, group: int, append: Append, size_bytes: int, on_added: OnAdded) -> None:
         """Queue a valid append, or raise Overloaded."""
         appender = self.by_group.get(group)
         if appender is None:
-            appender = self.by_group[group] = _Appender(self, group)
+            appender = _Appender(self, group)
+            self.by_group[group] = appender
         # Each connection limits what it has waiting, but closed ones must not pile up behind a failing stream.
         if appender.is_failing:
             waiting_bytes = appender.waiting_bytes + len(appender.waiting) * WAITING_MESSAGE_BYTES
@@ -106,7 +108,7 @@ class _Appender(Actor):
     def _next_in_pipeline_ns(self) -> int | None:
         if self.is_failing or self._is_resending or self._owner.forwarder.features() < PipelinedAppendRpc.SINCE:
             return None
-        size_bytes = sum([each.size_bytes for each in self._sent])
+        size_bytes = sum([sent.size_bytes for sent in self._sent])
         return self._owner.forwarder.pipelining.next_batch_ns(len(self._sent), size_bytes, self._sent[-1].sent_ns)
 
     def _send_next(self, now_ns: int) -> None:
@@ -120,7 +122,9 @@ class _Appender(Actor):
             size_bytes += append_bytes + RECORD_OVERHEAD_BYTES
             self.waiting_bytes -= append_bytes
             taken.append(self.waiting.popleft())
-        alone = AppendRpc(owner.forwarder.incarnation, owner.next_number(), [append for append, _, _ in taken])
+        alone = AppendRpc(
+            owner.forwarder.incarnation, next(owner.request_numbers), [append for append, _, _ in taken]
+        )
         request = alone
         if self._sent:
             after = self._sent[-1].request.number
@@ -130,9 +134,12 @@ class _Appender(Actor):
         attempt.then(self._on_result)
 
     def _on_result(self, _: Promise[list[int]]) -> None:
-        """Take the results that are next in order."""
-        while self._sent and (attempt := self._sent[0].attempt) is not None and attempt.done:
+        """Answer or resend the finished requests, in the order in which they were sent."""
+        while self._sent:
             oldest = self._sent[0]
+            attempt = oldest.attempt
+            if attempt is None or not attempt.done:
+                break
             delay_ns = None if attempt.value else self._resend_delay_ns(oldest, attempt.error)
             if delay_ns is not None:
                 oldest.attempt = None
@@ -149,8 +156,8 @@ class _Appender(Actor):
             del self._owner.by_group[self._group]
 
     def _resend_delay_ns(self, sent: _Sent, error: Exception | None) -> int | None:
-        """Return None if a request without outcomes has failed for good."""
-        if error is None:  # it could not be pipelined
+        """Return the delay before a request that returned no IDs is resent, or None if it has failed for good."""
+        if error is None:  # the leader could not store it directly after the previous request
             return 0
         waited_ms = (self.host.clock.monotonic_ns() - sent.sent_ns) // NS_PER_MS
         if isinstance(error, Overloaded) and waited_ms < PUBLISH_WAIT_MS:

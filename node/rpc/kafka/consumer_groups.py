@@ -44,12 +44,16 @@ class CommitGroupOffsetsRpc(CoordinatorRpc[None]):
     offsets: list[GroupOffset]
 
     def execute(self, coordinator: Coordinator) -> Promise[None]:
-        commits, now_ms = (
-            encode_commits(self.group, self.offsets, coordinator.wall_ms()),
-            coordinator.expiry_time_ms(),
-        )
+        commits = encode_commits(self.group, self.offsets, coordinator.wall_ms())
+        now_ms = coordinator.expiry_time_ms()
         command = CommitGroupOffsets(
-            self.group, self.member, self.generation, self.instance_id, commits, now_ms, coordinator.has_level_7()
+            self.group,
+            self.member,
+            self.generation,
+            self.instance_id,
+            commits,
+            now_ms,
+            supersedes=coordinator.has_level_7(),
         )
         committed = coordinator.replica.submit(encode_group_offsets(command))
         committed.then(partial(coordinator.classic.on_commit, self.group, self.member))
@@ -75,6 +79,8 @@ class DeleteGroupOffsetsRpc(CoordinatorRpc[list[int]]):
 
 @rpc(168, since=6)
 class ConsumerHeartbeatRpc(CoordinatorRpc[MemberStatus]):
+    """A KIP-848 heartbeat. It is written to the log only if it changes the group."""
+
     heartbeat: Heartbeat
 
     def execute(self, coordinator: Coordinator) -> Promise[MemberStatus]:
@@ -122,8 +128,14 @@ def _describe(group: Group) -> GroupDescription:
         targets[name].append(partition)
     members = [
         MemberDescription(
-            name, each.client, each.generation, list(each.topics), sorted(each.held), targets[name], each.kafka
+            name,
+            member.client,
+            member.generation,
+            list(member.topics),
+            sorted(member.held),
+            targets[name],
+            member.kafka,
         )
-        for name, each in sorted(group.members.items())
+        for name, member in sorted(group.members.items())
     ]
     return GroupDescription(group.state, group.assignor, members)

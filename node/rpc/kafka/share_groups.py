@@ -15,8 +15,10 @@ class ShareHeartbeatRpc(CoordinatorRead[list[Place]]):
     session_ms: int
 
     def read(self, coordinator: Coordinator) -> list[Place]:
-        state, name = coordinator.state, self.group
-        if self.member.epoch == 0 and (
+        state = coordinator.state
+        name = self.group
+        is_joining = self.member.epoch == 0
+        if is_joining and (
             state.groups.group(name) or state.classic.has_members(name) or state.positions.is_kafka_group(name)
         ):
             raise WrongKind(

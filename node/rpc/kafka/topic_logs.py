@@ -43,7 +43,8 @@ class IsolatedFetchRpc(MailboxRpc[Fetched]):
 
     @classmethod
     def decode_response(cls, fields: list[Any], payload: memoryview) -> Fetched:
-        return replace(FetchRpc.decode_response(fields[1:], payload), high_watermark=fields[0])
+        high_watermark, *fetch_fields = fields
+        return replace(FetchRpc.decode_response(fetch_fields, payload), high_watermark=high_watermark)
 
 
 @rpc(151, HEADER, since=6, read_only=True)
@@ -82,4 +83,5 @@ class TrimRpc(PartitionRpc[int]):
             step = next(trim_steps(state, min(self.before, state.last_stable_offset)), None)
             return resolved(None) if step is None else submit(partition, retention.trim(step))
 
-        partition.read_index().and_then(trim).map(lambda _: state.start_offset).then(promise.complete_from)
+        trimmed = partition.read_index().and_then(trim)
+        trimmed.map(lambda _: state.start_offset).then(promise.complete_from)

@@ -6,7 +6,6 @@ Those that change a group carry a request id, which makes a retry safe. Most res
 from __future__ import annotations
 
 from collections.abc import Sequence
-from itertools import islice
 from typing import Any
 
 import trio
@@ -46,10 +45,12 @@ class GroupCommandRpc(StreamRpc[Any]):
 
     @property
     def _moves_to_end(self) -> bool:
+        """Whether this is XGROUP CREATE or SETID with `$`, which is sent as None in place of the ID."""
         return self.operation in (Operation.CREATE, Operation.SET_ID) and self.arguments[0] is None
 
     async def run(self, partition: Partition) -> Any:
-        state, arguments = partition.state, self.arguments
+        state = partition.state
+        arguments = self.arguments
         if self._moves_to_end and state.last_stable_offset < state.next_offset:  # do not skip an open transaction
             arguments = [await partition.stream.stable_id(), *arguments[1:]]
         version = state.stream_groups.version
@@ -89,7 +90,8 @@ class WaitForGroupRpc(StreamRpc[None]):
 
     async def run(self, partition: Partition) -> None:
         await move_to_task()
-        state, changed = partition.state, trio.Event()
+        state = partition.state
+        changed = trio.Event()
         now = state.last_stable_offset, state.stream_groups.version
         if now != (self.end_offset, self.version) or partition.failure is not None:
             return
@@ -109,11 +111,12 @@ class LoadEntriesRpc(StreamRpc[Any]):
 
     async def run(self, partition: Partition) -> Any:
         entries: list[StreamEntry] = []
-        done = size_bytes = 0
+        done = 0
+        size_bytes = 0
         while done < len(self.offsets) and size_bytes < LOAD_BYTES:
-            found = await partition.stream.read_offsets(self.offsets[done : done + LOAD_STEP_ENTRIES])
-            entries += found.values()
-            size_bytes += sum(map(entry_bytes, found.values()))
+            by_offset = await partition.stream.read_offsets(self.offsets[done : done + LOAD_STEP_ENTRIES])
+            entries += by_offset.values()
+            size_bytes += sum(map(entry_bytes, by_offset.values()))
             done += LOAD_STEP_ENTRIES
         return done, entries
 
@@ -130,39 +133,38 @@ class FindEntriesRpc(StreamRpc[Any]):
 
 @rpc(230, CBOR, since=6, read_only=True)
 class DescribeStreamGroupsRpc(StreamRpc[Any]):
+    """Return the log time, and a row for each group with a row for each of its consumers, as XINFO needs them."""
+
     async def run(self, partition: Partition) -> Any:
-        state, first, known_from_id = partition.state, None, 0
+        state = partition.state
+        first = None
+        lag_known_from_id = 0
         try:
             first = (await partition.stream.describe()).first
         except Unavailable as error:
             if error.reason != ARCHIVE or not state.tier.spans:
                 raise
-            known_from_id = int.from_bytes(state.tier.spans[-1].last_id)  # autoscalers need the other groups' lag
-        return partition.group_reads.now_ms(), [
-            [
-                name,
-                group.last_id,
-                group.entries_read,
-                lag(state.stream, group, 0 if first is None else first.id)
-                if group.last_id >= known_from_id
-                else None,
-                len(group.pending),
-                [
-                    [
-                        consumer,
-                        group.pending.counts.get(consumer, 0),
-                        max(each.seen_ms, each.polled_ms),
-                        each.active_ms,
-                    ]
-                    for consumer, each in sorted(group.consumers.items())
-                ],
-            ]
-            for name, group in sorted(state.stream_groups.groups.items())
-        ]
+            # The oldest entries are in an unreachable archive. Autoscalers still need the lag of the groups
+            # that have read past those.
+            lag_known_from_id = int.from_bytes(state.tier.spans[-1].last_id)
+        first_id = 0 if first is None else first.id
+        now_ms = partition.group_reads.now_ms()
+        rows = []
+        for name, group in sorted(state.stream_groups.groups.items()):
+            group_lag = lag(state.stream, group, first_id) if group.last_id >= lag_known_from_id else None
+            consumers = []
+            for consumer_name, consumer in sorted(group.consumers.items()):
+                pending = group.pending.counts.get(consumer_name, 0)
+                seen_ms = max(consumer.seen_ms, consumer.polled_ms)
+                consumers.append([consumer_name, pending, seen_ms, consumer.active_ms])
+            rows.append([name, group.last_id, group.entries_read, group_lag, len(group.pending), consumers])
+        return now_ms, rows
 
 
 @rpc(231, CBOR, since=6, read_only=True)
 class PendingSummaryRpc(StreamRpc[Any]):
+    """XPENDING without a range. The value is [count, lowest ID, highest ID, (consumer, count) pairs]."""
+
     group: bytes
 
     async def run(self, partition: Partition) -> Any:
@@ -185,17 +187,23 @@ class PendingRangeRpc(StreamRpc[Any]):
     min_idle_ms: int
 
     async def run(self, partition: Partition) -> Any:
-        group, now_ms = partition.state.stream_groups.groups.get(self.group), partition.group_reads.now_ms()
+        group = partition.state.stream_groups.groups.get(self.group)
+        now_ms = partition.group_reads.now_ms()
         if group is None:
             return Status.NO_GROUP, None
         ids = group.pending.ids(self.first_id, self.last_id, self.consumer)
-        scanned = ((entry_id, group.pending[entry_id]) for entry_id in islice(ids, COMMAND_ENTRIES_MAX))
-        rows = (
-            [entry_id, entry.consumer, entry.delivered_ms, entry.deliveries]
-            for entry_id, entry in scanned
-            if is_idle(entry, now_ms, self.min_idle_ms)
-        )
-        return Status.OK, [now_ms, list(islice(rows, self.limit)), next(ids, None)]
+        rows: list[list[Any]] = []
+        for _ in range(COMMAND_ENTRIES_MAX):
+            if len(rows) >= self.limit:
+                break
+            entry_id = next(ids, None)
+            if entry_id is None:
+                break
+            entry = group.pending[entry_id]
+            if is_idle(entry, now_ms, self.min_idle_ms):
+                rows.append([entry_id, entry.consumer, entry.delivered_ms, entry.deliveries])
+        next_id = next(ids, None)
+        return Status.OK, [now_ms, rows, next_id]
 
 
 @rpc(233, CBOR, since=6, read_only=True)
@@ -204,7 +212,10 @@ class GroupBacklogsRpc(StreamRpc[Any]):
 
     async def run(self, partition: Partition) -> Any:
         reports = await report_redis_groups(partition, partition.group_reads.now_ms())
-        return [[name, r.backlog - r.leased, r.leased, r.consumers, r.stuck] for name, r in reports.items()]
+        return [
+            [name, report.backlog - report.leased, report.leased, report.consumers, report.stuck]
+            for name, report in reports.items()
+        ]
 
 
 def entry_bytes(entry: StreamEntry) -> int:

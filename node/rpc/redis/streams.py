@@ -71,6 +71,7 @@ class StreamRpc(PartitionRpc[T]):
 
 
 async def _fail(error: Exception) -> None:
+    """Raise in a task of the partition, which takes its replica out of service."""
     raise error
 
 
@@ -80,13 +81,19 @@ class AppendRpc(PartitionRpc[list[int]]):
 
     incarnation: int
     number: int
+    """With `incarnation`, which identifies the sending node and its start, the request's unique id."""
     appends: Sequence[Append]
 
     @classmethod
     def decode_request(cls, fields: list[Any], payload: memoryview) -> Self:
-        incarnation, number, rows, *after = cbor2.loads(bytes(payload))
-        appends = [Append(*row) for row in rows]
-        return cls(incarnation, number, [a._replace(trim=Trim(*a.trim)) if a.trim else a for a in appends], *after)
+        incarnation, number, rows, *subclass_fields = cbor2.loads(bytes(payload))
+        appends = []
+        for row in rows:
+            append = Append(*row)
+            if append.trim:
+                append = append._replace(trim=Trim(*append.trim))
+            appends.append(append)
+        return cls(incarnation, number, appends, *subclass_fields)
 
     def serve(self, partition: Partition, promise: Promise[list[int]]) -> None:
         if partition.failure is not None:
@@ -106,7 +113,11 @@ class AppendRpc(PartitionRpc[list[int]]):
         else:
             outcomes: Promise[list[int]] = Promise()
             in_flight[request] = outcomes
-            outcomes.then(lambda _: in_flight.__delitem__(request))
+
+            def forget(_: object) -> None:
+                del in_flight[request]
+
+            outcomes.then(forget)
             outcomes.then(promise.complete_from)
             self._publish(partition, outcomes)
 
@@ -118,7 +129,7 @@ class AppendRpc(PartitionRpc[list[int]]):
 
         def respond(done: Promise[Any]) -> None:
             if after and isinstance(done.error, Overloaded):
-                outcomes.resolve([])
+                outcomes.resolve([])  # see PipelinedAppendRpc
             elif done.error is not None:
                 outcomes.reject(done.error)
             else:
@@ -127,7 +138,8 @@ class AppendRpc(PartitionRpc[list[int]]):
 
         def on_published(done: Promise[Published]) -> None:
             if done.error is None and request.stamp is not None and not request.stamp.runs:
-                # The outcomes may depend on earlier proposals, so they hold only once those have committed.
+                # No append was stored. The refusals may depend on earlier proposals, so they hold only once
+                # those have committed. An empty command behind them shows when that is.
                 if partition.leader is None:
                     outcomes.reject(partition.refusal())
                     return
@@ -145,8 +157,8 @@ class AppendRpc(PartitionRpc[list[int]]):
 class PipelinedAppendRpc(AppendRpc):
     """Like AppendRpc, while the node's request `after` is in flight.
 
-    It returns no outcomes if it cannot directly follow that one. After a lost response, an error would count as an
-    unknown outcome.
+    If it cannot directly follow that one, it returns an empty list, and the sender resends it alone. An error
+    would not do: after a lost response, the RPC client would report it as an unknown outcome.
     """
 
     after: int
@@ -164,19 +176,21 @@ class ReadStreamRpc(StreamRpc[Page]):
 
     async def run(self, partition: Partition) -> Page:
         read = partial(partition.stream.read, self.first_id, self.last_id, self.count, self.reverse)
-        end, entries = partition.state.last_stable_offset, await read()
+        end = partition.state.last_stable_offset
+        entries = await read()
         if not entries and self.max_wait_ms:
             await move_to_task()
             with trio.move_on_after(self.max_wait_ms / 1_000):
                 while not entries:
                     await partition.stream.wait(end, self.max_wait_ms)
-                    end, entries = partition.state.last_stable_offset, await read()
+                    end = partition.state.last_stable_offset
+                    entries = await read()
         return Page(entries, len(entries) < self.count and is_full_page(entries))
 
     @classmethod
     def decode_response(cls, fields: list[Any], payload: memoryview) -> Page:
         entries, more = cbor2.loads(bytes(payload))
-        return Page([StreamEntry(*each) for each in entries], more)
+        return Page([StreamEntry(*row) for row in entries], more)
 
 
 @rpc(217, CBOR, since=6, read_only=True)
@@ -188,8 +202,9 @@ class DescribeStreamRpc(StreamRpc[StreamInfo]):
 
     @classmethod
     def decode_response(cls, fields: list[Any], payload: memoryview) -> StreamInfo:
-        length, last_id, max_deleted_id, added, stable_id, *ends = cbor2.loads(bytes(payload))
-        first, last = (each and StreamEntry(*each) for each in ends)
+        length, last_id, max_deleted_id, added, stable_id, first_row, last_row = cbor2.loads(bytes(payload))
+        first = StreamEntry(*first_row) if first_row else None
+        last = StreamEntry(*last_row) if last_row else None
         return StreamInfo(length, last_id, max_deleted_id, added, stable_id, first, last)
 
 
@@ -203,9 +218,9 @@ class DeleteEntriesRpc(StreamRpc[int]):
         await partition.stream.check_stable(self.ids)
         deleted = 0
         for at in range(0, len(self.ids), DELETES_PER_COMMAND):
-            if found := await partition.stream.find(self.ids[at : at + DELETES_PER_COMMAND]):
+            if offsets := await partition.stream.find(self.ids[at : at + DELETES_PER_COMMAND]):
                 check_gaps(partition)
-                entries = [[offset, entry_id] for entry_id, offset in found.items()]
+                entries = [[offset, entry_id] for entry_id, offset in offsets.items()]
                 deleted += await partition.stream.submit(streams.delete(entries))
         return deleted
 
@@ -233,13 +248,16 @@ class SetStreamIdRpc(StreamRpc[str]):
     max_deleted_id: int
 
     async def run(self, partition: Partition) -> str:
-        state, end = partition.state, partition.state.last_stable_offset
+        state = partition.state
+        end = partition.state.last_stable_offset
         top = await partition.stream.read(0, ID_MAX, 1, reverse=True)
         if partition.leader is None:
             raise partition.refusal()
-        publishes, top_id = partition.publishes, top[0].id if top else 0
-        ids, proposed = publishes.stream_ids, publishes.proposed_next
-        if proposed != end:
+        publishes = partition.publishes
+        top_id = top[0].id if top else 0
+        ids = publishes.stream_ids
+        proposed = publishes.proposed_next
+        if proposed != end:  # entries that are not readable yet may have higher IDs
             top_id = max(top_id, ids.last_id(proposed, publishes.log_time_ms))
         if self.last_id < state.stream.max_deleted_id:
             return "deleted"
@@ -248,15 +266,17 @@ class SetStreamIdRpc(StreamRpc[str]):
         if self.entries_added is not None and self.entries_added < state.stream.length:
             return "length"
         applied: Promise[None] = Promise()
-        ids.proposed_id = mine = (proposed, self.last_id)
+        # Until the command is applied, new appends must already get IDs above the new last ID.
+        own_proposal = (proposed, self.last_id)
+        ids.proposed_id = own_proposal
 
         def on_result(result: Any) -> None:
-            if ids.proposed_id is mine:
+            if ids.proposed_id is own_proposal:
                 ids.proposed_id = None
             applied.complete(result)
 
         # Not through the mailbox: the command must be proposed in the term that assigns IDs after it.
-        command = streams.set_id(*mine, self.entries_added, self.max_deleted_id)
+        command = streams.set_id(proposed, self.last_id, self.entries_added, self.max_deleted_id)
         partition.leader.proposals.add(command, on_result)
         partition.schedule_turn()
         await applied.wait()

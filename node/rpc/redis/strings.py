@@ -1,9 +1,8 @@
-"""RPCs to the leader of the strings."""
+"""RPCs to the leader of the Raft group that stores all Redis strings."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from itertools import accumulate, pairwise
 from typing import Any, Self, TypeVar
 
 from msgspec import msgpack
@@ -40,14 +39,21 @@ class WriteStringsRpc(_StringRpc[Outcomes]):
     parts: Sequence[Buffer]
     """The result of `encode_command`."""
     grows: bool
+    """Whether the write may add data, and so is refused while disk space or memory is short."""
 
     def encode_request(self) -> Response:
-        return [self.grows, msgpack.encode(list(map(len, self.parts)))], self.parts
+        lengths = list(map(len, self.parts))
+        return [self.grows, msgpack.encode(lengths)], self.parts
 
     @classmethod
     def decode_request(cls, fields: list[Any], payload: memoryview) -> Self:
-        ends = accumulate(msgpack.decode(fields[1]), initial=0)
-        return cls([payload[start:end] for start, end in pairwise(ends)], fields[0])
+        grows, encoded_lengths, *_ = fields
+        parts = []
+        start = 0
+        for length in msgpack.decode(encoded_lengths):
+            parts.append(payload[start : start + length])
+            start += length
+        return cls(parts, grows)
 
     def run(self, replica: StringReplica) -> Promise[Outcomes]:
         return replica.write(self.parts, self.grows)
