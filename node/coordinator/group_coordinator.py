@@ -3,6 +3,9 @@
 Offsets and membership share one replicated state machine, so commits from stale members can be fenced. Session
 deadlines exist only in the leader's memory, and a new leader gives every member a full session timeout. A
 heartbeat succeeds only after ReadIndex confirms leadership, so a deposed leader cannot keep a session alive.
+
+There are two kinds of group. In `groups`, the broker assigns the partitions, for Plait's SDK and for Kafka's
+consumer protocol (KIP-848). In `classic`, a Kafka client does. *Positions* are committed offsets.
 """
 
 from __future__ import annotations
@@ -100,18 +103,22 @@ class CoordinatorState:
     def apply_command(self, index: int, command: bytes) -> object:
         """Apply a committed transaction, group or offset command."""
         limits = LIMITS if command.startswith(LEVEL_7_PREFIX) else LEVEL_6_LIMITS
-        self.positions.limits = self.groups.limits = self.classic.limits = self.transactions.table.limits = limits
+        self.positions.limits = limits
+        self.groups.limits = limits
+        self.classic.limits = limits
+        self.transactions.table.limits = limits
         command = command.removeprefix(LEVEL_7_PREFIX)
-        if command[0] == REWIND_COMMAND:
+        kind = command[0]
+        if kind == REWIND_COMMAND:
             self._rewind(cbor2.loads(command[1:]))
             return None
-        if command[0] == TRANSACTION_COMMAND:
+        if kind == TRANSACTION_COMMAND:
             return self.transactions.apply_command(command)
-        if command[0] == GROUP_COMMAND:
+        if kind == GROUP_COMMAND:
             return self._apply_group(index, command)
-        if command[0] == GROUP_OFFSETS_COMMAND:
+        if kind == GROUP_OFFSETS_COMMAND:
             return apply_group_offsets(self, command)
-        if command[0] == HEARTBEAT_COMMAND:
+        if kind == HEARTBEAT_COMMAND:
             heartbeat = decode_heartbeat(command)
             self.classic.check_unused(heartbeat.group)
             status, woken = apply_heartbeat(self.groups, heartbeat)
@@ -119,7 +126,7 @@ class CoordinatorState:
             self._wake_members(woken)
             self._report_if_empty(heartbeat.group)
             return status
-        if command[0] == CLASSIC_COMMAND:
+        if kind == CLASSIC_COMMAND:
             classic = decode_classic_command(command)
             had_members = self.classic.has_members(classic.group)
             result = self._apply_classic(index, classic)
@@ -127,10 +134,13 @@ class CoordinatorState:
             if had_members:
                 self._report_if_empty(classic.group)
             return result
+        # Any other kind is an offset command (offsets.py).
         decoded = decode_command(command)
         if isinstance(decoded, CommitOffsets) and not decoded.is_seek:
             self.groups.check_standalone_commit(decoded.subscription, decoded.topic_id)
-            self.classic.check_commit(decoded.subscription, "", -1, None, False)
+            self.classic.check_commit(
+                decoded.subscription, member_id="", generation=-1, instance_id=None, transactional=False
+            )
         elif isinstance(decoded, CommitOffsets):  # Kafka consumers would not notice the seek
             self.classic.check_unused(decoded.subscription)
         self.positions.apply_command(index, command)
@@ -143,13 +153,13 @@ class CoordinatorState:
     @property
     def log_time_ms(self) -> int:
         clocks = self.groups, self.transactions.table, self.transactions.staged
-        return max(self.positions.last_log_time_ms, *(each.log_time_ms for each in clocks))
+        return max(self.positions.last_log_time_ms, *(part.log_time_ms for part in clocks))
 
     def _rewind(self, to_ms: int) -> None:
         self.positions.cap_times(to_ms)
         self.transactions.table.cap_times(to_ms)
-        for each in self.groups, self.transactions.staged:
-            each.log_time_ms = min(each.log_time_ms, to_ms)
+        for part in self.groups, self.transactions.staged:
+            part.log_time_ms = min(part.log_time_ms, to_ms)
 
     def _apply_group(self, index: int, command: bytes) -> MemberAssignment | None:
         decoded = decode_group_command(command)
@@ -229,16 +239,19 @@ class CoordinatorState:
             raise NewerVersion(
                 f"the coordinator snapshot has format {format_version}; this version reads up to {SNAPSHOT_FORMAT}"
             )
-        positions, groups, transactions, classic = [*(rest if format_version > 1 else [state]), b"", b"", b""][:4]
+        parts = rest if format_version > 1 else [state]  # format 1 is a bare snapshot of the offsets
+        while len(parts) < SNAPSHOT_FORMAT:  # each format has added one part
+            parts.append(b"")
+        positions, groups, transactions, classic, *_ = parts
         classic_groups = ClassicGroups.from_snapshot(classic)
-        found = yield from OffsetStore.from_snapshot(positions)
+        offsets = yield from OffsetStore.from_snapshot(positions)
         members = GroupMembership()
         if groups:
             yield from members.restore(groups)
         install_transactions = yield from self.transactions.restore(transactions)
 
         def install() -> None:
-            self.positions.restore(found)
+            self.positions.restore(offsets)
             self.groups = members
             self.classic.restore(classic_groups)
             install_transactions()
@@ -247,8 +260,9 @@ class CoordinatorState:
 
 
 def _snapshot(parts: list[Any]) -> Steps[bytes]:
-    found = yield from gather_steps(parts)
-    return cbor2.dumps([len(found), *found])
+    encoded = yield from gather_steps(parts)
+    format_version = len(encoded)  # each format has added one part
+    return cbor2.dumps([format_version, *encoded])
 
 
 class Coordinator(Actor):
@@ -323,6 +337,7 @@ class Coordinator(Actor):
         self.stop()
 
     def rewind_if_ahead(self) -> None:
+        """Set the log's time back if a wrong clock has moved it into the future."""
         if self.replica.ready and self._clock_status.must_rewind(self.state.log_time_ms, self.wall_ms()):
             self.replica.submit(bytes([REWIND_COMMAND]) + cbor2.dumps(self.wall_ms()))
 
@@ -344,7 +359,9 @@ class Coordinator(Actor):
 
     def leave(self, group: str, member: str) -> Promise[None]:
         """Remove a member from a group at its own request."""
-        return self.replica.submit(encode_group_command(LeaveGroup(group, member, False, self.wall_ms())))
+        return self.replica.submit(
+            encode_group_command(LeaveGroup(group, member, expired=False, log_time_ms=self.wall_ms()))
+        )
 
     def heartbeat(
         self, group: str, member: str, acknowledged: int, known_generation: int, wait_ms: int
@@ -362,8 +379,8 @@ class Coordinator(Actor):
         def confirmed(done: Promise[Any]) -> None:
             if done.error is not None:
                 promise.reject(done.error)
-            elif (ending := self._expiring.get(key)) is not None:
-                ending.then(lambda _: self.replica.read_index().then(confirmed))
+            elif key in self._expiring:  # check again once the member's removal has succeeded or failed
+                self._expiring[key].then(lambda _: self.replica.read_index().then(confirmed))
             else:
                 self._handle_heartbeat(promise, key, acknowledged, known_generation, wait_ms)
 
@@ -406,27 +423,31 @@ class Coordinator(Actor):
 
     def describe(self, name: str) -> list[dict[str, Any]]:
         """Describe one consumer group, or summarize all if `name` is empty. Topics and members appear by id."""
-        groups, offsets = self.state.groups, self.state.positions
         if not name:
-            names = groups.names()
-            found = [(each, groups.group(each)) for each in names]
-            return [
-                {"name": each, "members": len(group.members), "topics": sorted(group.partitions)}
-                for each, group in found
-                if group is not None
-            ] + [
-                {
-                    "name": each,
-                    "members": len(kafka.members),
-                    "topics": [topic.topic_id for topic in topics_of(each, kafka, offsets, self._find_topic)],
-                }
-                for each in sorted({*self.state.classic.names(), *offsets.names()}.difference(names))
-                if (kafka := self._kafka_group(each)) is not None
-            ]
-        if (one := groups.group(name)) is not None:
-            return [self._describe_group(name, one)]
+            return self._summarize_groups()
+        group = self.state.groups.group(name)
+        if group is not None:
+            return [self._describe_group(name, group)]
         kafka = self._kafka_group(name)
-        return [describe_for_sdk(name, kafka, offsets, self._find_topic)] if kafka is not None else []
+        if kafka is not None:
+            return [describe_for_sdk(name, kafka, self.state.positions, self._find_topic)]
+        return []
+
+    def _summarize_groups(self) -> list[dict[str, Any]]:
+        offsets = self.state.positions
+        broker_assigned = self.state.groups.names()
+        summaries = []
+        for name in broker_assigned:
+            group = self.state.groups.group(name)
+            if group is not None:
+                summaries.append({"name": name, "members": len(group.members), "topics": sorted(group.partitions)})
+        other_names = {*self.state.classic.names(), *offsets.names()}.difference(broker_assigned)
+        for name in sorted(other_names):
+            kafka = self._kafka_group(name)
+            if kafka is not None:
+                topic_ids = [topic.topic_id for topic in topics_of(name, kafka, offsets, self._find_topic)]
+                summaries.append({"name": name, "members": len(kafka.members), "topics": topic_ids})
+        return summaries
 
     def _kafka_group(self, name: str) -> ClassicGroup | None:
         """Return a classic group with members, or an empty one for offsets that Kafka clients committed."""
@@ -437,13 +458,13 @@ class Coordinator(Actor):
     def _describe_group(self, name: str, group: Members) -> dict[str, Any]:
         members = [
             {
-                "member": member,
-                "client": found.client,
-                "session_ms": found.session_ms,
-                "joined_ms": found.joined_ms,
-                "generation": found.generation,
+                "member": member_id,
+                "client": member.client,
+                "session_ms": member.session_ms,
+                "joined_ms": member.joined_ms,
+                "generation": member.generation,
             }
-            for member, found in sorted(group.members.items())
+            for member_id, member in sorted(group.members.items())
         ]
         topics = []
         for topic_id, count in sorted(group.partitions.items()):
@@ -475,12 +496,13 @@ class Coordinator(Actor):
         except PlaitError as error:
             promise.reject(error)
             return
-        group = self.state.groups.group(key[0])
-        if group is not None and not group.members[key[1]].topics:
-            promise.reject(NotFound(f"the topic that group {key[0]} was reading was deleted; subscribe again"))
+        name, member_id = key
+        group = self.state.groups.group(name)
+        if group is not None and not group.members[member_id].topics:
+            promise.reject(NotFound(f"the topic that group {name} was reading was deleted; subscribe again"))
             return
         self._renew_session(key)
-        self._reconcile_topics(key[0])
+        self._reconcile_topics(name)
         if acknowledged == assigned.generation and self.state.groups.owes_acknowledgement(*key):
             self._acknowledge(key, acknowledged)
         self._complete_poll(key)
@@ -521,11 +543,15 @@ class Coordinator(Actor):
     # Sessions
 
     def _session_ms(self, key: MemberKey) -> int:
-        group = self.state.groups.group(key[0])
-        member = group.members.get(key[1]) if group is not None else None
-        if member is None or member.kafka is None:
-            return member.session_ms if member is not None else 0
-        return int(self._configs_of(key[0]).overrides.get("consumer.session.timeout.ms", member.session_ms))
+        """Return a member's session timeout, or 0 if it is not in the group."""
+        name, member_id = key
+        group = self.state.groups.group(name)
+        member = group.members.get(member_id) if group is not None else None
+        if member is None:
+            return 0
+        if member.kafka is None:
+            return member.session_ms
+        return int(self._configs_of(name).overrides.get("consumer.session.timeout.ms", member.session_ms))
 
     def _renew_session(self, key: MemberKey) -> None:
         session_ms = self._session_ms(key)
@@ -555,8 +581,9 @@ class Coordinator(Actor):
     def _expire_session(self, key: MemberKey) -> None:
         if not self.replica.ready or not self._session_ms(key):
             return
-        command = LeaveGroup(*key, True, self.wall_ms())
-        promise = self._expiring[key] = self.replica.submit(encode_group_command(command))
+        command = LeaveGroup(*key, expired=True, log_time_ms=self.wall_ms())
+        promise = self.replica.submit(encode_group_command(command))
+        self._expiring[key] = promise
 
         def ended(done: Promise[None]) -> None:
             self._expiring.pop(key, None)
@@ -581,7 +608,8 @@ class Coordinator(Actor):
                 self._renew_session((group, member))
             self.forget_deleted()
             return
-        waiting, self._waiting = self._waiting, {}
+        waiting = self._waiting
+        self._waiting = {}
         for promise in waiting.values():
             promise.reject(self._refusal(replica.name, replica.group))
         self._seek_watchers.fail(self._refusal(replica.name, replica.group))
@@ -605,17 +633,21 @@ class Coordinator(Actor):
             if self._partition_count(topic_id) == 0:
                 self.forget_topic(topic_id)
 
+    def _propose_size(self, topic_id: int, partitions: int) -> None:
+        """Replicate a topic's new partition count, which is 0 if the topic was deleted."""
+        self._topics_changing.add(topic_id)
+        if partitions:
+            command = encode_group_command(PartitionsAdded(topic_id, partitions, self.wall_ms()))
+        else:
+            command = encode_command(ForgetTopic(topic_id))
+        self.replica.submit(command).then(lambda _: self._topics_changing.discard(topic_id))
+
     def _reconcile_topics(self, name: str) -> None:
         """Propose updates for the group's topics that have gained partitions or been deleted."""
         group = self.state.groups.group(name)
-        for topic_id, known in group.partitions.items() if group is not None else ():
+        if group is None:
+            return
+        for topic_id, known in group.partitions.items():
             size = self._partition_count(topic_id)
-            if size is None or size == known or topic_id in self._topics_changing:
-                continue
-            self._topics_changing.add(topic_id)
-            command = (
-                encode_group_command(PartitionsAdded(topic_id, size, self.wall_ms()))
-                if size
-                else encode_command(ForgetTopic(topic_id))
-            )
-            self.replica.submit(command).then(lambda _, each=topic_id: self._topics_changing.discard(each))  # type: ignore[misc]  # bound now
+            if size is not None and size != known and topic_id not in self._topics_changing:
+                self._propose_size(topic_id, size)

@@ -139,7 +139,8 @@ def decode_command(command: bytes) -> OffsetCommand:
     if kind == _FENCED_COMMIT:
         commit = decode_command(command[_HEAD.size :])
         assert isinstance(commit, CommitOffsets), "a fenced commit must wrap an offset commit"
-        return replace(commit, seek_epoch=topic_id)
+        _, seek_epoch = _HEAD.unpack_from(command)  # in the place of the topic id
+        return replace(commit, seek_epoch=seek_epoch)
     if kind in (_COMMIT, _SEEK):
         _, _, log_time_ms, length, count = _COMMIT_HEAD.unpack_from(command)
         begin = _COMMIT_HEAD.size + length
@@ -152,7 +153,8 @@ def decode_command(command: bytes) -> OffsetCommand:
     if kind == _FORGET_TOPIC:
         return ForgetTopic(topic_id)
     if kind in (_FORGET_SUBSCRIPTION, _RESOLVE):
-        end = _NAMED_HEAD.size + _NAMED_HEAD.unpack_from(command)[2]
+        _, _, length = _NAMED_HEAD.unpack_from(command)
+        end = _NAMED_HEAD.size + length
         name = command[_NAMED_HEAD.size : end].decode()
         if kind == _RESOLVE:
             return ResolveStart(name, topic_id, *_RESOLUTION.unpack_from(command, end))
@@ -169,7 +171,7 @@ def _encode_commit(command: CommitOffsets) -> bytes:
             limit=COMMIT_POSITIONS_MAX,
             reason="offsets",
         )
-    lowest = 0 if command.is_seek else ~HIGHEST_OFFSET
+    lowest = 0 if command.is_seek else -HIGHEST_OFFSET - 1  # a deletion or pending start is negative
     for partition, offset in positions:
         if not (0 <= partition <= PARTITION_MAX and lowest <= offset <= HIGHEST_OFFSET):
             raise BadRequest(f"partition {partition}, offset {offset} is out of range; nothing was committed")
@@ -197,7 +199,8 @@ def _encode_annotations(command: CommitOffsets) -> bytes:
 
 
 def _size_bytes(annotation: Annotation) -> int:
-    return len(annotation[1].encode())
+    _, metadata = annotation
+    return len(metadata.encode())
 
 
 def _encode_name(subscription: str) -> bytes:
@@ -228,7 +231,7 @@ class OffsetStore:
     """One coordinator partition's offsets, as {subscription: {topic id: {partition: (offset, log time)}}}."""
 
     limits = LIMITS
-    """Those of the command that is being applied."""
+    """The limits of the feature level at which the command that is being applied was written."""
 
     def __init__(self) -> None:
         self._topics: dict[str, dict[int, dict[int, tuple[int, int]]]] = {}  # empty dicts are removed
@@ -268,15 +271,19 @@ class OffsetStore:
 
     def check_capacity(self, *commands: CommitOffsets) -> None:
         """Raise LimitReached if the commits would store too many offsets or too much metadata."""
-        offsets_max, bytes_max = self.limits.offsets, self.limits.offset_metadata_bytes
-        new = new_bytes = 0
+        offsets_max = self.limits.offsets
+        bytes_max = self.limits.offset_metadata_bytes
+        new = 0
+        new_bytes = 0
         for command in commands:
-            name, topic_id = command.subscription, command.topic_id
+            name = command.subscription
+            topic_id = command.topic_id
             stored = self._topics.get(name, {}).get(topic_id, {})
             kept = {number for number, offset in command.positions if offset >= 0 or not command.annotations}
             new += len(kept.difference(stored))
             for (number, _), annotation in zip(command.positions, command.annotations, strict=False):
-                if annotation[1]:
+                _, metadata = annotation
+                if metadata:
                     replaced = self.annotation(name, topic_id, number)
                     new_bytes += max(0, _size_bytes(annotation) - _size_bytes(replaced))
         if new_bytes and self._metadata_bytes + new_bytes > bytes_max:
@@ -316,13 +323,13 @@ class OffsetStore:
             for partition, offset in command.positions:
                 if offset >= 0:
                     target[partition] = (offset, self.last_log_time_ms)
-                elif command.annotations:
+                elif command.annotations:  # a Kafka client deletes the offset
                     target.pop(partition, None)
-                elif partition not in target:
+                elif partition not in target:  # a pending start
                     target[partition] = (offset, self.last_log_time_ms)
                     self._pending.setdefault((command.topic_id, partition), {})[command.subscription] = None
             self._count += len(target)
-            self._drop_pending(command.subscription, command.topic_id, (each[0] for each in command.positions))
+            self._drop_pending(command.subscription, command.topic_id, (number for number, _ in command.positions))
             if not target:
                 self._forget(command.subscription, command.topic_id)
 
@@ -330,12 +337,15 @@ class OffsetStore:
         if self._offset(command.subscription, command.topic_id, command.partition) == command.pending:
             self._snapshot_views.before_change(command.subscription)
             stored = self._topics[command.subscription][command.topic_id]
-            stored[command.partition] = (command.offset, stored[command.partition][1])
+            _, committed_ms = stored[command.partition]
+            stored[command.partition] = (command.offset, committed_ms)
             self._drop_pending(command.subscription, command.topic_id, [command.partition])
 
     def _drop_pending(self, subscription: str, topic_id: int, partitions: Iterable[int]) -> None:
         """Remove from the index those of `partitions` in which the subscription has no pending start."""
-        for partition in partitions if self._pending else ():
+        if not self._pending:
+            return
+        for partition in partitions:
             names = self._pending.get((topic_id, partition))
             if names is not None and self._offset(subscription, topic_id, partition) >= 0:
                 names.pop(subscription, None)
@@ -343,6 +353,7 @@ class OffsetStore:
                     del self._pending[topic_id, partition]
 
     def _annotate(self, command: CommitOffsets) -> None:
+        """Update the leader epochs, metadata and expiry of a subscription that Kafka clients use."""
         name = command.subscription
         kafka = self._kafka.setdefault(name, _KafkaState(expires=name not in self._topics))
         kafka.idle_since_ms = 0
@@ -371,7 +382,9 @@ class OffsetStore:
             return
         self._last_expiry_ms = log_time_ms
         for name, kafka in list(self._kafka.items()):
-            since_ms = (kafka.idle_since_ms or log_time_ms) if kafka.expires and not in_use(name) else 0
+            since_ms = 0
+            if kafka.expires and not in_use(name):
+                since_ms = kafka.idle_since_ms or log_time_ms
             if since_ms != kafka.idle_since_ms:
                 self._snapshot_views.before_change(name)
                 kafka.idle_since_ms = since_ms
@@ -398,7 +411,8 @@ class OffsetStore:
         if removed is not None:
             self._count -= len(removed)
             self._drop_pending(subscription, topic_id, removed)
-            if (kafka := self._kafka.get(subscription)) is not None:
+            kafka = self._kafka.get(subscription)
+            if kafka is not None:
                 for partition in removed:
                     self._metadata_bytes -= _size_bytes(
                         kafka.annotations.pop((topic_id, partition), NO_ANNOTATION)
@@ -412,7 +426,7 @@ class OffsetStore:
     def positions(self, subscription: str, topic_id: int, *, pending: bool = False) -> list[tuple[int, int]]:
         """Return a subscription's committed (partition, offset) pairs in order, with `pending` starts or not."""
         stored = self._topics.get(subscription, {}).get(topic_id, {})
-        return [(number, stored[number][0]) for number in sorted(stored) if pending or stored[number][0] >= 0]
+        return [(number, offset) for number, (offset, _) in sorted(stored.items()) if pending or offset >= 0]
 
     def pending_partitions(self) -> list[tuple[int, int]]:
         """Return each (topic id, partition) that has pending starts."""
@@ -424,7 +438,9 @@ class OffsetStore:
         return {name: self._offset(name, topic_id, partition) for name in names}
 
     def _offset(self, subscription: str, topic_id: int, partition: int) -> int:
-        return self._topics.get(subscription, {}).get(topic_id, {}).get(partition, (0, 0))[0]
+        stored = self._topics.get(subscription, {}).get(topic_id, {})
+        offset, _ = stored.get(partition, (0, 0))
+        return offset
 
     def annotation(self, subscription: str, topic_id: int, partition: int) -> Annotation:
         kafka = self._kafka.get(subscription)
@@ -463,7 +479,7 @@ class OffsetStore:
     def committed_ms(self, subscription: str) -> int:
         """Return the log time of a subscription's latest commit, or 0."""
         topics = self._topics.get(subscription, {}).values()
-        return max((time_ms for each in topics for _, time_ms in each.values()), default=0)
+        return max((time_ms for stored in topics for _, time_ms in stored.values()), default=0)
 
     def subscriptions(self, topic_id: int) -> list[str]:
         """Return the sorted names of the subscriptions that have committed offsets in a topic."""
@@ -474,10 +490,11 @@ class OffsetStore:
     def snapshot(self) -> Steps[bytes]:
         """Serialize the state as of this call deterministically, yielding to the event loop between chunks."""
         seek_epochs = [
-            [name, [list(each) for each in sorted(by_topic.items())]]
+            [name, [list(pair) for pair in sorted(by_topic.items())]]
             for name, by_topic in sorted(self._seek_epochs.items())
         ]
         view = self._snapshot_views.begin(partial(_row, self._topics, self._kafka))
+        # Without this last field, the snapshot has format 3, which older nodes can read.
         expiry = [self._last_expiry_ms] if self._kafka or self._last_expiry_ms else []
         return _snapshot(self.last_log_time_ms, list(self._topics), view, seek_epochs, expiry)
 
@@ -493,25 +510,27 @@ class OffsetStore:
             raise NewerVersion(
                 f"the offsets snapshot has format {format_version}; this version reads up to {SNAPSHOT_FORMAT}"
             )
-        found = cls()
-        found.last_log_time_ms, subscriptions, *seek_epochs = rest
-        found._seek_epochs = (
-            {name: dict(map(tuple, by_topic)) for name, by_topic in seek_epochs[0]} if seek_epochs else {}
-        )
-        found._last_expiry_ms = rest[3] if format_version >= 4 else 0
+        store = cls()
+        store.last_log_time_ms, subscriptions, *newer_fields = rest
+        if newer_fields:
+            seek_epochs = newer_fields.pop(0)
+            store._seek_epochs = {name: dict(by_topic) for name, by_topic in seek_epochs}
+        if format_version >= 4:
+            store._last_expiry_ms = newer_fields.pop(0)
         for name, topics, *kafka in unpack_rows(subscriptions):
             if kafka:
                 expires, idle_since_ms, rows = kafka
                 annotations = {(topic_id, number): (epoch, text) for topic_id, number, epoch, text in rows}
-                found._kafka[name] = _KafkaState(expires, idle_since_ms, annotations)
-                found._metadata_bytes += sum(map(_size_bytes, annotations.values()))
-            found._topics[name] = {topic_id: _positions(flat) for topic_id, flat in topics}
-            for topic_id, stored in found._topics[name].items():
-                found._count += len(stored)
-                for partition in (number for number, (offset, _) in stored.items() if offset < 0):
-                    found._pending.setdefault((topic_id, partition), {})[name] = None
+                store._kafka[name] = _KafkaState(expires, idle_since_ms, annotations)
+                store._metadata_bytes += sum(map(_size_bytes, annotations.values()))
+            store._topics[name] = {topic_id: _positions(flat) for topic_id, flat in topics}
+            for topic_id, stored in store._topics[name].items():
+                store._count += len(stored)
+                for partition, (offset, _) in stored.items():
+                    if offset < 0:
+                        store._pending.setdefault((topic_id, partition), {})[name] = None
             yield
-        return found
+        return store
 
 
 def resolve_seek_epoch(client_epoch: int, topic_id: int) -> int:
@@ -536,14 +555,15 @@ def _row(
 
     The fields of its `_KafkaState` follow, if it has one.
     """
-    row: list[Any] = [
-        name,
-        [
-            [topic_id, [item for partition in sorted(stored) for item in (partition, *stored[partition])]]
-            for topic_id, stored in sorted(topics.get(name, {}).items())
-        ],
-    ]
-    if (state := kafka.get(name)) is not None:
+    topic_rows = []
+    for topic_id, stored in sorted(topics.get(name, {}).items()):
+        flat: list[int] = []
+        for partition, (offset, log_time_ms) in sorted(stored.items()):
+            flat += (partition, offset, log_time_ms)
+        topic_rows.append([topic_id, flat])
+    row: list[Any] = [name, topic_rows]
+    state = kafka.get(name)
+    if state is not None:
         annotations = [[*key, *annotation] for key, annotation in sorted(state.annotations.items())]
         row += [state.expires, state.idle_since_ms, annotations]
     return row
@@ -559,5 +579,6 @@ def _positions(flat: list[int]) -> dict[int, tuple[int, int]]:
 def _snapshot(
     log_time_ms: int, names: list[str], view: TableView[str], seek_epochs: list[Any], expiry: list[int]
 ) -> Steps[bytes]:
-    rows = yield from pack_rows(view.rows((yield from sorted_in_steps(names))))
+    sorted_names = yield from sorted_in_steps(names)
+    rows = yield from pack_rows(view.rows(sorted_names))
     return cbor2.dumps([SNAPSHOT_FORMAT if expiry else 3, log_time_ms, rows, seek_epochs, *expiry])

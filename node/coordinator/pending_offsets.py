@@ -6,6 +6,9 @@ resumed from the old offsets could process records twice (KIP-447).
 
 A Kafka producer's offsets name only its epoch. Like its batches in a partition, they join the transaction that the
 transaction coordinator has opened here.
+
+A *serial* identifies one transaction of a producer (cluster/transactions/serials.py). Only a Kafka client's
+commits have `annotations`, so the code recognizes them by that.
 """
 
 from __future__ import annotations
@@ -47,7 +50,7 @@ class _Staged(Struct):
     """The offset commits staged by one transaction."""
 
     epoch: int
-    """The serial."""
+    """The transaction's serial, which includes the producer's epoch."""
     commits: dict[bytes, CommitOffsets]
     """Commits keyed by their encoded form, which deduplicates retries."""
 
@@ -65,7 +68,8 @@ class StagedOffsets:
     def stage(self, command: StageOffsets, commit: CommitOffsets) -> None:
         """Stage offsets until their transaction ends. Raises TransactionAborted or LimitReached."""
         self.log_time_ms = max(self.log_time_ms, command.log_time_ms)
-        producer_id, epoch = command.producer_id, command.epoch
+        producer_id = command.producer_id
+        epoch = command.epoch
         staged = self._open.get(producer_id)
         error = self._fences.check_open(self.log_time_ms, producer_id, epoch, command.until_ms)
         if error is not None:
@@ -77,7 +81,8 @@ class StagedOffsets:
             )
         self._check_capacity(commit)
         if staged is None:
-            staged = self._open[producer_id] = _Staged(epoch, {})
+            staged = _Staged(epoch, {})
+            self._open[producer_id] = staged
         if command.commit not in staged.commits:
             staged.commits[command.commit] = commit
             self._count += _size(commit)
@@ -105,7 +110,8 @@ class StagedOffsets:
         staged = self._open.get(producer_id)
         if staged is not None and epoch_of(staged.epoch) == epoch:
             return
-        if fences_epoch(self._fences.last_ended(producer_id) if staged is None else staged.epoch, epoch):
+        newest_serial = self._fences.last_ended(producer_id) if staged is None else staged.epoch
+        if fences_epoch(newest_serial, epoch):
             raise ProducerFenced(
                 f"epoch {epoch} of producer {producer_id} is fenced; nothing was committed: create a new producer"
             )
@@ -162,11 +168,14 @@ class StagedOffsets:
             if not any(map(is_affected, staged.commits.values())):
                 continue
             self._count -= sum(map(_size, staged.commits.values()))
-            before, staged.commits = staged.commits, {}
+            before = staged.commits
+            staged.commits = {}
             for encoded, commit in before.items():
                 if not is_affected(commit):
                     staged.commits[encoded] = commit
-                elif (rest := _without(commit, partitions)).positions:
+                    continue
+                rest = _without(commit, partitions)
+                if rest.positions:
                     staged.commits[encode_command(rest)] = rest
             self._count += sum(map(_size, staged.commits.values()))
 
@@ -186,13 +195,12 @@ class StagedOffsets:
 
     def unstable(self, subscription: str) -> set[tuple[int, int]]:
         """Return each (topic id, partition) for which an open transaction has staged the subscription's offset."""
-        return {
-            (commit.topic_id, partition)
-            for staged in self._open.values()
-            for commit in staged.commits.values()
-            if commit.subscription == subscription
-            for partition, _ in commit.positions
-        }
+        partitions: set[tuple[int, int]] = set()
+        for staged in self._open.values():
+            for commit in staged.commits.values():
+                if commit.subscription == subscription:
+                    partitions.update((commit.topic_id, partition) for partition, _ in commit.positions)
+        return partitions
 
     def check_decided(self, subscription: str, topic_id: int) -> None:
         """Raise Overloaded if an open transaction has staged offsets for this subscription and topic."""
@@ -207,7 +215,9 @@ class StagedOffsets:
 
     def snapshot(self) -> Steps[list[Any]]:
         """Return the current state as canonical, serializable values."""
-        rows = [[producer_id, each.epoch, list(each.commits)] for producer_id, each in sorted(self._open.items())]
+        rows = [
+            [producer_id, staged.epoch, list(staged.commits)] for producer_id, staged in sorted(self._open.items())
+        ]
         return gather_steps([self.log_time_ms, rows, self._fences.snapshot()])
 
     def restore(self, other: StagedOffsets) -> None:
@@ -216,14 +226,15 @@ class StagedOffsets:
 
     @classmethod
     def from_snapshot(cls, snapshot: list[Any], positions: OffsetStore) -> Steps[StagedOffsets]:
-        found = cls(positions)
-        found.log_time_ms, rows, fences = snapshot
+        restored = cls(positions)
+        restored.log_time_ms, rows, fences = snapshot
         for producer_id, epoch, commits in rows:
-            found._open[producer_id] = staged = _Staged(epoch, {each: _decode_commit(each) for each in commits})
-            found._count += sum(map(_size, staged.commits.values()))
+            staged = _Staged(epoch, {encoded: _decode_commit(encoded) for encoded in commits})
+            restored._open[producer_id] = staged
+            restored._count += sum(map(_size, staged.commits.values()))
             yield
-        found._fences = yield from Fences.restored(fences)
-        return found
+        restored._fences = yield from Fences.restored(fences)
+        return restored
 
 
 class CoordinatedTransactions:
@@ -270,17 +281,23 @@ class CoordinatedTransactions:
             self._groups().check_commit(member, commit.topic_id, [number for number, _ in commit.positions])
         else:
             self._groups().check_standalone_commit(commit.subscription, commit.topic_id)
-            self._classic.check_commit(commit.subscription, "", -1, None, False)
+            self._classic.check_commit(
+                commit.subscription, member_id="", generation=-1, instance_id=None, transactional=False
+            )
         self.staged.stage(command, commit)
 
     def _stage_group(self, command: StageGroupOffsets) -> None:
         self.staged.check_open(command.producer_id, command.epoch)
-        commits = {each: _decode_commit(each) for each in command.commits}
-        group, member, generation = commits[command.commits[0]].subscription, command.member, command.generation
+        commits = {encoded: _decode_commit(encoded) for encoded in command.commits}
+        group = commits[command.commits[0]].subscription  # all commits are for the same group
+        member = command.member
+        generation = command.generation
         if self._groups().group(group) is None:
-            self._classic.check_commit(group, member, generation, command.instance or None, True)
+            self._classic.check_commit(group, member, generation, command.instance or None, transactional=True)
         elif member or generation >= 0:  # producers from before KIP-447 name no member
-            partitions = [(each.topic_id, number) for each in commits.values() for number, _ in each.positions]
+            partitions = [
+                (commit.topic_id, number) for commit in commits.values() for number, _ in commit.positions
+            ]
             self._groups().check_epoch(group, member, generation, partitions)
         self.staged.add(command.producer_id, commits)
 
@@ -290,11 +307,12 @@ class CoordinatedTransactions:
 
     def restore(self, state: bytes) -> Steps[RestoreCallback]:
         """Decode a snapshot and return a function that installs it. Empty bytes give an empty state."""
-        table, staged = TransactionTable(), StagedOffsets(self.staged.positions)
+        table = TransactionTable()
+        staged = StagedOffsets(self.staged.positions)
         if state:
-            parts = cbor2.loads(state)
-            table = yield from TransactionTable.restored(parts[0])
-            staged = yield from StagedOffsets.from_snapshot(parts[1], self.staged.positions)
+            table_state, staged_state, *_ = cbor2.loads(state)
+            table = yield from TransactionTable.restored(table_state)
+            staged = yield from StagedOffsets.from_snapshot(staged_state, self.staged.positions)
 
         def install() -> None:
             self.table.restore(table)

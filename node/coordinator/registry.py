@@ -112,7 +112,7 @@ class CoordinatorRegistry:
             self._on_leadership,
             self._clock.wall_ms,
             self._partition_count,
-            lambda *marker: self.send_marker(*marker),
+            lambda *marker: self.send_marker(*marker),  # looked up late, because startup replaces it
             self._find_topic,
             lambda: self._catalogue.features >= LEVEL_7,
             self._clock_status,
@@ -124,6 +124,7 @@ class CoordinatorRegistry:
         return self._catalogue.topic(key) if isinstance(key, str) else self._catalogue.topic_by_id(key)
 
     def _partition_count(self, topic_id: int) -> int | None:
+        """Return a topic's partition count, 0 if it was deleted, or None if this node does not know it yet."""
         if self._catalogue.topic_is_deleted(topic_id):
             return 0
         topic = self._catalogue.topic_by_id(topic_id)

@@ -49,9 +49,9 @@ class SeekWatchers:
         """Resolve `promise` with the subscription's offsets after a seek newer than `known_epoch`, or at
         `until_ns`.
         """
-        found = self._position(*key)
-        if found.seek_epoch != known_epoch or until_ns <= now_ns:
-            promise.resolve(found)
+        position = self._position(*key)
+        if position.seek_epoch != known_epoch or until_ns <= now_ns:
+            promise.resolve(position)
         elif len(self._waiting) >= SEEK_WAITS_MAX:
             promise.reject(
                 LimitReached(
@@ -72,8 +72,9 @@ class SeekWatchers:
 
     def topic_deleted(self, topic_id: int) -> None:
         """Complete all long polls on a deleted topic, so that its readers look it up again and notice."""
-        for key in [key for key in self._by_subscription if key[1] == topic_id]:
-            self.notify(key)
+        for subscription, watched_id in list(self._by_subscription):
+            if watched_id == topic_id:
+                self.notify((subscription, topic_id))
 
     def expire(self, now_ns: int) -> None:
         for number in self._deadlines.due(now_ns):
@@ -81,7 +82,8 @@ class SeekWatchers:
 
     def fail(self, error: PlaitError) -> None:
         """Fail all long polls after leadership is lost, so readers retry on the new leader."""
-        waiting, self._waiting = self._waiting, {}
+        waiting = self._waiting
+        self._waiting = {}
         self._by_subscription.clear()
         self._deadlines.clear()
         for _, promise in waiting.values():
@@ -93,8 +95,8 @@ class SeekWatchers:
         promise.resolve(self._position(*key))
 
     def _remove(self, number: int) -> None:
-        key, _ = self._waiting.pop(number, (None, None))
-        if key is not None:
+        if number in self._waiting:
+            key, _ = self._waiting.pop(number)
             self._deadlines.drop(number)
             numbers = self._by_subscription[key]
             del numbers[number]

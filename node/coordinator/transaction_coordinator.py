@@ -45,11 +45,14 @@ FINISH_WAIT_MS = 3_000
 FINISH_DELAY_MS = 50
 """How long the record that a transaction is finished waits for another command."""
 CLOCK_GRACE_MS = 60_000
+"""The time left to a transaction that is so overdue that the clock has probably jumped."""
+FINISH_RECORD = 0
+"""Stands for the FinishTransaction command where a participant's Raft group is expected."""
 MARKER_RETRY_MS = 200
 """Delay before a failed marker or abort is retried."""
 
 TransactionKey = tuple[str, int, int]
-"""(transactional id, producer id, serial)."""
+"""(transactional id, producer id, serial). The serial identifies one transaction of the producer."""
 SendMarker = Callable[[int, int, int, bool, int], Promise[None]]
 """Sends a marker to a participant's leader: (group, producer id, serial, committed, write deadline in ms)."""
 
@@ -75,7 +78,7 @@ class TransactionCoordinator(Actor):
         self._unconfirmed: dict[TransactionKey, set[int]] = {}
         """The participants that have not confirmed each transaction's marker."""
         self._retries: list[tuple[TransactionKey, int]] = []
-        """Markers to resend, as (transaction, group). Group 0 stands for the FinishTransaction command."""
+        """Markers to resend, as (transaction, group). The group may be FINISH_RECORD."""
         self._waiting: dict[TransactionKey, list[tuple[Promise[Decision], Decision]]] = {}
         """Commit and abort requests that are waiting for the participants."""
         self._wait_deadlines: Deadlines[TransactionKey] = Deadlines()
@@ -155,18 +158,27 @@ class TransactionCoordinator(Actor):
     def describe(self, name: str) -> list[dict[str, Any]]:
         """Describe one transaction, or all unfinished ones if `name` is empty."""
         names = [name] if name else sorted(self._table.active)
-        found = [(each, transaction) for each in names if (transaction := self.latest(each))]
-        return [_describe(each, transaction) for each, transaction in found if name or not transaction.has_ended]
+        descriptions = []
+        for transactional_id in names:
+            transaction = self.latest(transactional_id)
+            if transaction is not None and (name or not transaction.has_ended):
+                descriptions.append(_describe(transactional_id, transaction))
+        return descriptions
 
     def latest(self, name: str) -> Transaction | None:
-        """Return an id's latest transaction. It has ended once its producer was told so."""
-        found = self._table.get(name)
-        if found is None or not found.is_decided:
-            return found
-        if self._unconfirmed.get((name, found.producer_id, found.serial)) == set():
-            found = copy(found)
-            found.finish()
-        return found
+        """Return an id's latest transaction.
+
+        Once all participants have confirmed, the producer is told that it has ended. It is then reported as
+        finished, even if the log does not say so yet.
+        """
+        transaction = self._table.get(name)
+        if transaction is None or not transaction.is_decided:
+            return transaction
+        unconfirmed = self._unconfirmed.get((name, transaction.producer_id, transaction.serial))
+        if unconfirmed is not None and not unconfirmed:
+            transaction = copy(transaction)
+            transaction.finish()
+        return transaction
 
     # Events
 
@@ -203,7 +215,8 @@ class TransactionCoordinator(Actor):
             self._respond(key)
         if self._record_ns is not None and self._record_ns <= now_ns:
             self._record_finished()
-        retries, self._retries = self._retries, []
+        retries = self._retries
+        self._retries = []
         for key, group in retries:
             self._notify(key, group)
         self._schedule_next()
@@ -219,9 +232,10 @@ class TransactionCoordinator(Actor):
         self._unrecorded = []
         self._record_ns = None
         for key in finished:
-            self._notify(key, 0)
+            self._notify(key, FINISH_RECORD)
 
     def _reconcile(self, name: str, now_ns: int) -> None:
+        """Send a decided transaction's markers, answer the requests of an ended one, or time an open one."""
         transaction = self._table.get(name)
         if transaction is None:
             return
@@ -247,25 +261,27 @@ class TransactionCoordinator(Actor):
         transaction = self._table.get(name)
         if transaction is not None and name in self._table.active and not transaction.is_decided:
             reason = f"its time limit of {transaction.timeout_ms / 1_000:g} s was over"
-            self._submit(
-                EndTransaction(name, transaction.producer_id, transaction.serial, False, reason, self._wall_ms())
-            ).then(lambda done: self._retry_abort(name) if done.error is not None else None)
+            abort = EndTransaction(
+                name, transaction.producer_id, transaction.serial, False, reason, self._wall_ms()
+            )
+            self._submit(abort).then(partial(self._retry_failed_abort, name))
 
-    def _retry_abort(self, name: str) -> None:
-        if self._replica.ready:
+    def _retry_failed_abort(self, name: str, done: Promise[Any]) -> None:
+        if done.error is not None and self._replica.ready:
             self._timeouts.set(name, self.host.clock.monotonic_ns() + MARKER_RETRY_MS * NS_PER_MS)
             self._schedule_next()
 
     def _notify(self, key: TransactionKey, group: int) -> None:
-        """Send the transaction's marker to a participant. For group 0, record the transaction as finished."""
+        """Send the transaction's marker to a participant. For FINISH_RECORD, record it as finished."""
         name, producer_id, epoch = key
         transaction = self._table.get(name)
         if transaction is None or key not in self._unconfirmed or not transaction.is_decided:
             return
-        if not group:
+        if group == FINISH_RECORD:
             self._submit(FinishTransaction(*key, self._wall_ms())).then(partial(self._on_notified, key, group))
             return
-        committed, until_ms = transaction.decision.committed, transaction.until_ms
+        committed = transaction.decision.committed
+        until_ms = transaction.until_ms
         self._send_marker(group, producer_id, epoch, committed, until_ms).then(
             partial(self._on_notified, key, group)
         )
@@ -279,7 +295,8 @@ class TransactionCoordinator(Actor):
             self._set_alarm(self.host.clock.monotonic_ns() + MARKER_RETRY_MS * NS_PER_MS)
             return
         unconfirmed.discard(group)
-        if not group:  # a repeated request may wait, and a new transaction with this id replaces the outcome
+        if group == FINISH_RECORD:
+            # Answer any repeated request now, before a new transaction with this id replaces the outcome.
             del self._unconfirmed[key]
             self._respond(key)
         elif not unconfirmed:
@@ -291,9 +308,10 @@ class TransactionCoordinator(Actor):
 
     def _respond(self, key: TransactionKey) -> None:
         self._wait_deadlines.drop(key)
-        transaction = self.latest(key[0])
+        name, producer_id, serial = key
+        transaction = self.latest(name)
         finished = True  # only an ended transaction is replaced
-        if transaction is not None and (transaction.producer_id, transaction.serial) == key[1:]:
+        if transaction is not None and transaction.producer_id == producer_id and transaction.serial == serial:
             finished = transaction.has_ended
         for promise, decision in self._waiting.pop(key, ()):
             promise.resolve(decision._replace(finished=finished))
@@ -311,9 +329,11 @@ class TransactionCoordinator(Actor):
 
 
 def _describe(name: str, transaction: Transaction) -> dict[str, Any]:
+    is_kafka = transaction.number != 0  # only a Kafka producer's transactions are numbered
+    state = IDLE if is_kafka and transaction.has_ended else transaction.state
     return {
         "name": name,
-        "state": STATES[IDLE if transaction.number and transaction.has_ended else transaction.state],
+        "state": STATES[state],
         "producer_id": transaction.current.producer_id,
         "epoch": transaction.current.epoch,
         "began_ms": transaction.began_ms,

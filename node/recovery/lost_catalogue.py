@@ -1,4 +1,7 @@
-"""Tell the coordinators' logs from those with messages, when no catalogue gives their number."""
+"""Tells the coordinators' logs from those with messages, after the cluster's metadata (the catalogue) was lost.
+
+Only the catalogue records how many coordinators there are, so the number is estimated from the logs' contents.
+"""
 
 from __future__ import annotations
 
@@ -37,9 +40,9 @@ async def _holds_user_data(source: SurvivingLog) -> bool:
     snapshot = source.snapshot()
     if snapshot is not None:
         _version, first_field, *_ = cbor2.loads(snapshot)
-        return isinstance(first_field, bool)  # a partition's `is_queue`
+        return isinstance(first_field, bool)  # only a partition's snapshot begins with one: `is_queue`
 
-    async with aclosing(source.entries(False)) as entries:
+    async with aclosing(source.entries(restored=False)) as entries:
         first = await anext(entries, None)
     if first is None:
         return False

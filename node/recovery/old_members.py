@@ -31,16 +31,16 @@ TIMEOUT_S = 3
 
 async def find_running(network: Network, cluster: str, members: Collection[tuple[int, str]]) -> list[str]:
     """Describe each (node id, peer address) at which a member may be running. `cluster` is empty if unknown."""
-    found: list[str] = []
+    running: list[str] = []
 
     async def check(node: int, address: str) -> None:
         if state := await _probe(network, cluster, node, address):
-            found.append(f"node {node} at {address} {state}")
+            running.append(f"node {node} at {address} {state}")
 
     async with trio.open_nursery() as nursery:
         for node, address in members:
             nursery.start_soon(check, node, address)
-    return sorted(found)
+    return sorted(running)
 
 
 async def _probe(network: Network, cluster: str, node: int, address: str) -> str:

@@ -4,6 +4,9 @@
 
 The cluster gets a new id, because offsets, lease ids and producer ids that the lost nodes issued may be issued
 again. Clients compare cluster ids before they reuse any of these.
+
+A *survivor* is a data directory that can still be read. An *orphan* is a partition that has a log but is missing
+from the catalogue, the cluster's metadata. The survivors' directories are only read.
 """
 
 from __future__ import annotations
@@ -82,7 +85,7 @@ class Survivor:
     def _logs_by_group(self) -> dict[int, list[GroupLog]]:
         logs: dict[int, list[GroupLog]] = {}
         for log in self.store.logs.values():
-            logs.setdefault(split_log_id(log.group)[0], []).append(log)
+            logs.setdefault(_group_of(log.group), []).append(log)
         return logs
 
 
@@ -91,23 +94,17 @@ class Recovery:
 
     def __init__(self, hosts: Sequence[Survivor], shards: Sequence[Survivor] = ()) -> None:
         """The new node takes the id of the first host. Raises BadRequest if the directories' clusters differ."""
-        survivors = self._survivors = [*hosts, *(each for each in shards if each.identity or each.store.logs)]
-        known = [*hosts, *(each for each in shards if each.identity and hosts[0].identity)]
-        clusters = [each.identity.cluster if each.identity else None for each in known]
-        if len(set(clusters)) > 1 or (len(hosts) > 1 and None in clusters):
-            raise BadRequest(f"only directories of one cluster can be merged, but these belong to {clusters}")
+        self._survivors = [*hosts, *(shard for shard in shards if shard.identity or shard.store.logs)]
+        _check_same_cluster(hosts, shards)
+        logs = _nonempty_logs(self._survivors)
         self._logs: dict[int, SurvivingLog] = {}
-        logs = [
-            SurvivingLog(each.store, log, each.identity.node_id if each.identity else 0)
-            for each in survivors
-            for log in each.store.logs.values()
-            if log.last_index
-        ]
-        for each in sorted(logs, key=lambda each: (each.log.last_term, each.log.last_index, not each.log.damages)):
-            self._logs[split_log_id(each.log.group)[0]] = each
+        """The best log of each Raft group."""
+        for source in sorted(logs, key=_log_rank):  # a better log replaces a worse one
+            self._logs[_group_of(source.log.group)] = source
         if not logs:
             raise BadRequest("the data directory has no readable data; use another node's, or restore a backup")
-        self._term = max(max(each.log.hard_state.term, each.log.last_term) for each in logs) + SKIPPED_TERMS
+        highest_term = max(max(source.log.hard_state.term, source.log.last_term) for source in logs)
+        self._term = highest_term + SKIPPED_TERMS
         self._catalogue = Catalogue()
         self._is_catalogue_lost = False
         self._partitions: dict[int, ReplayedPartition] = {}
@@ -122,42 +119,23 @@ class Recovery:
         old = self._survivors[0].identity
         await self._replay_catalogue(old.node_id if old else 1)
         catalogue = self._catalogue
-        present = [each.identity.node_id for each in self._survivors if each.identity]
-        node_id = old.node_id if old else catalogue.host_of((present or [catalogue.nodes()[0].node_id])[0])
+        node_id = self._new_node_id()
         await self._replay_groups()
         orphans = await self._replay_orphans()
         unconfirmed = {group for group in self._partitions if self._may_lag(group)}
         removed = [node.node_id for node in catalogue.hosts() if node.node_id != node_id]
-        self._warnings += (
-            f"Shard {node.shard} of this node is missing."
-            for node in catalogue.shards_of(node_id)[1:]
-            if node.node_id not in present and node.incarnation
-        )
+        self._warn_of_missing_shards(node_id)
         self._warn_of_lag()
         if removed:
             self._warn_if_out_of_service(node_id)
-        addresses = {(node.node_id, node.peer) for node in catalogue.nodes()}
-        addresses.update(*(each.identity.addresses.items() for each in self._survivors if each.identity))
-        self._old_members = {(node, address) for node, address in addresses if address and node != node_id}
+        self._old_members = self._other_members(node_id)
 
         partitions = [*self._partitions.values(), *orphans.values()]
-        repair.end_transactions(partitions, self._coordinators.values())
-        if self._is_catalogue_lost:
-            # Their topics are unknown, and with an estimated count their names may hash to other coordinators.
-            self._coordinators = {group: await replay_coordinator(None) for group in self._coordinators}
-        for partition in partitions:
-            repair.forget_senders(partition.state)
-            repair.requeue_leases(partition.state)
-            repair.discard_unreadable(partition)
-        rewound: list[RewoundOffset] = []
-        for coordinator in self._coordinators.values():
-            repair.forget_unknown_topics(coordinator, catalogue)
-            rewound += (
-                RewoundOffset(*each) for each in repair.rewind_offsets(coordinator, catalogue, self._partitions)
-            )
-        version = max((repair.newest_catalogue_version(each.state) for each in partitions), default=0)
+        rewound = await self._repair(partitions)
+        version = max((repair.newest_catalogue_version(partition.state) for partition in partitions), default=0)
         self._align_mirrors(self._partitions | orphans)
-        self._fork(node_id, environment.random.getrandbits(DISK_BITS) | 1, version)
+        disk = environment.random.getrandbits(DISK_BITS) | 1  # never 0
+        self._fork(node_id, disk, version)
         unconfirmed.update(self._adopt(orphans))  # their replicas are unknown
         if self._orphan_strings is not None:
             await self._adopt_strings(self._orphan_strings)
@@ -165,12 +143,49 @@ class Recovery:
             node_id,
             catalogue.cluster_id,
             removed,
-            list(dict.fromkeys(problem for each in self._survivors for problem in each.store.problems)),
+            list(dict.fromkeys(problem for survivor in self._survivors for problem in survivor.store.problems)),
             self._warnings,
             [self._report(topic, unconfirmed) for topic in catalogue.topics() if not topic.internal],
             rewound,
-            sum(each.size_bytes for each in self._partitions.values()),
+            sum(partition.size_bytes for partition in self._partitions.values()),
         )
+
+    def _identities(self) -> list[NodeIdentity]:
+        return [survivor.identity for survivor in self._survivors if survivor.identity]
+
+    def _new_node_id(self) -> int:
+        """Return the first host's id. If its identity is lost, infer the id from a shard or from the catalogue."""
+        first = self._survivors[0].identity
+        if first is not None:
+            return first.node_id
+        if identities := self._identities():
+            return self._catalogue.host_of(identities[0].node_id)
+        return self._catalogue.host_of(self._catalogue.nodes()[0].node_id)
+
+    def _other_members(self, node_id: int) -> set[tuple[int, str]]:
+        """Return every known (node id, peer address) of the old cluster's other nodes."""
+        addresses = {(node.node_id, node.peer) for node in self._catalogue.nodes()}
+        for identity in self._identities():
+            addresses.update(identity.addresses.items())
+        return {(node, address) for node, address in addresses if address and node != node_id}
+
+    async def _repair(self, partitions: list[ReplayedPartition]) -> list[RewoundOffset]:
+        """Make the partitions and coordinators agree. Return the committed offsets that had to move back."""
+        repair.end_transactions(partitions, self._coordinators.values())
+        if self._is_catalogue_lost:
+            # Start with empty coordinators. The offsets' topics are unknown, and with an estimated number of
+            # coordinators, the groups' names may hash to other ones.
+            self._coordinators = {group: await replay_coordinator(None) for group in self._coordinators}
+        for partition in partitions:
+            repair.forget_senders(partition.state)
+            repair.requeue_leases(partition.state)
+            repair.discard_unreadable(partition)
+        rewound = []
+        for coordinator in self._coordinators.values():
+            repair.forget_unknown_topics(coordinator, self._catalogue)
+            for fields in repair.rewind_offsets(coordinator, self._catalogue, self._partitions):
+                rewound.append(RewoundOffset(*fields))
+        return rewound
 
     async def running_nodes(self, environment: Environment) -> list[str]:
         """Ask the stored peer addresses which old members are running. Call this after `plan`."""
@@ -180,7 +195,8 @@ class Recovery:
     async def write(self, environment: Environment, on_copied: Callable[[int], None]) -> None:
         """Write the planned cluster to an empty directory. `on_copied` gets byte counts. Raises OSError."""
         writer = StoreWriter(environment)
-        self._catalogue.applied_index = index = self._last_index(self._logs.get(METADATA_GROUP))
+        index = self._last_index(self._logs.get(METADATA_GROUP))
+        self._catalogue.applied_index = index
         self._add_snapshot(writer, METADATA_GROUP, index, 0, self._catalogue.snapshot())
         for group, coordinator in self._coordinators.items():
             index = self._last_index(self._logs.get(group))
@@ -223,14 +239,17 @@ class Recovery:
     def _matches_logs(self, source: SurvivingLog) -> bool:
         """Return whether the catalogue assigns to its node exactly the groups that the node has logs of."""
         assigned = {
-            group for group, each in self._catalogue.assignments.items() if each.replica_on(source.node_id)
+            group
+            for group, assignment in self._catalogue.assignments.items()
+            if assignment.replica_on(source.node_id)
         }
-        return assigned == {split_log_id(log)[0] for log in source.store.logs}
+        return assigned == {_group_of(log) for log in source.store.logs}
 
     async def _replay_groups(self) -> None:
         for topic in self._catalogue.topics():
             for group in topic.groups:
-                source, is_queue = self._logs.get(group), topic.kind == "queue"
+                source = self._logs.get(group)
+                is_queue = topic.kind == "queue"
                 if topic.name == COORDINATOR_TOPIC:
                     self._coordinators[group] = await replay_coordinator(source)
                 elif topic.name == STRINGS_TOPIC:
@@ -240,7 +259,8 @@ class Recovery:
                 else:
                     self._partitions[group] = await replay_partition(source, is_queue)
         sources = [self._logs.get(group) for group in self._coordinators]
-        if lost := sum(source is None or source.has_gaps for source in sources):
+        lost = sum(1 for source in sources if source is None or source.has_gaps)
+        if lost:
             self._warnings.append(
                 f"{lost} of the {len(sources)} partitions that store committed offsets are missing or damaged. "
                 "Their consumer groups resume from older offsets, or as new groups do."
@@ -279,18 +299,29 @@ class Recovery:
         assert assignment is not None, "the group is in the catalogue"
         nodes = [node.node_id for node in self._catalogue.nodes()]
         only_node = nodes[0] if len(nodes) == 1 else 0
-        survivors = {
-            each.identity.node_id if each.identity else only_node
-            for each in self._survivors
-            if each.has_end_of(group)
-        }
-        lost_voters = sum(node not in survivors for node in assignment.voters.values())
+        complete_on = set()  # the nodes whose log of the group has survived to its end
+        for survivor in self._survivors:
+            if survivor.has_end_of(group):
+                complete_on.add(survivor.identity.node_id if survivor.identity else only_node)
         if assignment.settled:
-            return 2 * lost_voters > len(assignment.voters)
-        intact = {each.identity.node_id for each in self._survivors if each.identity and not each.store.problems}
-        return not survivors or not intact.issuperset(
-            each.node for each in (*assignment.target, *assignment.leaving)
-        )
+            lost_voters = [node for node in assignment.voters.values() if node not in complete_on]
+            return 2 * len(lost_voters) > len(assignment.voters)
+        # The replicas were moving, so any of them may have been a voter, and all must have survived.
+        intact = {
+            survivor.identity.node_id
+            for survivor in self._survivors
+            if survivor.identity and not survivor.store.problems
+        }
+        holders = {replica.node for replica in (*assignment.target, *assignment.leaving)}
+        return not complete_on or not intact.issuperset(holders)
+
+    def _warn_of_missing_shards(self, node_id: int) -> None:
+        present = {identity.node_id for identity in self._identities()}
+        other_shards = self._catalogue.shards_of(node_id)[1:]
+        for node in other_shards:
+            has_ever_started = node.incarnation > 0
+            if has_ever_started and node.node_id not in present:
+                self._warnings.append(f"Shard {node.shard} of this node is missing.")
 
     def _warn_of_lag(self) -> None:
         if self._may_lag(METADATA_GROUP):
@@ -311,6 +342,7 @@ class Recovery:
     # The new cluster
 
     def _align_mirrors(self, partitions: dict[int, ReplayedPartition]) -> None:
+        """Make each partition agree with the catalogue on whether `plait mirror` still copies to it."""
         following = [name for name in self._catalogue.mirrors.names.values() if name.stage == "following"]
         inbound_epochs: dict[int, int] = {}
         for mirrored in following:
@@ -323,9 +355,12 @@ class Recovery:
             self._warnings.append(f"The mirror {route.direction} {route.url} is not finished. Start it again.")
 
     def _fork(self, node_id: int, disk: int, version: int) -> None:
-        catalogue, old = self._catalogue, self._survivors[0].identity
+        """Give the node a new identity, and turn the catalogue into that of a new cluster with only this node."""
+        catalogue = self._catalogue
+        old = self._survivors[0].identity
         node = catalogue.node(node_id) or Node(node_id, f"node-{node_id}", 0, catalogue.log_time_ms)
-        identity = NodeIdentity(node_id, disk, max(node.incarnation, old.starts if old else 0), {node_id: disk})
+        starts = max(node.incarnation, old.starts if old else 0)
+        identity = NodeIdentity(node_id, disk, starts, founders={node_id: disk})
         name = identity.cluster_id + RECOVERED_FROM + (old.cluster if old else catalogue.cluster_id)
         self._identity = replace(identity, cluster=name[:CLUSTER_ID_LENGTH_MAX])
         catalogue.fork(identity.cluster_id, replace(node, disk=disk), version, SKIPPED_GROUPS)
@@ -383,6 +418,36 @@ class Recovery:
         assignment = self._catalogue.assignment(group)
         assert assignment is not None, "the group is in the catalogue"
         writer.add_snapshot(group, index, self._term, last_offset, wrap(Membership(assignment.voters), state))
+
+
+def _check_same_cluster(hosts: Sequence[Survivor], shards: Sequence[Survivor]) -> None:
+    """Raise BadRequest unless the directories belong to one cluster. Several hosts must all have an identity."""
+    compared = list(hosts)
+    if hosts and hosts[0].identity:
+        compared += [shard for shard in shards if shard.identity]
+    clusters = [survivor.identity.cluster if survivor.identity else None for survivor in compared]
+    if len(set(clusters)) > 1 or (len(hosts) > 1 and None in clusters):
+        raise BadRequest(f"only directories of one cluster can be merged, but these belong to {clusters}")
+
+
+def _nonempty_logs(survivors: Sequence[Survivor]) -> list[SurvivingLog]:
+    logs = []
+    for survivor in survivors:
+        node_id = survivor.identity.node_id if survivor.identity else 0
+        for log in survivor.store.logs.values():
+            if log.last_index:
+                logs.append(SurvivingLog(survivor.store, log, node_id))
+    return logs
+
+
+def _log_rank(source: SurvivingLog) -> tuple[int, int, bool]:
+    """Rank logs as a Raft election does. Of two equally new ones, the undamaged one is better."""
+    return source.log.last_term, source.log.last_index, not source.log.damages
+
+
+def _group_of(log_id: int) -> int:
+    group, _ = split_log_id(log_id)
+    return group
 
 
 async def _copy_batches(

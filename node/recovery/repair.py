@@ -10,6 +10,7 @@ from cluster.catalogue.machine import Catalogue
 from cluster.transactions.commands import CompleteTransaction, EndTransaction, FinishTransaction, SettleOffsets
 from cluster.transactions.table import COMMITTED, COMMITTING
 from node.coordinator.group_coordinator import CoordinatorState
+from node.coordinator.kafka.group_offsets import NO_EPOCH
 from node.coordinator.offsets import CommitOffsets, ForgetTopic, encode_command
 from node.delivery.discard_counts import DAMAGED
 from node.delivery.purge import purge
@@ -36,31 +37,46 @@ def end_transactions(
     """
     committed = set(_committed(partitions, coordinators))
     for partition in partitions:
-        state = partition.state
-        for producer_id, transaction in list(state.transactions.open.items()):
-            commits = (producer_id, transaction.epoch) in committed
-            if transaction.committed is None and not commits:
-                partition.aborted_records += transaction.published
-            state.transactions.end(
-                state.log_time_ms, producer_id, transaction.epoch, commits, transaction.until_ms
-            )
-        for name, shared in state.shared.items():
-            if shared.new_dead_letters:
-                state.collect_dead_letters(name, state.log_time_ms)
+        _end_in_partition(partition, committed)
     for coordinator in coordinators:
-        staged, table = coordinator.transactions.staged, coordinator.transactions.table
-        for producer_id, serial, _ in run_steps(staged.snapshot())[1]:
-            commits = (producer_id, serial) in committed
-            staged.settle(SettleOffsets(producer_id, serial, commits, 0, staged.log_time_ms))
-        for name in list(table.active):
-            if (active := table.get(name)) is not None and not active.is_decided:
-                producer_id, commits = active.producer_id, (active.producer_id, active.serial) in committed
-                if commits and active.number:  # a Kafka producer's
-                    table.apply(CompleteTransaction(name, producer_id, active.epoch, True, 0))
-                else:
-                    table.apply(EndTransaction(name, producer_id, active.serial, commits, ABORT_REASON, 0))
-            if (decided := table.get(name)) is not None:
-                table.apply(FinishTransaction(name, decided.producer_id, decided.serial, 0))
+        _settle_staged_offsets(coordinator, committed)
+        _end_in_coordinator(coordinator, committed)
+
+
+def _end_in_partition(partition: ReplayedPartition, committed: set[tuple[int, int]]) -> None:
+    state = partition.state
+    for producer_id, transaction in list(state.transactions.open.items()):
+        commits = (producer_id, transaction.epoch) in committed
+        if transaction.committed is None and not commits:
+            partition.aborted_records += transaction.published
+        state.transactions.end(state.log_time_ms, producer_id, transaction.epoch, commits, transaction.until_ms)
+    for name, shared in state.shared.items():
+        if shared.new_dead_letters:
+            state.collect_dead_letters(name, state.log_time_ms)
+
+
+def _settle_staged_offsets(coordinator: CoordinatorState, committed: set[tuple[int, int]]) -> None:
+    staged = coordinator.transactions.staged
+    _log_time_ms, open_transactions, _fences = run_steps(staged.snapshot())
+    for producer_id, serial, _ in open_transactions:
+        commits = (producer_id, serial) in committed
+        staged.settle(SettleOffsets(producer_id, serial, commits, until_ms=0, log_time_ms=staged.log_time_ms))
+
+
+def _end_in_coordinator(coordinator: CoordinatorState, committed: set[tuple[int, int]]) -> None:
+    table = coordinator.transactions.table
+    for name in list(table.active):
+        active = table.get(name)
+        if active is not None and not active.is_decided:
+            producer_id = active.producer_id
+            commits = (producer_id, active.serial) in committed
+            if commits and active.number:  # only a Kafka producer's transactions are numbered
+                table.apply(CompleteTransaction(name, producer_id, active.epoch, commits, log_time_ms=0))
+            else:
+                table.apply(EndTransaction(name, producer_id, active.serial, commits, ABORT_REASON, log_time_ms=0))
+        decided = table.get(name)
+        if decided is not None:
+            table.apply(FinishTransaction(name, decided.producer_id, decided.serial, log_time_ms=0))
 
 
 def _committed(
@@ -68,18 +84,24 @@ def _committed(
 ) -> Iterator[tuple[int, int]]:
     """Yield the (producer id, serial) of each transaction that is known to be committed."""
     for partition in partitions:
-        open_ = partition.state.transactions.open
-        yield from ((producer_id, each.epoch) for producer_id, each in open_.items() if each.committed)
+        for producer_id, unfinished in partition.state.transactions.open.items():
+            if unfinished.committed:
+                yield producer_id, unfinished.epoch
     for coordinator in coordinators:
         table = coordinator.transactions.table
-        for transaction in filter(None, map(table.get, table.names())):
-            yield from ((each.producer_id, each.epoch) for each in transaction.outcomes if each.committed)
+        for name in table.names():
+            transaction = table.get(name)
+            if transaction is None:
+                continue
+            yield from (
+                (outcome.producer_id, outcome.epoch) for outcome in transaction.outcomes if outcome.committed
+            )
             if transaction.state in (COMMITTING, COMMITTED):
                 yield transaction.producer_id, transaction.serial
 
 
 def forget_senders(state: PartitionState) -> None:
-    """Forget what detects retries. A sender that lost entries reuses its numbers, for messages that are new."""
+    """Clear the deduplication tables. A sender that lost entries reuses its sequence numbers for new messages."""
     state.producers = ProducerTable()
     state.forward_dedup = ForwardDedupTable()
     state.stream_marks.requests.clear()
@@ -96,6 +118,7 @@ def align_mirror(state: PartitionState, inbound_epoch: int | None) -> None:
     if inbound_epoch is None:
         state.mirror = replace(known, is_locked=False)
         return
+    # The log may end before the entry with which the mirror locked it. Then it holds only copied records.
     has_missed_the_claim = known.epoch < inbound_epoch and state.next_offset == known.copied_end
     if known.is_locked or has_missed_the_claim:
         state.mirror = replace(known, epoch=inbound_epoch, is_locked=True, is_finished=False)
@@ -149,12 +172,13 @@ def discard_unreadable(partition: ReplayedPartition) -> None:
 
 def _unlock_dead_letters(shared: SharedSubscription, outbox: Outbox, lost: Sequence[Range]) -> None:
     """Requeue the pending dead letters that are lost, and the records of a redrive, so that a purge finds them."""
-    pending = [each.entry for batch in outbox.routed.unfinished() for each in batch.ranges]
+    pending = [routed.entry for batch in outbox.routed.unfinished() for routed in batch.ranges]
     pending += outbox.entries()
     outbox.clear()
     for entry in pending:
         kept = subtract([(entry.first, entry.last)], lost)
         outbox.add([(first, last, entry.reason) for first, last in kept], entry.log_time_ms, entry.error)
+    # Requeue every record that is marked as a dead letter but is no longer in the outbox.
     for first, last in subtract([(0, shared.window.end)], normalize(outbox.ranges())):
         shared.requeue_dead_letters(first, last)
 
@@ -175,11 +199,15 @@ def rewind_offsets(
     """
     store = coordinator.positions
     for name in store.names():
-        for topic in filter(None, map(catalogue.topic_by_id, store.topic_ids(name))):
+        for topic_id in store.topic_ids(name):
+            topic = catalogue.topic_by_id(topic_id)
+            if topic is None:
+                continue
             for number, offset in store.positions(name, topic.topic_id):
                 end = partitions[topic.groups[number]].state.next_offset if number < len(topic.groups) else 0
                 if offset > end:
-                    metadata = store.annotation(name, topic.topic_id, number)[1]
-                    annotations = ((-1, metadata),) if store.is_kafka_group(name) else ()
-                    store.store(CommitOffsets(name, topic.topic_id, ((number, end),), 0, annotations=annotations))
+                    _, metadata = store.annotation(name, topic_id, number)
+                    annotations = ((NO_EPOCH, metadata),) if store.is_kafka_group(name) else ()
+                    positions = ((number, end),)
+                    store.store(CommitOffsets(name, topic_id, positions, log_time_ms=0, annotations=annotations))
                     yield name, topic.name, number, offset, end

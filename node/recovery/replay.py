@@ -37,7 +37,10 @@ class SurvivingLog(Struct):
 
     def snapshot(self) -> bytes | None:
         state = self.store.state(self.log)
-        return bytes(unwrap(state)[1]) if state is not None else None
+        if state is None:
+            return None
+        _, machine_state = unwrap(state)
+        return bytes(machine_state)
 
     async def entries(self, restored: bool) -> AsyncGenerator[tuple[Entry, bool], None]:
         """Yield each entry with whether to apply it, which is not so if the `restored` snapshot includes it."""
@@ -63,9 +66,8 @@ class SurvivingLog(Struct):
             raise
         except Exception as error:  # state machines assert what a complete log guarantees
             self.has_gaps = True
-            self.store.problems[f"entries of log {self.log.group} cannot be applied: {type(error).__name__}"] = (
-                None
-            )
+            problem = f"entries of log {self.log.group} cannot be applied: {type(error).__name__}"
+            self.store.problems[problem] = None
 
 
 class ReplayedPartition(Struct):
@@ -84,7 +86,8 @@ class ReplayedPartition(Struct):
 
 async def replay_partition(source: SurvivingLog, is_queue: bool) -> ReplayedPartition:
     """Replay a partition. Its snapshot, if there is one, overrides `is_queue`."""
-    state, snapshot = PartitionState(is_queue), source.snapshot()
+    state = PartitionState(is_queue)
+    snapshot = source.snapshot()
     if snapshot is not None:
         state.restore(snapshot)
     replayed = ReplayedPartition(state, source)
@@ -122,8 +125,10 @@ def _aborted_by_damage(state: PartitionState, entry: Entry) -> int:
 async def replay_coordinator(source: SurvivingLog | None) -> CoordinatorState:
     state = CoordinatorState(lambda members: None)
     if source is not None:
-        if (snapshot := source.snapshot()) is not None:
-            run_steps(state.restore(snapshot))()
+        snapshot = source.snapshot()
+        if snapshot is not None:
+            install = run_steps(state.restore(snapshot))
+            install()
         async for entry, is_new in source.entries(snapshot is not None):
             if is_new:
                 with source.applying(), suppress(PlaitError):
@@ -132,19 +137,26 @@ async def replay_coordinator(source: SurvivingLog | None) -> CoordinatorState:
 
 
 async def holds_strings(source: SurvivingLog) -> bool:
-    if (snapshot := source.snapshot()) is not None:
+    snapshot = source.snapshot()
+    if snapshot is not None:
         return snapshot.startswith(SNAPSHOT_MAGIC)
-    async with aclosing(source.entries(False)) as entries:
+    async with aclosing(source.entries(restored=False)) as entries:
         first = await anext(entries, None)
-    return first is not None and first[0].kind in (KIND_VALUE, KIND_STRING_COMMAND)
+    if first is None:
+        return False
+    entry, _ = first
+    return entry.kind in (KIND_VALUE, KIND_STRING_COMMAND)
 
 
 async def replay_strings(source: SurvivingLog | None) -> tuple[StringState, int]:
-    """Also return the number of strings that were removed because their values are unreadable."""
-    state, readable = StringState(), RangeSet()
+    """Return the Redis strings, and how many were removed because their values are unreadable."""
+    state = StringState()
+    readable = RangeSet()
     if source is not None:
-        if (snapshot := source.snapshot()) is not None:
-            run_steps(state.restore(snapshot))()
+        snapshot = source.snapshot()
+        if snapshot is not None:
+            install = run_steps(state.restore(snapshot))
+            install()
         index = 0 if snapshot is None else source.log.snapshot_index
         async for entry, is_new in source.entries(snapshot is not None):
             if entry.index > index + 1:
@@ -162,7 +174,8 @@ async def replay_strings(source: SurvivingLog | None) -> tuple[StringState, int]
 
 async def replay_catalogue(source: SurvivingLog, *, stop_at_gap: bool) -> Catalogue:
     catalogue = Catalogue()
-    if (snapshot := source.snapshot()) is not None:
+    snapshot = source.snapshot()
+    if snapshot is not None:
         catalogue.restore(snapshot)
     async for entry, is_new in source.entries(snapshot is not None):
         if is_new and not (stop_at_gap and source.has_gaps):

@@ -2,6 +2,8 @@
 
 A key takes little more than its name and 20 bytes. A snapshot is a copy of the bucket list, and a bucket's number
 is a scan cursor that stays valid through changes and on every replica.
+
+When the cluster's time is corrected, all deadlines *shift* with it. Each bucket is rewritten when it is next used.
 """
 
 from __future__ import annotations
@@ -20,6 +22,7 @@ NAMESPACE_MARK = "\x1f"
 BUCKETS = 1 << 16
 _decode = msgpack.Decoder(dict[str, Value]).decode
 _split = msgpack.Decoder(dict[str, Raw]).decode
+"""Decodes a bucket's names, and leaves its values encoded."""
 _decode_value = msgpack.Decoder(Value).decode
 _encode = msgpack.Encoder().encode
 
@@ -29,7 +32,7 @@ class StringIndex(Struct):
 
     buckets: dict[int, bytes] = {}
     earliest_ms: dict[int, int] = {}
-    """By bucket, a time that no deadline in it precedes, once the bucket has left `unshifted`."""
+    """By bucket, a lower bound of its deadlines. It is outdated while the bucket is in `unshifted`."""
     counts: dict[int, int] = {}
     """The number of strings by Redis database."""
     size_bytes: int = 0
@@ -44,8 +47,10 @@ class StringIndex(Struct):
 
     def get(self, name: str) -> Value | None:
         bucket = self._encoded(bucket_of(name))
-        found = _split(bucket).get(name) if bucket and name.encode() in bucket else None
-        return None if found is None else _decode_value(found)
+        if not bucket or name.encode() not in bucket:  # a search of the bytes saves decoding for most misses
+            return None
+        encoded = _split(bucket).get(name)
+        return None if encoded is None else _decode_value(encoded)
 
     def put(self, name: str, value: Value | None) -> Value | None:
         """Store or remove a value, and return the previous one."""
@@ -54,7 +59,8 @@ class StringIndex(Struct):
         previous = _decode_value(values.pop(name)) if name in values else None
         if value is not None:
             values[name] = value
-            if (deadline_ms := value.deadline_ms) is not None:
+            deadline_ms = value.deadline_ms
+            if deadline_ms is not None:
                 self.earliest_ms[number] = min(deadline_ms, self.earliest_ms.get(number, deadline_ms))
         self._count(name, previous, value)
         self._store(number, values)
@@ -67,7 +73,8 @@ class StringIndex(Struct):
         for name in expired:
             self._count(name, values.pop(name), None)
         self.earliest_ms.pop(number, None)
-        if deadlines := [each.deadline_ms for each in values.values() if each.deadline_ms is not None]:
+        deadlines = [value.deadline_ms for value in values.values() if value.deadline_ms is not None]
+        if deadlines:
             self.earliest_ms[number] = min(deadlines)
         self._store(number, values)
         return list(expired.values())
@@ -88,7 +95,8 @@ class StringIndex(Struct):
 
     def scan(self, first: int) -> Iterator[tuple[int, dict[str, Value]]]:
         """Iterate over the buckets that are in use, from number `first`."""
-        return ((number, self.bucket(number)) for number in filter(self.buckets.get, range(first, BUCKETS)))
+        used_numbers = filter(self.buckets.get, range(first, BUCKETS))  # skips empty buckets at C speed
+        return ((number, self.bucket(number)) for number in used_numbers)
 
     def _encoded(self, number: int) -> bytes:
         if self.unshifted:
@@ -105,8 +113,15 @@ class StringIndex(Struct):
             self._store(number, values)
 
     def _count(self, name: str, previous: Value | None, value: Value | None) -> None:
-        self.size_bytes += len(value or ()) - len(previous or ())
-        if change := (value is not None) - (previous is not None):
+        """Update the totals after `value` has replaced `previous`."""
+        change = 0
+        if previous is not None:
+            self.size_bytes -= len(previous)
+            change -= 1
+        if value is not None:
+            self.size_bytes += len(value)
+            change += 1
+        if change:
             database = database_of(name)
             self.counts[database] = self.counts.get(database, 0) + change
 
@@ -134,8 +149,11 @@ def database_of(name: str) -> int:
     """
     if name.startswith(NAMESPACE_MARK):
         return -1
-    _, found, number = name.rpartition("%db")
-    return int(number) if found and len(number) <= 2 and number.isascii() and number.isdigit() else 0
+    _, marker, number = name.rpartition("%db")
+    if not marker:
+        return 0
+    is_number = len(number) <= 2 and number.isascii() and number.isdigit()
+    return int(number) if is_number else 0
 
 
 def bucket_of(name: str) -> int:

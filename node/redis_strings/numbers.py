@@ -23,7 +23,7 @@ def add(current: bytes, increment: bytes) -> bytes | str:
 
 def add_float(current: bytes, increment: bytes) -> bytes | str:
     """Return the sum with up to 17 decimal places, or an `Outcome.refusal`."""
-    if not all(len(each) <= _FLOAT_BYTES_MAX and _FLOAT.fullmatch(each) for each in (current, increment)):
+    if not all(len(operand) <= _FLOAT_BYTES_MAX and _FLOAT.fullmatch(operand) for operand in (current, increment)):
         return "not_float"
     total = _PRECISION.add(Decimal(current.decode()), Decimal(increment.decode()))
     if not total.is_finite() or total.copy_abs() > _FLOAT_MAX:

@@ -35,12 +35,15 @@ class Value(Struct, array_like=True, gc=False):
         return self.size_bytes or len(self.data)
 
     def __bool__(self) -> bool:
+        """An empty string exists too, although its length is 0."""
         return True
 
     def equals(self, token: bytes) -> bool:
         if not self.size_bytes:
             return self.data == token
-        return self.size_bytes == len(token) <= COMPARED_BYTES_MAX and self.data == _digest(token)
+        if self.size_bytes != len(token) or self.size_bytes > COMPARED_BYTES_MAX:
+            return False
+        return self.data == _digest(token)
 
 
 class Operation(Struct, array_like=True, gc=False):
@@ -104,18 +107,21 @@ def encode_command(command: Command) -> list[bytes]:
         return Value(_digest(value.data) if size_bytes <= COMPARED_BYTES_MAX else b"", None, size_bytes)
 
     operations = [
-        structs.replace(each, values=list(map(reference, each.values))) if each.values else each
-        for each in command.operations
+        structs.replace(operation, values=list(map(reference, operation.values)))
+        if operation.values
+        else operation
+        for operation in command.operations
     ]
     return [msgpack.encode(structs.replace(command, operations=operations)), *large]
 
 
 def first_page(operations: Sequence[Operation]) -> list[Operation]:
     """Return as many operations as one request takes, and at least one."""
-    names = size_bytes = 0
-    for count, each in enumerate(operations):
-        names += len(each.names)
-        size_bytes += len(each.token) + sum(map(len, each.values))
+    names = 0
+    size_bytes = 0
+    for count, operation in enumerate(operations):
+        names += len(operation.names)
+        size_bytes += len(operation.token) + sum(map(len, operation.values))
         if count and (names > NAMES_MAX or size_bytes > PAGE_BYTES):
             return list(operations[:count])
     return list(operations)

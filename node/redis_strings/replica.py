@@ -1,4 +1,8 @@
-"""A replica of the strings' Raft group: admits and proposes writes, loads values, and removes expired strings."""
+"""A replica of the strings' Raft group: admits and proposes writes, loads values, and removes expired strings.
+
+A small value is in the in-memory index. A large one has a log entry of its own, from which it is loaded for each
+read. Such an entry is *dead* once its string was replaced or removed, and storage can then reclaim it.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +40,7 @@ READ_OFFSETS = 1_024
 READ_GAP_OFFSETS = 32
 """One disk read takes up to this many values, within this many offsets, with gaps up to this size."""
 RELEASE_SHARE = 16
-"""Storage learns of dead values once they are this fraction of the live ones, or else at its next flush."""
+"""Storage learns of dead values once they exceed 1/RELEASE_SHARE of the live ones, or else at its next flush."""
 
 
 class StringReplica(CommandReplica):
@@ -60,9 +64,11 @@ class StringReplica(CommandReplica):
         self._sweeper = _Sweeper(self)
 
     def write(self, parts: Sequence[Buffer], grows: bool) -> Promise[Outcomes]:
-        """Replicate the result of `encode_command`."""
-        if self.ready and grows and (refusal := self._shortage()):
-            refused, reason = self._pressure.refused, refusal.reason
+        """Replicate the result of `encode_command`. A write that `grows` the data is refused in a shortage."""
+        refusal = self._shortage() if self.ready and grows else None
+        if refusal is not None:
+            refused = self._pressure.refused
+            reason = refusal.reason
             refused[reason] = refused.get(reason, 0) + 1
             return rejected(refusal)
         return self._loaded(self.submit(parts))
@@ -111,6 +117,7 @@ class StringReplica(CommandReplica):
         return self.state.live_entries()
 
     def _proposals(self, command: Any) -> list[Proposal]:
+        """Return an entry for each large value, followed by the entry of the command that refers to them."""
         head, *values = command
         proposals = []
         for value in values:  # a refused proposal leaves a gap in the offsets
@@ -126,6 +133,7 @@ class StringReplica(CommandReplica):
         return outcomes
 
     def _shortage(self) -> PlaitError | None:
+        """Return the error for a write while disk space or memory is short, otherwise None."""
         assert self.group is not None, "the replica leads"
         pressure = self._pressure
         is_short = pressure.storage != "none" or pressure.peer_disk_pressure
@@ -151,7 +159,12 @@ class StringReplica(CommandReplica):
 
         def on_done(_: Promise[Outcomes]) -> None:
             items = source.result().items if source.error is None else []
-            if values := [value for each in items for value in each.values if value and value.offset]:
+            values: list[Value] = []
+            for outcome in items:
+                for value in outcome.values:
+                    if value is not None and value.offset:
+                        values.append(value)
+            if values:
                 self._tasks.spawn(f"{self.name}/load", self._load, values, source, promise)
             else:
                 promise.complete_from(source)
@@ -160,16 +173,19 @@ class StringReplica(CommandReplica):
         return promise
 
     async def _load(self, values: list[Value], source: Promise[Outcomes], promise: Promise[Outcomes]) -> None:
-        waiting = deque(sorted(values, key=lambda each: each.offset))
+        """Fill in the values' data from the log, with one read for neighbouring values, and complete `promise`."""
+        waiting = deque(sorted(values, key=lambda value: value.offset))
         try:
             while waiting:
                 entries = await self.log.read_from_offset(waiting[0].offset, _read_bytes(waiting))
-                found = {each.base_offset: each.payload for each in entries}
-                if waiting[0].offset not in found:
+                payloads = {entry.base_offset: entry.payload for entry in entries}
+                if waiting[0].offset not in payloads:
                     raise Unavailable("a string was replaced while it was read; try again")
-                while waiting and waiting[0].offset in found:
+                while waiting and waiting[0].offset in payloads:
                     value = waiting.popleft()
-                    value.data, value.size_bytes, value.offset = bytes(found[value.offset]), 0, 0
+                    value.data = bytes(payloads[value.offset])
+                    value.size_bytes = 0
+                    value.offset = 0
         except PlaitError as error:
             promise.reject(error)
         promise.complete_from(source)
@@ -179,10 +195,11 @@ def _read_bytes(values: Iterable[Value]) -> int:
     """Estimate the size of the log from the first value to the last of those that follow it closely."""
     first, *others = islice(values, READ_VALUES)
     end = first.offset + offsets_of(first.size_bytes)
-    for each in others:
-        if each.offset - end > READ_GAP_OFFSETS or each.offset - first.offset > READ_OFFSETS:
+    for value in others:
+        if value.offset - end > READ_GAP_OFFSETS or value.offset - first.offset > READ_OFFSETS:
             break
-        end = each.offset + offsets_of(each.size_bytes)
+        end = value.offset + offsets_of(value.size_bytes)
+    # Assume that the whole range has as many bytes per offset as the first value.
     return (end - first.offset) * first.size_bytes // offsets_of(first.size_bytes)
 
 
@@ -196,13 +213,14 @@ class _Sweeper(Actor):
         self._is_sweeping = False
 
     def schedule(self) -> None:
+        """Set the timer for the next expiry or release of dead values, unless an earlier one is planned."""
         state = self._replica.state
         if state.is_rewinding and not (self._is_sweeping or self.stopped):
             self._is_sweeping = True
             self._replica._tasks.spawn(self.name, self._finish_rewind)
         due_ms = min(state.due_ms, state.unpin_ms) if self._replica.ready else inf
         if state.freed_bytes * RELEASE_SHARE > state.index.size_bytes:
-            due_ms = 0
+            due_ms = 0  # as soon as possible
         if due_ms < self._planned_ms and not (self._is_sweeping or self.stopped):
             wait_ms = int(min(max(due_ms - self._replica.now_ms, SWEEP_MS), SWEEP_MS_MAX))
             deadline_ns = self.host.clock.monotonic_ns() + wait_ms * 1_000_000
@@ -210,7 +228,9 @@ class _Sweeper(Actor):
             self.host.alarm(min(deadline_ns, self.alarm_ns or deadline_ns), self, None)
 
     def handle(self, messages: list[Any]) -> None:
-        replica, state, now_ms = self._replica, self._replica.state, self._replica.now_ms
+        replica = self._replica
+        state = self._replica.state
+        now_ms = self._replica.now_ms
         self._planned_ms = inf
         if replica.group is not None and state.freed_bytes * RELEASE_SHARE > state.index.size_bytes:
             state.freed_bytes = 0
@@ -223,7 +243,10 @@ class _Sweeper(Actor):
         self.schedule()
 
     def _is_in_grace(self, due_ms: int) -> bool:
-        """Strings that a jump of the clock has expired stay hidden, so that a correction brings them back."""
+        """Return whether removal must wait, because a jump of the clock may have expired the strings.
+
+        They are only hidden meanwhile, so that a correction of the clock brings them back.
+        """
         return self.host.clock.monotonic_ns() < self._replica.clock_status.keeps_until_ns(due_ms)
 
     async def _finish_rewind(self) -> None:
@@ -235,10 +258,15 @@ class _Sweeper(Actor):
         self.schedule()
 
     async def _sweep(self, now_ms: int) -> None:
-        replica, state = self._replica, self._replica.state
+        replica = self._replica
+        state = self._replica.state
         due = iter([number for number, earliest_ms in state.index.earliest_ms.items() if earliest_ms <= now_ms])
         with suppress(PlaitError):  # the next sweep, or the next leader, tries again
-            while (buckets := list(islice(due, SWEEP_BUCKETS))) or state.unpin_ms <= now_ms:
+            while True:
+                buckets = list(islice(due, SWEEP_BUCKETS))
+                has_expired_pins = state.unpin_ms <= now_ms  # any command ends some of those
+                if not buckets and not has_expired_pins:
+                    break
                 await replica.submit(encode_command(Command(None, expired_buckets=buckets))).wait()
         state.due_ms = min(state.index.earliest_ms.values(), default=inf)
         self._is_sweeping = False

@@ -2,13 +2,15 @@
 
 A large value stays in its log entry, which takes one offset per KiB so that the segment cleaner's estimates follow
 the size. When the value is replaced, deleted or expired, its offsets stop being live and storage reclaims it.
+
+Values precede their command in the log, and are *staged* until it is applied. A large value that a write returns,
+as GETDEL does, is *pinned*: it stays live for a while, so that the response can still be loaded.
 """
 
 from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Iterator, Sequence
-from functools import partial
 from io import BytesIO
 from itertools import islice
 from math import inf
@@ -39,7 +41,7 @@ from replication.machine.interface import NewerVersion, RestoreCallback, Steps
 
 KIND_VALUE = 3
 KIND_STRING_COMMAND = 4
-"""The leader's time, and a `Command`."""
+"""The kind of a log entry that holds the leader's time and a `Command`."""
 TIME = Struct("<q")
 SNAPSHOT_MAGIC = b"PSTR"
 SNAPSHOT_FORMAT = 1
@@ -53,7 +55,8 @@ _decode_outcomes = msgpack.Decoder(Outcomes).decode
 
 
 def offsets_of(size_bytes: int) -> int:
-    return -(-size_bytes // OFFSET_BYTES)
+    """Return how many log offsets a value takes, rounded up."""
+    return (size_bytes + OFFSET_BYTES - 1) // OFFSET_BYTES
 
 
 class StringState:
@@ -81,16 +84,24 @@ class StringState:
         self._live.add(offset, self.next_offset - 1)
 
     def apply_command(self, index: int, payload: bytes) -> Outcomes:
-        """Raises OutcomeUnknown for a request that was retried too late."""
-        self.log_time_ms = max(self.log_time_ms, TIME.unpack_from(payload)[0])
+        """Apply a command with its staged values. Raises OutcomeUnknown for a request retried too late."""
+        (leader_time_ms,) = TIME.unpack_from(payload)
+        self.log_time_ms = max(self.log_time_ms, leader_time_ms)
         command = _decode_command(memoryview(payload)[TIME.size :])
         if command.rewind_to_ms:
             self._rewind(TimeShift.rewind(self.log_time_ms, command.rewind_to_ms))
-        # Values before the command's own are from a leader that failed before their command was replicated.
+        # The last offset by first offset. `_execute` removes the values that it stores, and the rest is freed.
         unused = dict(self._staged)
-        values = [value for each in command.operations for value in each.values if value.size_bytes]
-        for value in reversed(values):
-            value.offset = self._staged.pop()[0] if self._staged else 0  # missing only in a salvaged log
+        # The command's values are the last staged ones. Any earlier ones are from a leader that failed before
+        # their command was replicated.
+        for operation in reversed(command.operations):
+            for value in reversed(operation.values):
+                if not value.size_bytes:  # a small value, which is in the command itself
+                    continue
+                if self._staged:
+                    value.offset, _ = self._staged.pop()
+                else:  # missing only in a salvaged log
+                    value.offset = 0
         self._staged = []
         try:
             return self._run(command, unused)
@@ -102,73 +113,97 @@ class StringState:
         return self._outcomes(operations, max(now_ms, self.log_time_ms), {})
 
     def _run(self, command: Command, unused: dict[int, int]) -> Outcomes:
-        now_ms, request = self.log_time_ms, command.request
-        if request is not None and (recorded := self._results.result(request)) is not None:
-            return _decode_outcomes(recorded)
-        if request is not None and self._results.may_be_applied(request):
-            raise OutcomeUnknown("the request took too long and may have been applied", forgotten=True)
+        now_ms = self.log_time_ms
+        request = command.request
+        if request is not None:
+            recorded = self._results.result(request)
+            if recorded is not None:  # a retry
+                return _decode_outcomes(recorded)
+            if self._results.may_be_applied(request):
+                raise OutcomeUnknown("the request took too long and may have been applied", forgotten=True)
         self._expire(command.expired_buckets)
         if command.is_import and self.is_written:
             return Outcomes(now_ms, [Outcome(0) for _ in command.operations])
         outcomes = self._outcomes(command.operations, now_ms, unused, pins=True)
         if request is not None:
-            self.is_written |= not command.is_import
+            if not command.is_import:
+                self.is_written = True
             self._results.record(request, msgpack.encode(outcomes), now_ms)
         return outcomes
 
     def _outcomes(
         self, operations: Sequence[Operation], now_ms: int, unused: dict[int, int], pins: bool = False
     ) -> Outcomes:
-        outcomes, size_bytes = Outcomes(now_ms, []), 0
+        """Run operations in order, until the returned values fill a page. `pins` keeps those values readable."""
+        outcomes = Outcomes(now_ms, [])
+        size_bytes = 0
         for operation in operations:
-            found = [self._find(name, now_ms) for name in operation.names]
-            returned = found if operation.action == "get" or operation.wants_previous else []
-            returned_bytes = sum(len(each) for each in returned if each)
+            stored = [self._find(name, now_ms) for name in operation.names]
+            returned = stored if operation.action == "get" or operation.wants_previous else []
+            returned_bytes = sum(len(value) for value in returned if value)
             if returned_bytes > REPLY_BYTES_MAX:
                 outcomes.items.append(Outcome(0, [], "too_large"))
                 continue
             size_bytes += returned_bytes
             if outcomes.items and size_bytes > PAGE_BYTES:
                 break
-            for each in returned if pins else ():
-                if each and each.size_bytes:
-                    self.pinned[each.offset] = now_ms + PINNED_MS, 0
-                    self.pinned.move_to_end(each.offset)
-            outcome = self._execute(operation, found, now_ms, unused)
-            outcome.values = returned or outcome.values
+            if pins:
+                for value in returned:
+                    if value and value.size_bytes:
+                        self.pinned[value.offset] = now_ms + PINNED_MS, 0
+                        self.pinned.move_to_end(value.offset)
+            outcome = self._execute(operation, stored, now_ms, unused)
+            if returned:
+                outcome.values = returned
             outcomes.items.append(outcome)
         return outcomes
 
     def _execute(
-        self, operation: Operation, found: list[Value | None], now_ms: int, unused: dict[int, int]
+        self, operation: Operation, stored: list[Value | None], now_ms: int, unused: dict[int, int]
     ) -> Outcome:
-        action, names = operation.action, operation.names
+        """Run one operation. `stored` has the current value of each of its names."""
+        action = operation.action
+        names = operation.names
         assert len(names) <= NAMES_MAX, "the sender splits large operations"
         if action in READS:
-            sizes = [each and Value(b"", each.deadline_ms, len(each)) for each in found if action == "stat"]
-            return Outcome(len(found) - found.count(None), sizes)
+            sizes: list[Value | None] = []
+            if action == "stat":  # returns sizes and deadlines without the data
+                sizes = [None if value is None else Value(b"", value.deadline_ms, len(value)) for value in stored]
+            return Outcome(len(stored) - stored.count(None), sizes)
         if action in ("add", "add_float"):
-            return self._add(operation, found[0])
-        matched: dict[str, Value | None] = {}
-        for at, (name, current) in enumerate(zip(names, found, strict=True)):
-            before = inf if current is None or current.deadline_ms is None else current.deadline_ms
-            after = new_deadline(operation.deadline, operation.deadline_ms, before, now_ms)
+            return self._add(operation, stored[0])
+        # "set", "delete" and "expire" check all conditions first, because a "set" changes all names or none.
+        matched: dict[str, Value | None] = {}  # the new values; None deletes
+        for position, (name, current) in enumerate(zip(names, stored, strict=True)):
+            old_deadline_ms = inf if current is None or current.deadline_ms is None else current.deadline_ms
+            new_deadline_ms = new_deadline(operation.deadline, operation.deadline_ms, old_deadline_ms, now_ms)
             is_equal = current is not None and current.equals(operation.token)
-            value = operation.values[at] if action == "set" else current
-            if value and conditions_hold(operation.conditions, current is not None, is_equal, before, after):
-                is_kept = action != "delete" and after > now_ms
-                matched[name] = structs.replace(value, deadline_ms=stored_deadline(after)) if is_kept else None
+            value = operation.values[position] if action == "set" else current
+            if value and conditions_hold(
+                operation.conditions, current is not None, is_equal, old_deadline_ms, new_deadline_ms
+            ):
+                is_kept = action != "delete" and new_deadline_ms > now_ms
+                matched[name] = (
+                    structs.replace(value, deadline_ms=stored_deadline(new_deadline_ms)) if is_kept else None
+                )
             elif action == "set":
                 return Outcome(0)
         for name, value in matched.items():
             self._put(name, value)
-            unused.pop(value.offset if value else 0, None)
+            if value is not None:
+                unused.pop(value.offset, None)
         return Outcome(len(matched))
 
     def _add(self, operation: Operation, current: Value | None) -> Outcome:
-        number = b"0" if current is None else b"" if current.size_bytes else current.data
-        total = (numbers.add if operation.action == "add" else numbers.add_float)(number, operation.token)
-        if isinstance(total, str):
+        if current is None:
+            number = b"0"
+        elif current.size_bytes:
+            number = b""  # a large value is refused as not a number
+        else:
+            number = current.data
+        add = numbers.add if operation.action == "add" else numbers.add_float
+        total = add(number, operation.token)
+        if isinstance(total, str):  # the reason for a refusal
             return Outcome(0, [], total)
         value = Value(total, current.deadline_ms if current else None)
         self._put(operation.names[0], value)
@@ -186,8 +221,10 @@ class StringState:
             self.due_ms = min(self.due_ms, value.deadline_ms)
 
     def _free(self, offset: int, size_bytes: int) -> None:
+        """Let storage reclaim a value that has left the index: now, or when its pin ends."""
         if offset in self.pinned:
-            self.pinned[offset] = self.pinned[offset][0], size_bytes
+            until_ms, _ = self.pinned[offset]
+            self.pinned[offset] = until_ms, size_bytes
         elif size_bytes:
             self._live.remove(offset, offset + offsets_of(size_bytes) - 1)
             self.freed_bytes += size_bytes
@@ -207,6 +244,7 @@ class StringState:
         self.due_ms = min(self.index.earliest_ms.values(), default=inf)
 
     def _expire(self, buckets: list[int]) -> None:
+        """Remove the expired strings of these buckets, and end a bounded number of expired pins."""
         for number in buckets:
             for value in self.index.expire(number, self.log_time_ms):
                 self._free(value.offset, value.size_bytes)
@@ -218,7 +256,11 @@ class StringState:
 
     @property
     def unpin_ms(self) -> float:
-        return next(iter(self.pinned.values()))[0] if self.pinned else inf
+        """When the oldest pin ends."""
+        if not self.pinned:
+            return inf
+        until_ms, _ = next(iter(self.pinned.values()))
+        return until_ms
 
     def live_entries(self) -> Sequence[Range]:
         return self._live.frozen()
@@ -228,7 +270,9 @@ class StringState:
 
     def discard_unreadable(self, readable: RangeSet) -> int:
         """Remove and count the strings whose values a salvaged log has lost."""
-        self._live, self._staged, self._results = RangeSet(), [], RequestResults()
+        self._live = RangeSet()
+        self._staged = []
+        self._results = RequestResults()
         self.pinned.clear()
         lost = 0
         for _, values in self.index.scan(0):
@@ -251,7 +295,7 @@ class StringState:
             pack(self._live.frozen().edges),
             self._results.snapshot(),
         ]
-        return _encode_snapshot(head, self.index.copy(), [Raw(msgpack.encode(each)) for each in tables])
+        return _encode_snapshot(head, self.index.copy(), [Raw(msgpack.encode(table)) for table in tables])
 
     def restore(self, state: bytes) -> Steps[RestoreCallback]:
         chunks = _chunks(memoryview(state)[len(SNAPSHOT_MAGIC) :])
@@ -266,11 +310,15 @@ class StringState:
         new.pinned = OrderedDict((offset, tuple(pin)) for offset, pin in pinned)
         new._live.fill(Ranges(unpack(live)))
         new._results = RequestResults.restored(results)
-        for sizes in chunks:
+        for sizes in chunks:  # they alternate: the sizes of some buckets, then their contents
             data = BytesIO(next(chunks))
             new.index.buckets.update({number: data.read(size) for number, size in msgpack.decode(sizes).items()})
             yield
-        return partial(vars(self).update, vars(new))
+
+        def install() -> None:
+            vars(self).update(vars(new))
+
+        return install
 
 
 _SIZE = Struct("<I")
@@ -281,17 +329,20 @@ def _encode_snapshot(fields: Sequence[int], index: StringIndex, tables: list[Raw
     yield from index.finish_shifts()
     without_buckets = [{}, index.earliest_ms, index.counts, index.size_bytes]
     head = msgpack.encode([*fields, without_buckets, *tables])
-    parts, items = [SNAPSHOT_MAGIC, _SIZE.pack(len(head)), head], iter(index.buckets.items())
+    parts = [SNAPSHOT_MAGIC, _SIZE.pack(len(head)), head]
+    items = iter(index.buckets.items())
     while chunk := dict(islice(items, BUCKETS_PER_STEP)):
         sizes = msgpack.encode({number: len(bucket) for number, bucket in chunk.items()})
-        parts += _SIZE.pack(len(sizes)), sizes
-        parts += _SIZE.pack(sum(map(len, chunk.values()))), *chunk.values()
+        contents_bytes = sum(map(len, chunk.values()))
+        parts += [_SIZE.pack(len(sizes)), sizes]
+        parts += [_SIZE.pack(contents_bytes), *chunk.values()]
         yield
     return b"".join(parts)
 
 
 def _chunks(data: memoryview) -> Iterator[memoryview]:
     while data:
-        end = _SIZE.size + _SIZE.unpack_from(data)[0]
+        (length,) = _SIZE.unpack_from(data)
+        end = _SIZE.size + length
         yield data[_SIZE.size : end]
         data = data[end:]

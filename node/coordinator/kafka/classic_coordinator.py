@@ -151,20 +151,19 @@ class ClassicCoordinator(Actor):
     # Waiting requests
 
     def _poll_join(self, name: str, member_id: str, profile: MemberProfile, replaced: str) -> Joined | None:
-        self._groups.member(name, member_id, profile.instance_id)
+        self._groups.member(name, member_id, profile.instance_id)  # raises if the member was removed
         group = self._groups.group(name)
         assert group is not None
         if group.state == PREPARING:
             return None
         if group.leader != member_id:
-            return Joined(group.generation, group.protocol, group.leader, [], "")
+            return Joined(group.generation, group.protocol, group.leader, members=[], replaced_leader="")
         members = [
-            (each, member.profile.instance_id, dict(member.profile.protocols)[group.protocol])
-            for each, member in group.members.items()
+            (other_id, member.profile.instance_id, dict(member.profile.protocols)[group.protocol])
+            for other_id, member in group.members.items()
         ]
-        return Joined(
-            group.generation, group.protocol, member_id, members, replaced if group.state == STABLE else ""
-        )
+        replaced_leader = replaced if group.state == STABLE else ""
+        return Joined(group.generation, group.protocol, member_id, members, replaced_leader)
 
     def _poll_sync(self, name: str, caller: Caller) -> Synced | None:
         group = self._groups.check_generation(name, caller.member_id, caller.generation, caller.instance_id)
@@ -175,13 +174,15 @@ class ClassicCoordinator(Actor):
         return Synced(group.protocol_type, group.protocol, group.members[caller.member_id].assignment.opaque)
 
     def _wait(self, name: str, member_id: str, promise: Promise[Any], poll: Callable[[], object]) -> None:
+        """Answer a request now if `poll` has a response. Otherwise it waits, in place of the member's last one."""
         response = poll()
         self._renew_session(name, member_id)
         if response is not None:
             promise.resolve(response)
             return
         waiters = self._waiters.setdefault(name, {})
-        previous, waiters[member_id] = waiters.get(member_id), _Waiter(promise, poll)
+        previous = waiters.get(member_id)
+        waiters[member_id] = _Waiter(promise, poll)
         if previous is not None:
             previous.promise.reject(rebalancing_error(name))
 
@@ -217,12 +218,14 @@ class ClassicCoordinator(Actor):
         if self._replica.ready:
             for name in self._groups.names():
                 group = self._groups.group(name)
-                for member_id in group.members if group is not None else ():
-                    self._renew_session(name, member_id)
+                if group is not None:
+                    for member_id in group.members:
+                        self._renew_session(name, member_id)
                 self.on_change(name)
             return
         self._issued.clear()
-        waiting, self._waiters = self._waiters, {}
+        waiting = self._waiters
+        self._waiters = {}
         for waiters in waiting.values():
             for waiter in waiters.values():
                 waiter.promise.reject(refusal())
@@ -247,7 +250,8 @@ class ClassicCoordinator(Actor):
         """Propose the timeouts that are due."""
         now_ns = self.host.clock.monotonic_ns()
         for name, member_id in self._sessions.due(now_ns):
-            group, waiter = self._groups.group(name), self._waiters.get(name, {}).get(member_id)
+            group = self._groups.group(name)
+            waiter = self._waiters.get(name, {}).get(member_id)
             if waiter is not None and not waiter.promise.abandoned:  # a waiting member cannot send heartbeats
                 self._renew_session(name, member_id)
             elif group is not None and member_id in group.members:

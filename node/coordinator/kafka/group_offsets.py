@@ -80,16 +80,16 @@ def encode_group_offsets(command: CommitGroupOffsets | DeleteGroupOffsets) -> by
 def encode_commits(group: str, offsets: list[GroupOffset], log_time_ms: int) -> list[bytes]:
     """Encode one commit for each topic. Raises like `encode_command`."""
     by_topic: dict[int, list[GroupOffset]] = {}
-    for each in offsets:
-        by_topic.setdefault(each.topic_id, []).append(each)
+    for offset in offsets:
+        by_topic.setdefault(offset.topic_id, []).append(offset)
     return [
         encode_command(
             CommitOffsets(
                 group,
                 topic_id,
-                tuple((each.partition, each.offset) for each in rows),
+                tuple((row.partition, row.offset) for row in rows),
                 log_time_ms,
-                annotations=tuple((each.leader_epoch, each.metadata) for each in rows),
+                annotations=tuple((row.leader_epoch, row.metadata) for row in rows),
             )
         )
         for topic_id, rows in by_topic.items()
@@ -104,12 +104,15 @@ def apply_group_offsets(state: CoordinatorParts, payload: bytes) -> list[int] | 
         raise CommandUnknown(f"invalid group offsets command: {payload!r:.100}") from error
     if isinstance(command, DeleteGroupOffsets):
         return _delete(state, command)
-    commits = [each for each in map(decode_command, command.commits) if isinstance(each, CommitOffsets)]
-    partitions = [(each.topic_id, partition) for each in commits for partition, _ in each.positions]
+    commits = [commit for commit in map(decode_command, command.commits) if isinstance(commit, CommitOffsets)]
+    partitions = [(commit.topic_id, partition) for commit in commits for partition, _ in commit.positions]
     if state.groups.group(command.group) is not None:
         state.groups.check_epoch(command.group, command.member, command.generation, partitions)
     else:
-        state.classic.check_commit(command.group, command.member, command.generation, command.instance_id, False)
+        transactional = False
+        state.classic.check_commit(
+            command.group, command.member, command.generation, command.instance_id, transactional
+        )
     state.positions.check_capacity(*commits)
     for commit in commits:
         state.positions.store(commit)
@@ -124,8 +127,10 @@ def _is_in_use(state: CoordinatorParts, group: str) -> bool:
 
 
 def _delete(state: CoordinatorParts, command: DeleteGroupOffsets) -> list[int]:
+    """Delete a group's offsets, except in the topics that its members read. Return the ids of those topics."""
     name = command.group
-    group, classic = state.groups.group(name), state.classic.group(name)
+    group = state.groups.group(name)
+    classic = state.classic.group(name)
     if group is None and classic is None and not state.positions.has(name):
         raise NotFound(f"group {name} does not exist; nothing was deleted")
     if classic is not None and classic.members and classic.protocol_type != "consumer":
@@ -136,9 +141,10 @@ def _delete(state: CoordinatorParts, command: DeleteGroupOffsets) -> list[int]:
         if topic_name in classic_topics or (group is not None and topic_id in group.partitions):
             kept.append(topic_id)
         else:
+            # In a commit with annotations, which is a Kafka client's, a negative offset deletes the stored one.
             positions = tuple((partition, NO_OFFSET) for partition in partitions)
             annotations = (NO_ANNOTATION,) * len(positions)
-            state.positions.store(CommitOffsets(name, topic_id, positions, 0, annotations=annotations))
+            state.positions.store(CommitOffsets(name, topic_id, positions, log_time_ms=0, annotations=annotations))
     return kept
 
 
@@ -152,8 +158,10 @@ def fetch_group_offsets(state: CoordinatorParts, group: str, topic_ids: list[int
 def stored_offsets(
     store: OffsetStore, group: str, topic_ids: list[int], pending: bool = False
 ) -> list[GroupOffset]:
-    return [
-        GroupOffset(topic_id, partition, offset, *store.annotation(group, topic_id, partition))
-        for topic_id in dict.fromkeys(topic_ids)
-        for partition, offset in store.positions(group, topic_id, pending=pending)
-    ]
+    """Return a group's offsets. `pending` includes start positions that have no offset yet (offsets.py)."""
+    offsets = []
+    for topic_id in dict.fromkeys(topic_ids):
+        for partition, offset in store.positions(group, topic_id, pending=pending):
+            leader_epoch, metadata = store.annotation(group, topic_id, partition)
+            offsets.append(GroupOffset(topic_id, partition, offset, leader_epoch, metadata))
+    return offsets

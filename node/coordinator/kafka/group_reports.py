@@ -46,8 +46,11 @@ def report_groups(
 ) -> list[GroupReport]:
     """Report one group if it exists, or all groups if `name` is empty."""
     names = [name] if name else group_names(classic, assigned, offsets)
-    reports = (report_group(classic, assigned, offsets, each, now_ms, with_members=bool(name)) for each in names)
-    return [each for each in reports if each is not None]
+    reports = (
+        report_group(classic, assigned, offsets, group_name, now_ms, with_members=bool(name))
+        for group_name in names
+    )
+    return [report for report in reports if report is not None]
 
 
 def group_names(classic: ClassicGroups, assigned: GroupMembership, offsets: OffsetStore) -> list[str]:
@@ -64,9 +67,19 @@ def report_group(
     with_members: bool,
 ) -> GroupReport | None:
     topic_ids = offsets.topic_ids(name)
-    if (found := assigned.group(name)) is not None:
-        topic_ids = sorted({*topic_ids, *found.partitions})
-        return GroupReport(name, False, found.state, "consumer", "", [], topic_ids, [])
+    broker_assigned = assigned.group(name)
+    if broker_assigned is not None:
+        topic_ids = sorted({*topic_ids, *broker_assigned.partitions})
+        return GroupReport(
+            name,
+            is_classic=False,
+            state=broker_assigned.state,
+            protocol_type="consumer",
+            protocol="",
+            topics=[],
+            topic_ids=topic_ids,
+            members=[],
+        )
     group = classic.group(name) or ClassicGroup()
     if group.state == EMPTY and not topic_ids and now_ms >= group.emptied_ms + EMPTY_GROUP_MS:
         return None
@@ -103,20 +116,19 @@ def describe_for_sdk(
         }
         for member_id, member in sorted(group.members.items())
     ]
-    owners = {
-        (topic, number): member_id
-        for member_id, member in group.members.items()
-        for topic, numbers in member.assignment.partitions.items()
-        for number in numbers
-    }
+    owners: dict[tuple[str, int], str] = {}  # member id by (topic name, partition)
+    for member_id, member in group.members.items():
+        for topic_name, numbers in member.assignment.partitions.items():
+            for number in numbers:
+                owners[topic_name, number] = member_id
     topics = []
     for topic in topics_of(name, group, offsets, find_topic):
         stored = dict(offsets.positions(name, topic.topic_id))
-        partitions = [
-            {"partition": number, "member": owner, "meant_for": owner, "position": stored.get(number, -1)}
-            for number in range(len(topic.groups))
-            for owner in [owners.get((topic.name, number), "")]
-        ]
+        partitions = []
+        for number in range(len(topic.groups)):
+            owner = owners.get((topic.name, number), "")
+            position = stored.get(number, -1)
+            partitions.append({"partition": number, "member": owner, "meant_for": owner, "position": position})
         topics.append([topic.topic_id, partitions])
     return {"name": name, "members": members, "topics": topics}
 
@@ -126,5 +138,5 @@ def topics_of(
 ) -> list[Topic]:
     """Return the existing topics to which a group subscribes or in which it has offsets."""
     keys: list[str | int] = [*group.topics, *offsets.topic_ids(name)]
-    found = {topic.topic_id: topic for topic in map(find_topic, keys) if topic is not None}
-    return [topic for topic in found.values() if topic.kind == "topic"]
+    by_id = {topic.topic_id: topic for topic in map(find_topic, keys) if topic is not None}
+    return [topic for topic in by_id.values() if topic.kind == "topic"]

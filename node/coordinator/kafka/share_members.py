@@ -7,6 +7,7 @@ After a failover, the next heartbeats fill it again.
 from __future__ import annotations
 
 from collections import OrderedDict, defaultdict
+from math import ceil
 
 from msgspec import Struct, field
 from msgspec.structs import replace
@@ -18,6 +19,7 @@ from replication.runtime.environment import NS_PER_MS, Clock
 
 MEMBER_BYTES = 1_500
 """What a member costs without its topic names. With `LIMITS.profiles_bytes`, this bounds the table."""
+TOPIC_OVERHEAD_BYTES = 100
 SWEEP_MS = 10_000
 """The least time between two searches of all groups for expired members."""
 PARTITIONS_MIN = 8
@@ -45,8 +47,10 @@ class Place(Struct, frozen=True):
 
     def partitions(self, count: int) -> list[int]:
         """Return the member's partitions. Each has two members, so a lost member holds up none."""
-        size = min(count, max(PARTITIONS_MIN, -(-2 * count // self.members)))
-        return sorted((self.rank * count // self.members + step) % count for step in range(size))
+        double_share = ceil(2 * count / self.members)
+        size = min(count, max(PARTITIONS_MIN, double_share))
+        first = self.rank * count // self.members
+        return sorted((first + step) % count for step in range(size))
 
 
 class ShareGroupMembers(Struct, frozen=True):
@@ -65,8 +69,8 @@ class _Group(Struct):
     def places(self, member: str) -> list[Place]:
         if self.ranks is None:
             self.ranks = defaultdict(dict)
-            for name, each in sorted(self.members.items()):
-                for topic in each.topics or ():
+            for name, subscriber in sorted(self.members.items()):
+                for topic in subscriber.topics or ():
                     self.ranks[topic][name] = len(self.ranks[topic])
         ranks = self.ranks
         return [
@@ -82,13 +86,14 @@ class ShareMembers:
     def reset(self) -> None:
         self._groups: dict[str, _Group] = {}
         self._size_bytes = 0
-        self._since_ns = self._swept_ns = self._clock.monotonic_ns()
+        self._since_ns = self._clock.monotonic_ns()
+        self._swept_ns = self._since_ns
 
     def heartbeat(self, name: str, member: ShareMember, session_ms: int) -> list[Place]:
         """Add or renew a member, or remove it for a negative epoch. Raises StaleGeneration or LimitReached."""
         now_ns = self._clock.monotonic_ns()
         if now_ns >= self._swept_ns + SWEEP_MS * NS_PER_MS:
-            self.names()
+            self.names()  # removes the expired members of all groups
         group = self._current(name)
         before = group.members.get(member.member)
         if member.epoch < 0:
@@ -109,14 +114,15 @@ class ShareMembers:
         if before is None or before.topics != member.topics:
             group.ranks = None
         self._size_bytes += added_bytes
-        self._groups[name], group.members[member.member] = group, member
+        self._groups[name] = group
+        group.members[member.member] = member
         group.deadlines_ns[member.member] = now_ns + session_ms * NS_PER_MS
         group.deadlines_ns.move_to_end(member.member)
         return group.places(member.member)
 
     def describe(self, name: str) -> ShareGroupMembers:
         group = self._current(name)
-        members = [(each, group.places(member)) for member, each in sorted(group.members.items())]
+        members = [(details, group.places(member)) for member, details in sorted(group.members.items())]
         return ShareGroupMembers(members, (self._clock.monotonic_ns() - self._since_ns) // NS_PER_MS)
 
     def names(self) -> dict[str, list[str]]:
@@ -124,16 +130,20 @@ class ShareMembers:
         self._swept_ns = self._clock.monotonic_ns()
         groups = {name: self._current(name).members.values() for name in list(self._groups)}
         return {
-            name: sorted({topic for each in members for topic in each.topics or ()})
+            name: sorted({topic for member in members for topic in member.topics or ()})
             for name, members in groups.items()
             if members
         }
 
     def _current(self, name: str) -> _Group:
         """Return a group without its expired members."""
-        group, now_ns = self._groups.get(name) or _Group(), self._clock.monotonic_ns()
-        while group.members and (first := next(iter(group.deadlines_ns.items())))[1] <= now_ns:
-            self._remove(name, first[0])
+        group = self._groups.get(name) or _Group()
+        now_ns = self._clock.monotonic_ns()
+        while group.members:
+            oldest, deadline_ns = next(iter(group.deadlines_ns.items()))
+            if deadline_ns > now_ns:
+                break
+            self._remove(name, oldest)
         return group
 
     def _remove(self, name: str, member: str) -> None:
@@ -146,4 +156,6 @@ class ShareMembers:
 
 
 def _size_bytes(member: ShareMember | None) -> int:
-    return 0 if member is None else MEMBER_BYTES + sum([100 + len(topic) for topic in member.topics or ()])
+    if member is None:
+        return 0
+    return MEMBER_BYTES + sum([TOPIC_OVERHEAD_BYTES + len(topic) for topic in member.topics or ()])
