@@ -42,7 +42,7 @@ class Progress(Message):
     """How far one node has caught up with the time."""
 
     busy: str
-    """A partition that has not, or ""."""
+    """The name of a partition that is still catching up, or ""."""
     deadlines_ms: list[int]
     """The next deadline of each partition that dead-letters."""
     led: list[str]
@@ -77,15 +77,18 @@ class MovableClock:
         self._follow(self.log.append(step_ms, pauses_delivery))
 
     def _follow(self, events: list[list[Any]]) -> None:
+        """Apply the steps that any node has added to the shared event log."""
         for step_ms, pauses_delivery in events:
             self.offset_ms += step_ms
             if self._node is not None:
                 self._node.clock.set(self._system.wall_ms() + self.offset_ms)
-                for partition in self._node.replicas.all_partitions() if step_ms >= 0 else ():
-                    _step(partition, step_ms, pauses_delivery)
+                if step_ms >= 0:
+                    for partition in self._node.replicas.all_partitions():
+                        _step(partition, step_ms, pauses_delivery)
 
 
 def _step(partition: Partition, step_ms: int, pauses_delivery: bool) -> None:
+    """Resume a partition's deliveries, or else pause them and have it process what the step has made due."""
     if not pauses_delivery:
         partition.policy.apply_settings(partition.topic.settings)
         partition.schedule_turn()
@@ -109,15 +112,21 @@ async def advance(node: Node, clock: MovableClock, duration_ms: int) -> None:
     if clock.offset_ms + duration_ms > OFFSET_MS_MAX:
         raise BadRequest("time can be moved by at most 100 years")
     node.clock.status.grace_until_ns = 0  # long downtime looks like a wrong clock
-    until_ms, steps = clock.offset_ms + duration_ms, 0
+    until_ms = clock.offset_ms + duration_ms
+    steps = 0
     try:
         clock.move(0, pauses_delivery=True)
         deadlines_ms = await _settle(node)
-        while (left_ms := until_ms - clock.offset_ms) > 0:
-            next_ms = min(deadlines_ms) + 1 - clock.wall_ms() if deadlines_ms else left_ms
-            step_ms = min(left_ms, max(next_ms, 1 if steps < EXACT_STEPS else duration_ms // EXACT_STEPS, 1))
+        while clock.offset_ms < until_ms:
+            left_ms = until_ms - clock.offset_ms
+            step_ms = left_ms
+            if deadlines_ms:
+                past_deadline_ms = min(deadlines_ms) + 1 - clock.wall_ms()
+                shortest_ms = 1 if steps < EXACT_STEPS else max(1, duration_ms // EXACT_STEPS)
+                step_ms = min(left_ms, max(past_deadline_ms, shortest_ms))
             clock.move(step_ms, pauses_delivery=True)
-            deadlines_ms, steps = await _settle(node), steps + 1
+            deadlines_ms = await _settle(node)
+            steps += 1
     finally:
         clock.move(0, pauses_delivery=False)
     await _ask_peers(node, 0)  # makes idle peers read the clock, and so resume delivery
@@ -134,10 +143,11 @@ async def rewind(node: Node, clock: MovableClock) -> None:
     async def find_ahead() -> str:
         node.rewind_if_ahead()
         strings = node.replicas.string_replica
-        times = node.metadata.catalogue.log_time_ms, strings.state.log_time_ms if strings else 0
-        return "the correction of the time" if max(times) > node.clock.wall_ms() else ""
+        strings_ms = strings.state.log_time_ms if strings else 0
+        latest_ms = max(node.metadata.catalogue.log_time_ms, strings_ms)
+        return "the correction of the time" if latest_ms > node.clock.wall_ms() else ""
 
-    status.step_ms = 0
+    status.step_ms = 0  # correct even the smallest lead of a log's time
     try:
         await _until_done(node, find_ahead, pause_ms=5)
     finally:
@@ -150,7 +160,7 @@ def _dead_letters(partition: Partition) -> bool:
 
 def _deadline_ms(partition: Partition) -> int | None:
     deadlines = (shared.next_deadline_ms() for shared in partition.state.shared.values())
-    return min((each for each in deadlines if each is not None), default=None)
+    return min((deadline_ms for deadline_ms in deadlines if deadline_ms is not None), default=None)
 
 
 async def _settle(node: Node) -> list[int]:
@@ -161,30 +171,42 @@ async def _settle(node: Node) -> list[int]:
     async def find_busy() -> str:
         for _ in range(2):  # a dead letter may have moved to a node that had already responded
             nodes[:] = [*await _ask_peers(node, now_ms), _progress(node, now_ms)]
-            led = {name for each in nodes for name in each.led}
-            followers = Counter(name for each in nodes for name in each.followed if name not in led)
-            electing = [name for name, count in followers.items() if 2 * count > len(node.peers.nodes_known()) > 0]
-            if busy := [each.busy for each in nodes if each.busy] + electing:
-                return busy[0]
+            if busy := _first_busy(nodes, len(node.peers.nodes_known())):
+                return busy
         return ""
 
     await _until_done(node, find_busy, pause_ms=5 if node.peers.nodes_known() else 1)
-    return [deadline_ms for each in nodes for deadline_ms in each.deadlines_ms]
+    return [deadline_ms for progress in nodes for deadline_ms in progress.deadlines_ms]
+
+
+def _first_busy(nodes: list[Progress], peer_count: int) -> str:
+    """Return the name of a partition that is catching up or electing a leader, or "" if there is none."""
+    for progress in nodes:
+        if progress.busy:
+            return progress.busy
+    if not peer_count:
+        return ""
+    led = {name for progress in nodes for name in progress.led}
+    followers = Counter(name for progress in nodes for name in progress.followed)
+    for name, count in followers.items():
+        if name not in led and 2 * count > peer_count:
+            return name
+    return ""
 
 
 async def _ask_peers(node: Node, now_ms: int) -> list[Progress]:
-    found = []
+    reports = []
     for peer in node.peers.nodes_up():
         try:
             head, _ = await node.peers.call(
                 peer, CHANNEL, AskProgress(now_ms).to_head(), timeout_ms=PEER_MS
             ).wait()
-            found.append(Progress.from_head(head))
+            reports.append(Progress.from_head(head))
         except PlaitError:
-            found.append(Progress(f"node {peer}", [], [], []))
-    if 2 * len(found) < len(node.peers.nodes_known()):  # this node may just have been reconnected
-        found.append(Progress("a majority of the nodes", [], [], []))
-    return found
+            reports.append(Progress(f"node {peer}", [], [], []))
+    if 2 * len(reports) < len(node.peers.nodes_known()):  # this node may just have been reconnected
+        reports.append(Progress("a majority of the nodes", [], [], []))
+    return reports
 
 
 def _serve(node: Node, peer: int, head: list[Any], payload: memoryview) -> Promise[Response]:
@@ -193,19 +215,24 @@ def _serve(node: Node, peer: int, head: list[Any], payload: memoryview) -> Promi
 
 def _progress(node: Node, now_ms: int) -> Progress:
     waits_for_writes = node.clock.wall_ms() < now_ms + WRITES_MS
-    busy, deadlines_ms, led, followed = "", [], [], []
-    for each in node.replicas.all_partitions():
-        if each.leader is None:
-            followed.append(each.name)
+    busy = ""
+    deadlines_ms = []
+    led = []
+    followed = []
+    for partition in node.replicas.all_partitions():
+        if partition.leader is None:
+            followed.append(partition.name)
             continue
-        led.append(each.name)
-        if (deadline_ms := _deadline_ms(each)) is not None and deadline_ms <= now_ms:
-            each.post(Alarm(), always=True)
-            busy = each.name
-        elif deadline_ms is not None and _dead_letters(each):
+        led.append(partition.name)
+        deadline_ms = _deadline_ms(partition)
+        if deadline_ms is not None and deadline_ms <= now_ms:
+            partition.post(Alarm(), always=True)
+            busy = partition.name
+        elif deadline_ms is not None and _dead_letters(partition):
             deadlines_ms.append(deadline_ms)
-        if _moves_dead_letters(each) or (waits_for_writes and (each.mailbox_size or len(each.leader.proposals))):
-            busy = each.name
+        has_writes = partition.mailbox_size > 0 or len(partition.leader.proposals) > 0
+        if _moves_dead_letters(partition) or (waits_for_writes and has_writes):
+            busy = partition.name
     return Progress(busy, deadlines_ms, led, followed)
 
 
@@ -216,7 +243,8 @@ def _moves_dead_letters(partition: Partition) -> bool:
         return bool(state.outbox.records and not partition.movers.dead_letter_problem)
     problem = partition.subscription_sync.dead_letter_problem
     return any(
-        each.outbox.records and not problem(each.subscription_id) for each in state.topic_subscriptions.values()
+        subscription.outbox.records and not problem(subscription.subscription_id)
+        for subscription in state.topic_subscriptions.values()
     )
 
 

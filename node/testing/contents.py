@@ -37,7 +37,7 @@ class Definitions(Struct, forbid_unknown_fields=True):
 
 
 async def create(broker: Broker, definitions: Definitions) -> None:
-    """Raises PlaitError, which names the definition."""
+    """Create the queues, topics, exchanges and bindings. Raises a PlaitError that names the one that failed."""
     what = ""
     try:
         for kind, table in (("queue", definitions.queues), ("topic", definitions.topics)):
@@ -47,8 +47,8 @@ async def create(broker: Broker, definitions: Definitions) -> None:
         for name, exchange in definitions.exchanges.items():
             what = f"exchange {name!r}"
             await broker.exchanges.declare("", ExchangeInfo(name, exchange.type)).wait()
-            for each in exchange.bindings:
-                binding = BindingInfo(name, each.queue, "queue", each.routing_key, each.arguments)
+            for bound in exchange.bindings:
+                binding = BindingInfo(name, bound.queue, "queue", bound.routing_key, bound.arguments)
                 await broker.exchanges.bind("", binding, "").wait()
     except PlaitError as error:
         raise type(error)(f"{what} of --testing-definitions was not created: {error.message}") from None
@@ -59,10 +59,12 @@ async def delete(broker: Broker, namespaces: Collection[str] | None) -> None:
     catalogue = broker.access.catalogue
     tables = catalogue.definitions
     everything = {"", *(host.namespace for host in tables.hosts.all())}
-    for namespace in sorted(everything if namespaces is None else namespaces, reverse=True):
+    chosen = everything if namespaces is None else namespaces
+    for namespace in sorted(chosen, reverse=True):  # the default namespace, "", comes last
         names = Namespace(namespace, broker.access.is_registered, False)
-        topics = [each for each in catalogue.topics() if not each.internal and names.has(each.name)]
-        for deleting in [broker.admin.delete(each.name, each.topic_id) for each in topics]:
+        topics = [topic for topic in catalogue.topics() if not topic.internal and names.has(topic.name)]
+        deletions = [broker.admin.delete(topic.name, topic.topic_id) for topic in topics]
+        for deleting in deletions:
             with suppress(NotFound):  # the queue of a closed connection may have deleted itself
                 await deleting.wait()
         if not namespace:
@@ -70,6 +72,28 @@ async def delete(broker: Broker, namespaces: Collection[str] | None) -> None:
         elif broker.access.is_registered(namespace):
             with suppress(InUse, NotFound):  # a client of the test is still running
                 await broker.hosts.delete(namespace).wait()
+
+
+async def _remove_group_members(broker: Broker) -> None:
+    """Empty the classic Kafka groups, or the next test's members would wait for the old ones to rejoin."""
+    for listed in await broker.classic_groups.coordinated_here().wait():
+        if not listed.is_classic or listed.state == "Empty":
+            continue
+        group = await broker.classic_groups.describe(listed.name).wait()
+        if group is not None:
+            await broker.classic_groups.leave(
+                group.name, [(member.member_id, None) for member in group.members]
+            ).wait()
+
+
+async def _delete_strings(broker: Broker) -> None:
+    cursor = 0
+    while True:
+        cursor, names = await broker.strings.scan(cursor, STRINGS_PER_STEP)
+        if names:
+            await broker.strings.run([Operation("delete", names)])
+        if cursor == 0:
+            return
 
 
 async def _empty_default_namespace(broker: Broker) -> None:
@@ -81,22 +105,9 @@ async def _empty_default_namespace(broker: Broker) -> None:
     for policy in tables.policies.all(tables.hosts.name_of("")):
         await broker.policies.delete("", policy.name, policy.operator).wait()
     for holder, limits in list(tables.quotas.limits.items()):
-        await broker.quotas.change(holder.kind, holder.name, dict.fromkeys(limits)).wait()
-    for (
-        listed
-    ) in await broker.classic_groups.coordinated_here().wait():  # or the next test's members wait for them
-        if (
-            listed.is_classic
-            and listed.state != "Empty"
-            and (found := await broker.classic_groups.describe(listed.name).wait())
-        ):
-            await broker.classic_groups.leave(
-                found.name, [(each.member_id, None) for each in found.members]
-            ).wait()
+        await broker.quotas.change(holder.kind, holder.name, dict.fromkeys(limits)).wait()  # None removes a limit
+    await _remove_group_members(broker)
     for group in tables.group_configs.names():
-        await broker.share_groups.configure(group, dict.fromkeys(tables.group_configs.of(group).overrides)).wait()
-    cursor = None
-    while cursor != 0:
-        cursor, names = await broker.strings.scan(cursor or 0, STRINGS_PER_STEP)
-        if names:
-            await broker.strings.run([Operation("delete", names)])
+        resets = dict.fromkeys(tables.group_configs.of(group).overrides)  # None restores a default
+        await broker.share_groups.configure(group, resets).wait()
+    await _delete_strings(broker)

@@ -33,7 +33,10 @@ UNACKED_LISTED = 5
 
 
 class Controls:
-    """Implements `Tap`. The node must get `clock` and `peer_network`. Call `start` before clients can connect."""
+    """Controls one test broker. It is also the node's `Tap`, the hook through which partitions report to it.
+
+    Open the node with `clock` and `peer_network`, and call `start` before clients can connect.
+    """
 
     node: Node
     peer_network: IsolatingNetwork
@@ -67,8 +70,11 @@ class Controls:
             await contents.create(node.broker, self._definitions)
 
     def _record_names(self) -> None:
-        metadata, temporary = self.node.metadata, self.node.broker.temporary
-        on_change, defer = metadata.on_change, temporary.defer
+        """Wrap two of the node's hooks, so that the name of every new queue and topic is recorded."""
+        metadata = self.node.metadata
+        temporary = self.node.broker.temporary
+        on_change = metadata.on_change
+        defer = temporary.defer
 
         def record_change(result: Result | None) -> None:
             if result is not None and isinstance(result.value, Topic):
@@ -84,7 +90,7 @@ class Controls:
 
     def inject(self, fault: Fault) -> None:
         self.faults.add(fault)
-        with suppress(NotFound):  # it may be older than the last reset
+        with suppress(NotFound):  # record the name if it exists, since it may predate the last reset
             self._names.append(*self.find(fault.namespace, fault.name))
 
     def before_apply(self, topic: Topic, partition: int, entry: Entry, transactions: Transactions) -> None:
@@ -118,10 +124,13 @@ class Controls:
 
     def published(self, key: str) -> list[tuple[int, Record]]:
         """Return (partition, record) in the order of storing, without open and aborted transactions."""
-        hidden = {each.group.group: each.state.transactions for each in self.node.replicas.all_partitions()}
+        transactions_by_group = {
+            partition.group.group: partition.state.transactions
+            for partition in self.node.replicas.all_partitions()
+        }
 
         def is_visible(group: int, offset: int) -> bool:
-            transactions = hidden.get(group)
+            transactions = transactions_by_group.get(group)
             return transactions is None or offset not in transactions.held
 
         return list(self.journal.records(key, is_visible))
@@ -131,25 +140,52 @@ class Controls:
 
     async def unacked(self, key: str, subscription: str, partitions: int) -> list[Record]:
         """Return the first leased messages of a queue or shared subscription."""
-        found: list[Record] = []
-        query = PeekQuery(subscription, "offset", 0, 0, UNACKED_LISTED, "leased", "", None, 0, (1 << 63) - 1)
+        records: list[Record] = []
+        query = PeekQuery(
+            subscription,
+            order="offset",
+            priority=0,
+            offset=0,
+            limit=UNACKED_LISTED,
+            state="leased",
+            header="",
+            value=None,
+            since_ms=0,
+            until_ms=(1 << 63) - 1,
+        )
         for number in range(partitions):
             with suppress(PlaitError):
                 page = await self.node.broker.reader.peek(key, number, query).wait()
-                found += [Record(m.offset, m.timestamp_ms, m.key, m.value, m.headers) for m in page.messages]
-        return found[:UNACKED_LISTED]
+                records += [
+                    Record(message.offset, message.timestamp_ms, message.key, message.value, message.headers)
+                    for message in page.messages
+                ]
+        return records[:UNACKED_LISTED]
 
     async def wait_until_drained(self, namespace: str, name: str, timeout_ms: int, ignores_delayed: bool) -> str:
-        """Return "", or after the timeout what is left."""
-        until_ns, drained_at = self.clock.monotonic_ns() + timeout_ms * NS_PER_MS, None
+        """Wait until two polls in a row find no backlog and the same counts.
+
+        Return "" then, or after the timeout a description of what is left.
+        """
+        until_ns = self.clock.monotonic_ns() + timeout_ms * NS_PER_MS
+        keys = _keys(namespace, name)
+        previous_counts = None
         while True:
-            found = [each for each in await self.destinations() if each.name in _keys(namespace, name)]
-            left = "; ".join(filter(None, (_left(each, ignores_delayed) for each in found)))
-            left = left if found else "there is no such queue or topic"
-            counts = None if left else [(each.published, each.consumed) for each in found]
-            if (counts is not None and counts == drained_at) or self.clock.monotonic_ns() >= until_ns:
+            matching = [destination for destination in await self.destinations() if destination.name in keys]
+            if matching:
+                descriptions = [_left(destination, ignores_delayed) for destination in matching]
+                left = "; ".join(description for description in descriptions if description)
+            else:
+                left = "there is no such queue or topic"
+            if left:
+                previous_counts = None
+            else:
+                counts = [(destination.published, destination.consumed) for destination in matching]
+                if counts == previous_counts:
+                    return ""
+                previous_counts = counts
+            if self.clock.monotonic_ns() >= until_ns:
                 return left
-            drained_at = counts
             await self.clock.sleep_ms(POLL_MS)
 
 
@@ -158,16 +194,20 @@ def _keys(namespace: str, name: str) -> list[str]:
 
 
 def _left(destination: Destination, ignores_delayed: bool) -> str:
+    """Describe what a queue, or each subscription of a topic, has yet to consume. Return "" if nothing."""
     if destination.backlog is None or destination.unavailable_partitions:
         return "a partition has no leader"
     if destination.kind == "topic" and destination.records and not destination.subscriptions:
         return "it has messages, but no consumer group or subscription"
     left = []
-    for each in destination.subscriptions if destination.kind == "topic" else [destination]:
-        backlog = (each.backlog or 0) - ((each.delayed or 0) if ignores_delayed else 0)
-        if backlog or each.dead_letters:
-            figures = f"backlog {each.backlog}, unacked {each.leased or 0}, delayed {each.delayed or 0}"
-            waiting = f", dead letters on their way {each.dead_letters}" if each.dead_letters else ""
-            reader = "" if each is destination else f"{each.name} has "
-            left.append(f"{reader}{figures}{waiting}, consumers {each.consumers or 0}")
+    readers = destination.subscriptions if destination.kind == "topic" else [destination]
+    for reader in readers:
+        backlog = reader.backlog or 0
+        if ignores_delayed:
+            backlog -= reader.delayed or 0
+        if backlog or reader.dead_letters:
+            figures = f"backlog {reader.backlog}, unacked {reader.leased or 0}, delayed {reader.delayed or 0}"
+            waiting = f", dead letters on their way {reader.dead_letters}" if reader.dead_letters else ""
+            prefix = "" if reader is destination else f"{reader.name} has "
+            left.append(f"{prefix}{figures}{waiting}, consumers {reader.consumers or 0}")
     return "; ".join(left)

@@ -1,6 +1,6 @@
 """The duplicate fault: delivers a message again after its consumer has acknowledged it, but only once.
 
-A lease is requeued instead. A consumer that stores its position is moved back by one message, as after a lost
+A queue's ack becomes a requeue. A consumer that stores its position is moved back by one message, as after a lost
 commit. Transactions are left alone, since they promise no duplicates.
 """
 
@@ -26,17 +26,25 @@ Commit = Callable[..., Promise[None]]
 
 
 class Duplicates:
-    """Notes requeued records, up to where a reader has had its duplicates, and a Kafka member's lost commits."""
+    """Its state is in notes that all nodes share (`Faults.note`), under three kinds of
+    key:
+
+    - "requeued": a record whose ack has already been turned into a requeue.
+    - "repeated": the position up to which a reader has had its duplicates.
+    - "lost": for a Kafka member, the offset in each partition beyond which its commits are dropped.
+    """
 
     def __init__(self, faults: Faults) -> None:
         self._faults = faults
 
     def split_ack(self, key: str, group: int, command: list[Any]) -> tuple[list[Any], list[Any]] | None:
         """Return what is left of an ack, and the command that requeues its other records, if there are any."""
-        if command[0] not in (leases.ack.number, leases.ack_delivered.number) or not self._faults.has("duplicate"):
+        is_ack = command[0] in (leases.ack.number, leases.ack_delivered.number)
+        if not is_ack or not self._faults.has("duplicate"):
             return None
         kind, subscription, items = command
-        acked, requeued = [], []
+        acked = []
+        requeued = []
         for lease_id, first, last in items:
             for offset in range(first, last + 1):
                 record = "requeued", group, subscription, offset
@@ -45,10 +53,12 @@ class Duplicates:
                     requeued.append([lease_id, offset, offset])
                 else:
                     acked.append([lease_id, offset, offset])
-        return ([kind, subscription, acked], leases.release(subscription, requeued)) if requeued else None
+        if not requeued:
+            return None
+        return [kind, subscription, acked], leases.release(subscription, requeued)
 
     def install(self, broker: Broker) -> None:
-        """Wrap the operations with which consumers store their positions."""
+        """Wrap the operations with which consumers store their positions. A wrapper gets the original first."""
         self._broker = broker
         wrappers: list[tuple[object, str, Callable[..., Any]]] = [
             (broker.offsets, "commit", self._commit_stream),
@@ -62,6 +72,7 @@ class Duplicates:
             setattr(service, name, partial(wrapper, getattr(service, name)))
 
     def _strike(self, key: str, reader: tuple[Any, ...], position: int) -> bool:
+        """Decide whether to move a reader back from `position`, and note it so that this happens only once."""
         repeated = "repeated", key, *reader
         if position <= (self._faults.noted(repeated) or 0) or not self._faults.strike("duplicate", key):
             return False
@@ -83,29 +94,37 @@ class Duplicates:
     def _commit_or_seek(
         self, commit: Commit, name: str, key: str, positions: Sequence[tuple[int, int]], *rest: int
     ) -> Promise[None]:
-        key = unpinned(key)
-        back = {number: at - 1 for number, at in positions if self._strike(key, (name, number), at)}
-        committed = commit([(number, back.get(number, at)) for number, at in positions], *rest)
-        seek = partial(self._broker.subscriptions.seek, key, name, False)
-        return committed.and_then(
-            lambda _: all_of([seek(number, at, None) for number, at in back.items()]).map(lambda _: None)
-        )
+        key = unpinned(key)  # without the topic id that a client may add to the name
+        moved_back = {}  # offset by partition
+        for partition, offset in positions:
+            if self._strike(key, (name, partition), offset):
+                moved_back[partition] = offset - 1
+        stored = [(partition, moved_back.get(partition, offset)) for partition, offset in positions]
+
+        def seek_back(_: None) -> Promise[None]:
+            seek = self._broker.subscriptions.seek
+            seeks = [seek(key, name, False, partition, offset, None) for partition, offset in moved_back.items()]
+            return all_of(seeks).map(lambda _: None)
+
+        return commit(stored, *rest).and_then(seek_back)
 
     # A Kafka consumer reads its group's offsets only when it gets a partition.
+    # So its commit is lowered, and its next heartbeat removes it from the group, which makes it join again.
 
     def _commit_kafka(
         self, commit: Commit, group: str, member: str, generation: int, instance: Any, offsets: list[GroupOffset]
     ) -> Promise[None]:
-        lost, stored = dict(self._faults.noted(("lost", group, member)) or {}), []
-        for each in offsets:
-            topic = self._broker.access.catalogue.topic_by_id(each.topic_id)
-            place = f"{each.topic_id}/{each.partition}"
-            if topic is not None and place in lost:  # it will get these again too
-                self._faults.note(("repeated", topic.name, group, place), each.offset)
-            elif topic is not None and member and self._strike(topic.name, (group, place), each.offset):
-                lost[place] = each.offset - 1
+        lost = dict(self._faults.noted(("lost", group, member)) or {})
+        stored = []
+        for committed in offsets:
+            topic = self._broker.access.catalogue.topic_by_id(committed.topic_id)
+            place = f"{committed.topic_id}/{committed.partition}"
+            if topic is not None and place in lost:  # the member will also get these messages again
+                self._faults.note(("repeated", topic.name, group, place), committed.offset)
+            elif topic is not None and member and self._strike(topic.name, (group, place), committed.offset):
+                lost[place] = committed.offset - 1
                 self._faults.note(("lost", group, member), lost)
-            stored.append(replace(each, offset=min(each.offset, lost.get(place, each.offset))))
+            stored.append(replace(committed, offset=min(committed.offset, lost.get(place, committed.offset))))
         return commit(group, member, generation, instance, stored)
 
     def _classic_heartbeat(self, heartbeat: Commit, group: str, caller: Caller) -> Promise[None]:
@@ -120,7 +139,7 @@ class Duplicates:
     ) -> Promise[MemberStatus]:
         if not self._faults.noted(("lost", request.group, request.member)):
             return heartbeat(request, match)
-        removed = heartbeat(replace(request, epoch=-1), match)
+        removed = heartbeat(replace(request, epoch=-1), match)  # this epoch leaves the group
         removed.then(partial(self._forget_member, request.group, request.member))
         return removed if request.epoch < 0 else removed.and_then(lambda _: heartbeat(request, match))
 
@@ -144,12 +163,13 @@ class Duplicates:
     async def _ack_redis(
         self, ack: Any, handle: StreamGroupHandle, stream: Callable[[bool], str], group: bytes, ids: Sequence[int]
     ) -> Any:
-        """Move the group back first, so that it never looks drained."""
+        """Acknowledge entries. If the fault hits one, first move the group back, so it never looks drained."""
         key = unpinned(stream(False))
         groups = (await self._broker.stream_groups.describe(key)).groups
-        last_id = next((each.last_id for each in groups if each.name == group), 0)
-        first = next((each for each in sorted(ids) if each <= last_id and self._strike(key, (group,), each)), None)
-        if first is not None:
-            self._faults.note(("repeated", key, group), last_id)
-            await handle.set_id(first - 1, None)
+        last_id = next((described.last_id for described in groups if described.name == group), 0)
+        for entry_id in sorted(ids):
+            if entry_id <= last_id and self._strike(key, (group,), entry_id):
+                self._faults.note(("repeated", key, group), last_id)
+                await handle.set_id(entry_id - 1, None)
+                break
         return await ack(ids)

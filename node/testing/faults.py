@@ -28,7 +28,10 @@ class Fault(Struct, forbid_unknown_fields=True):
 
 
 class Faults:
-    """Every node applies the same events, so they agree on each hit and count it once."""
+    """The active faults. Each change is an event in a log that the nodes share.
+
+    Every node applies the same events, so they agree on each hit and count it once.
+    """
 
     def __init__(self, log: EventLog) -> None:
         self._log = log
@@ -58,13 +61,16 @@ class Faults:
     def strike(self, kind: Kind, *keys: str) -> Fault | None:
         """Return the fault that hits the next event of these queues or topics, if any.
 
-        Each has its own sequence, so the traffic of the others does not change it.
+        Each queue or topic has its own random sequence, so the traffic of the others does not change it.
         """
-        return self._submit("strike", kind, keys) if self.has(kind) and self._candidates(kind, keys) else None
+        if not self.has(kind) or not self._candidates(kind, keys):
+            return None
+        return self._submit("strike", kind, keys)
 
     def refund(self, fault: Fault) -> None:
         """Take back a hit that had no effect."""
-        if fault in (active := self.active):
+        active = self.active
+        if fault in active:
             self._submit("refund", active.index(fault))
 
     def note(self, key: tuple[object, ...], value: object) -> None:
@@ -79,7 +85,7 @@ class Faults:
         return self._apply(self._log.append(*event))
 
     def _apply(self, events: list[list[Any]]) -> Fault | None:
-        """Return the result of the last strike."""
+        """Apply events from the log. Return the fault that the last "strike" among them hit, if any."""
         hit = None
         for event in events:
             match event:
@@ -92,20 +98,27 @@ class Faults:
                 case ["note", key, value]:
                     self._notes[key] = value
                 case ["clear"]:
-                    self._active, self._randoms = [], {}
+                    self._active = []
+                    self._randoms = {}
                 case ["forget"]:
                     self._notes = {}
         return hit
 
     def _candidates(self, kind: Kind, keys: Sequence[str]) -> list[tuple[int, str]]:
-        """Return (fault number, name). Names lack the test's namespace, which differs in each run."""
-        return [
-            (number, name)
-            for number, fault in enumerate(self._active)
-            if fault.kind == kind and fault.injected != fault.times
-            for key in keys
-            if fault.name in ("", name := key.removeprefix(f"{fault.namespace}."))
-        ]
+        """Return (fault number, queue or topic name) for each fault that may hit one of `keys`.
+
+        Names lack the test's namespace, which differs in each run and would change the random sequence.
+        """
+        candidates = []
+        for number, fault in enumerate(self._active):
+            is_used_up = fault.injected == fault.times
+            if fault.kind != kind or is_used_up:
+                continue
+            for key in keys:
+                name = key.removeprefix(f"{fault.namespace}.")
+                if fault.name in ("", name):
+                    candidates.append((number, name))
+        return candidates
 
     def _draw(self, kind: Kind, keys: Sequence[str]) -> Fault | None:
         for number, name in self._candidates(kind, keys):

@@ -1,4 +1,7 @@
-"""Injects faults into publishes and deliveries at the session's meter, which every protocol passes."""
+"""Injects faults into publishes and deliveries.
+
+A session's *meter* counts its traffic against quotas. Every protocol passes it, so one subclass covers them all.
+"""
 
 from __future__ import annotations
 
@@ -22,27 +25,31 @@ CLOSE_MS = 50
 
 
 class FaultyMeter(Meter):
-    """An HTTP request has no connection to drop. It gets the error that leaves its client in the same doubt."""
+    """A meter that also refuses, throttles and disconnects, as the active faults say.
+
+    An HTTP request has no connection to drop. It gets the error that leaves its client in the same doubt.
+    """
 
     def __init__(self, faults: Faults, broker: Broker, guard: Guard) -> None:
         super().__init__(broker, guard)
-        self.limits = _Either(faults, self.limits)
+        self.limits = _FaultsAndLimits(faults, self.limits)
         self._faults = faults
         self._is_dropped = False
         """Later publishes of a dropped connection must not overtake the one that failed."""
 
     def admit(self, key: str, size_bytes: int) -> None:
-        """The entry is stored in this turn, and its reply comes too late for a dropped connection."""
+        """Admit a write that the caller stores at once. Dropping the connection here loses only its reply."""
         super().admit(key, size_bytes)
         self._throttle([key])
         if self._is_dropped or self._faults.strike("disconnect", key):
             self._drop()
-            raise _DISCONNECTED()
+            raise _disconnected_error()
         if self._faults.strike("lose_confirmation", key):
             self._drop()
 
     def count_consumed(self, key: str, size_bytes: int) -> bool:
-        if size_bytes and self._slow_reads and self._faults.strike("disconnect", key):  # Kafka and Redis
+        is_fetching_client = self._slow_reads is not None  # Kafka and Redis
+        if size_bytes and is_fetching_client and self._faults.strike("disconnect", key):
             self._drop()
         return super().count_consumed(key, size_bytes)
 
@@ -58,10 +65,12 @@ class FaultyMeter(Meter):
         return super()._refusal(key)
 
     def _pace(self, keys: Sequence[str], size_bytes: int, store: Callable[[], Promise[T]]) -> Promise[T]:
-        keys, paced = [unpinned(key) for key in keys], partial(super()._pace, keys, size_bytes, store)
+        """Run the publish `store`, unless a fault drops the connection first."""
+        paced = partial(super()._pace, keys, size_bytes, store)
+        keys = [unpinned(key) for key in keys]  # without the topic id that a client may add to the name
         if self._is_dropped or self._faults.strike("disconnect", *keys):
             self._drop()
-            return rejected(_DISCONNECTED())
+            return rejected(_disconnected_error())
         if fault := self._faults.strike("lose_confirmation", *keys):
             return spawn(self._broker.tasks, "fault", self._lose(fault, paced()))
         if wait_ms := self._throttle(keys):
@@ -69,6 +78,7 @@ class FaultyMeter(Meter):
         return paced()
 
     async def _lose(self, fault: Fault, stored: Promise[T]) -> T:
+        """Wait until a publish is stored, and then drop the connection instead of confirming it."""
         try:
             await stored.wait()
         except PlaitError:  # as during an election: there is no confirmation to lose
@@ -81,10 +91,11 @@ class FaultyMeter(Meter):
     def _throttle(self, keys: Sequence[str]) -> int:
         """Pause the connection. Without one, return how long the request must wait."""
         fault = self._faults.strike("throttle", *keys)
-        if fault is not None and self._slow_down is None:
+        if fault is None:
+            return 0
+        if self._slow_down is None:
             return fault.delay_ms
-        if fault is not None and self._slow_down is not None:
-            self._slow_down(fault.delay_ms)
+        self._slow_down(fault.delay_ms)
         return 0
 
     def _drop(self) -> None:
@@ -93,11 +104,12 @@ class FaultyMeter(Meter):
             self._abort()
 
 
-_DISCONNECTED = partial(Unavailable, "an injected fault dropped the connection; nothing was stored")
+def _disconnected_error() -> Unavailable:
+    return Unavailable("an injected fault dropped the connection; nothing was stored")
 
 
-class _Either:
-    """Is not empty while there are faults or quotas, so that callers use the meter."""
+class _FaultsAndLimits:
+    """Replaces `Meter.limits`. Callers skip the meter while that is empty, so faults must count as limits."""
 
     def __init__(self, faults: Faults, limits: Sized) -> None:
         self._faults = faults

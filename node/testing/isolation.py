@@ -24,7 +24,7 @@ class IsolatingNetwork:
             await trio.aclose_forcefully(self.streams.pop())
 
     async def listen(self, host: str, port: int) -> Sequence[trio.abc.Listener[Stream]]:
-        return [_Listener(self, each) for each in await self._inner.listen(host, port)]
+        return [_Listener(self, listener) for listener in await self._inner.listen(host, port)]
 
     async def connect(self, host: str, port: int) -> Stream:
         stream = await self._inner.connect(host, port)
@@ -51,9 +51,10 @@ class _Listener(trio.abc.Listener[Stream]):
         self._network = network
 
     async def accept(self) -> Stream:
-        while not await self._network.admits(stream := await self.inner.accept()):
-            pass
-        return stream
+        while True:
+            stream = await self.inner.accept()
+            if await self._network.admits(stream):
+                return stream
 
     async def aclose(self) -> None:
         await self.inner.aclose()

@@ -34,9 +34,8 @@ class Journal(Struct):
         place = topic.groups[partition], entry.base_offset
         if entry.kind != KIND_BATCH or topic.internal or place in self.batches:
             return
-        self.batches[place] = batch = Batch(
-            topic.name, partition, entry.record_count, bytes(batch_of(entry.payload))
-        )
+        batch = Batch(topic.name, partition, entry.record_count, bytes(batch_of(entry.payload)))
+        self.batches[place] = batch
         self.size_bytes += len(batch.data) + BATCH_OVERHEAD_BYTES
         while self.size_bytes > BYTES_MAX:
             oldest = self.batches.pop(next(iter(self.batches)))
@@ -59,4 +58,6 @@ class Journal(Struct):
         return any(batch.key == key for batch in self.batches.values())
 
     def clear(self) -> None:
-        self.batches, self.forgotten, self.size_bytes = {}, {}, 0
+        self.batches = {}
+        self.forgotten = {}
+        self.size_bytes = 0
