@@ -3,6 +3,8 @@
 With an empty data directory, a node bootstraps a cluster (alone or with `initial`) or joins one. Otherwise it
 resumes its stored identity. It then connects to peers, registers in the catalogue and opens its replicas. Close
 the gateways before the node.
+
+The *catalogue* is the cluster's replicated metadata. A *shard* is one of several nodes that a host may run.
 """
 
 from __future__ import annotations
@@ -161,10 +163,12 @@ class Node:
     peers: Peers
 
     def __init__(self, environment: Environment, settings: NodeSettings, health: Health | None = None) -> None:
-        clock = self.clock = (
-            environment.clock if isinstance(environment.clock, ClusterClock) else ClusterClock(environment.clock)
-        )
-        environment = self._environment = dataclasses.replace(environment, clock=clock)
+        clock = environment.clock
+        if not isinstance(clock, ClusterClock):
+            clock = ClusterClock(clock)
+        self.clock = clock
+        environment = dataclasses.replace(environment, clock=clock)
+        self._environment = environment
         self.health = health or Health()
         self._settings = settings
         self._logger = structlog.get_logger("plait.node")
@@ -173,7 +177,9 @@ class Node:
         """The limits that belong to no partition."""
         self.host = Host(environment.clock, self._actor_failed, environment.turn)
         self._key: ClusterKey | None = None
-        self._peer = settings.peer or (settings.initial or {}).get(settings.node_id)
+        self._peer = settings.peer
+        if self._peer is None and settings.initial:
+            self._peer = settings.initial.get(settings.node_id)
         self.removed = trio.Event()
         """Set when the cluster removes this node. The caller must then shut the node down."""
         self.replaced = ""
@@ -221,45 +227,76 @@ class Node:
         await self.store.close()
 
     async def _open(self) -> None:
-        environment, settings = self._environment, self._settings
-        health = self.health
-        read = partial(environment.tasks.offload, "identity", partial(read_identity, environment.disk))
-        await read()  # refuses a newer format before the store writes anything
-        storage = dataclasses.replace(settings.storage, shards=settings.shard.count)
-        self.store = health.store = await Store.open(environment, storage)
-        found = await read()  # again, now that the directory is locked
-        self._check_storage(found)
+        stored_identity = await self._open_storage()
+        self.health.stage = CONNECTING
+        identity = await self._establish_identity(stored_identity)
+        await self._connect_peers()
+        self.health.peers = self.peers
+        self.health.stage = REGISTERING
+        await self._register(identity)
+        self.health.stage = OPENING
+        await self._open_replicas()
+        if self._settings.authentication is not None:
+            await self.broker.auth.enable(self._settings.authentication)
+        self._start_monitors()
+        self.peers.on_removed = self._on_removed
+        self.health.stage = SERVING
+
+    async def _open_storage(self) -> NodeIdentity | None:
+        """Lock and recover the data directory. Return its identity, or None if it is new."""
+        environment = self._environment
+        read = partial(read_identity, environment.disk)
+        await environment.tasks.offload("identity", read)  # refuses a newer format before the store writes
+        storage = dataclasses.replace(self._settings.storage, shards=self._settings.shard.count)
+        self.store = await Store.open(environment, storage)
+        self.health.store = self.store
+        identity = await environment.tasks.offload("identity", read)  # again, now that the directory is locked
+        self._check_storage(identity)
         environment.tasks.spawn("storage", self.store.run)
         environment.tasks.spawn("host", self.host.run)
-        health.stage = CONNECTING
+        return identity
+
+    async def _establish_identity(self, stored: NodeIdentity | None) -> NodeIdentity:
+        """Resume or create this node's identity, and check it against the settings and the cluster."""
+        environment = self._environment
+        settings = self._settings
         if settings.secret:
             derive = partial(ClusterKey, settings.secret, settings.previous_secret)
             self._key = await environment.tasks.offload("secret", derive)
-        identity = found or await self._create_identity()
+        identity = stored if stored is not None else await self._create_identity()
         if settings.initial is not None and not identity.founders:
             identity = await self._take_initial_place(identity, settings.initial)
-            settings = self._settings
+            settings = self._settings  # `initial` may have become `join`
         self._check_identity(identity)
         address = join_address(*self._peer) if self._peer is not None else ""
         await check_original_has_stopped(environment, identity, address, self._key)
         self._identity = IdentityFile(environment, identity)
-        if found is not None and settings.join:  # fails if they belong to another cluster
+        if stored is not None and settings.join:  # fails if those nodes belong to another cluster
             await ask_members(environment, settings.join, self._join_request(identity), self._key)
-        await self._connect_peers()
-        health.peers, health.stage = self.peers, REGISTERING
-        exchange = AddressExchange(environment, self.peers, self._peer_addresses, self._peer)
-        if self.peers.nodes_known() and self._peer is not None and self._peer[1]:
-            environment.tasks.spawn("rejoin", exchange.run, settings.join, self._join_request(identity), self._key)
+        return identity
+
+    async def _register(self, identity: NodeIdentity) -> None:
+        """Find the other members, agree on the time, and record this start in the catalogue."""
+        exchange = AddressExchange(self._environment, self.peers, self._peer_addresses, self._peer)
+        if self.peers.nodes_known() and self._has_peer_port():
+            join = self._join_request(identity)
+            self._environment.tasks.spawn("rejoin", exchange.run, self._settings.join, join, self._key)
         await self.clock_monitor.start()
         await self._open_catalogue()
         await self.clock_monitor.compare()
         exchange.stop()
         self._peer_addresses.on_registered(self.metadata.catalogue)
         self.peers.members_only = True
-        health.stage = OPENING
-        await self._open_replicas()
-        if settings.authentication is not None:
-            await self.broker.auth.enable(settings.authentication)
+
+    def _has_peer_port(self) -> bool:
+        if self._peer is None:
+            return False
+        _, port = self._peer
+        return port != 0
+
+    def _start_monitors(self) -> None:
+        environment = self._environment
+        settings = self._settings
         self.watch = ResourceMonitor(
             environment,
             self.store,
@@ -275,18 +312,14 @@ class Node:
         )
         environment.tasks.spawn("watch", self.watch.run)
         environment.tasks.spawn("clock", self.clock_monitor.run, self._on_tick)
-        self.peers.on_removed = self._on_removed
-        health.stage = SERVING
 
     def _check_storage(self, identity: NodeIdentity | None) -> None:
         """Raise StorageDamaged if unidentified data was lost and there is no other host to recover it from."""
         if identity is None:
             return
         nodes = {*identity.addresses, *(self._settings.initial or ())}
-        if (
-            nodes <= {identity.node_id, *self._settings.shard.siblings}
-            and self.store.unattributed_loss is not None
-        ):
+        is_only_host = nodes.issubset({identity.node_id, *self._settings.shard.siblings})
+        if is_only_host and self.store.unattributed_loss is not None:
             raise StorageDamaged(
                 f"{self.store.unattributed_loss}, so acknowledged messages may be lost. "
                 "Restore the file from a backup, or salvage the rest with `plait recover`"
@@ -296,21 +329,22 @@ class Node:
 
     async def _create_identity(self) -> NodeIdentity:
         """Create the identity of a new node. Raises StorageDamaged if the data directory is not empty."""
-        settings, environment = self._settings, self._environment
+        settings = self._settings
+        environment = self._environment
         if self.store.groups():
             raise StorageDamaged(
                 f"this data directory has messages, but its node identity files ({' and '.join(FILES)}) "
                 "are missing; restore one of them, or run `plait recover`"
             )
-        disk = environment.random.getrandbits(DISK_BITS) | 1
+        disk = environment.random.getrandbits(DISK_BITS) | 1  # never 0
         if settings.join:
-            identity = NodeIdentity(0, disk, 0)
+            identity = NodeIdentity(node_id=0, disk=disk, starts=0)  # the cluster assigns the id
             joined = await join_cluster(environment, settings.join, self._join_request(identity), self._key)
             addresses = dict(joined.addresses)
             return replace(identity, node_id=joined.node, cluster=joined.cluster, addresses=addresses)
         if settings.initial is not None:
-            return NodeIdentity(settings.node_id, disk, 0, cluster=_name_of_cluster(settings.initial))
-        alone = NodeIdentity(settings.node_id, disk, 0, founders={settings.node_id: disk})
+            return NodeIdentity(settings.node_id, disk, starts=0, cluster=_name_of_cluster(settings.initial))
+        alone = NodeIdentity(settings.node_id, disk, starts=0, founders={settings.node_id: disk})
         return replace(alone, cluster=alone.cluster_id)
 
     async def _take_initial_place(self, identity: NodeIdentity, initial: Mapping[int, Address]) -> NodeIdentity:
@@ -319,13 +353,13 @@ class Node:
         if others and identity.node_id == self._settings.node_id and not self.store.groups():
             join = self._join_request(identity)
             identity = await replace_initial_node(self._environment, identity, others, join, self._key)
-        if identity.node_id > max(initial):
+        if identity.node_id > max(initial):  # the cluster has given this node a new id
             self._settings = dataclasses.replace(self._settings, initial=None, join=others)
         return identity
 
     def _join_request(self, identity: NodeIdentity) -> Join:
         settings = self._settings
-        if self._peer is None or self._peer[1] == 0:
+        if self._peer is None or not self._has_peer_port():
             raise BadRequest("a joining node must advertise a peer address; set an address with a port")
         return Join(
             identity.disk,
@@ -358,25 +392,35 @@ class Node:
 
     async def _connect_peers(self) -> None:
         """Increment the stored start count, connect to peers, and bootstrap the cluster if it is new."""
-        settings, environment = self._settings, self._environment
+        settings = self._settings
+        environment = self._environment
         nonce = environment.random.getrandbits(TOKEN_BITS)
         identity = await self._update_identity(lambda known: known.started(nonce))
         own = Identity(identity.cluster, identity.node_id, identity.starts, identity.start_nonces)
-        peers = self.peers = Peers(environment, self.host, own, settings.peers, self._key)
+        peers = Peers(environment, self.host, own, settings.peers, self._key)
+        self.peers = peers
         peers.incarnations = {node: contact.incarnation for node, contact in identity.contacts.items()}
         peers.save_incarnation = self._identity.record_contact
         peers.on_stale_disk = self._abort_startup
         peers.on_removed = partial(self._abort_startup, error=AlreadyExists)
         has_just_joined = bool(settings.join) and not self.store.groups()
-        peers.members_only = not has_just_joined  # JOINED has room for only some of a large cluster's nodes
+        # A node that has just joined a large cluster knows only some members, so it must accept unknown ones.
+        peers.members_only = not has_just_joined
         self.clock_monitor = ClockMonitor(environment, self.clock, peers)
         self._peer_addresses = PeerAddresses(peers, self._identity, environment.tasks)
-        nodes = sorted(settings.initial or identity.founders or [identity.node_id])
+        if settings.initial:
+            nodes = sorted(settings.initial)
+        elif identity.founders:
+            nodes = sorted(identity.founders)
+        else:
+            nodes = [identity.node_id]
         bootstrap = ClusterBootstrap(identity, nodes, peers, environment.clock)
         await self._listen()
         self._peer_addresses.connect_all(identity.addresses)
         if settings.initial is not None:
-            self._peer_addresses.announce({node: join_address(*each) for node, each in settings.initial.items()})
+            self._peer_addresses.announce(
+                {node: join_address(*address) for node, address in settings.initial.items()}
+            )
         if (
             settings.initial is not None
             and not identity.founders
@@ -425,16 +469,22 @@ class Node:
     # assembly
 
     def _background_delay_ms(self) -> int | None:
-        """Older leaders do not say when a commit waits for their snapshot, so the budget needs LEVEL_9."""
+        """Return by how much background disk work may delay writes, or None for no limit.
+
+        The limit needs LEVEL_9, because older leaders do not say when a commit waits for their snapshot.
+        """
         catalogue = self.metadata.catalogue
         return catalogue.settings.background_delay_ms if catalogue.features >= LEVEL_9 else None
 
     async def _open_catalogue(self) -> None:
-        settings, environment, identity = self._settings, self._environment, self._identity.identity
+        settings = self._settings
+        environment = self._environment
+        identity = self._identity.identity
         founders = dict(identity.founders)
         coordinators = settings.coordinators or default_coordinators(len(founders), settings.shard.count)
         bootstrap = Bootstrap(identity.cluster_id, 0, founders, coordinators) if founders else None
-        metadata = self.metadata = Metadata(self.host, environment, identity.node_id, bootstrap, self.peers)
+        metadata = Metadata(self.host, environment, identity.node_id, bootstrap, self.peers)
+        self.metadata = metadata
         self.health.metadata = metadata
         self.clock_monitor.voters = self._other_hosts
         self.store.keep_wal_files(lambda: metadata.catalogue.features_used >= LEVEL_7)
@@ -453,7 +503,9 @@ class Node:
         members = None
         if founders:
             votes = initial_voters(founders)
-            voters, learners = ({n: n for n in founders if votes[n] is each} for each in (True, False))
+            # A catalogue replica's id is its node's id.
+            voters = {node: node for node in founders if votes[node]}
+            learners = {node: node for node in founders if not votes[node]}
             members = Membership(voters, learners)
         await self.groups.open(METADATA_GROUP, identity.node_id, metadata.replica, members, eager=False)
         self.groups.opened[METADATA_GROUP].prepare_entry = metadata.prepare_entry
@@ -474,14 +526,17 @@ class Node:
         if settings.shard.number == 0:
             warn_if_coordinators_differ(metadata.catalogue, settings.coordinators)
         await declare_shards(metadata, settings.shard, environment.clock)
-        for node in metadata.catalogue.nodes():
-            start = node.incarnation  # a node marked dead may only be partitioned, and return in this incarnation
-            seen = self.peers.last_incarnation(node.node_id)
-            if start > seen.number and node.node_id != identity.node_id:
-                # Rejects a peer with a stale data directory.
-                self.peers.incarnations[node.node_id] = replace(seen, later=start)
+        self._record_peer_starts()
         own = (identity.node_id, join_address(*self._peer) if self._peer is not None else "")
         self.peers.on_join = JoinHandler(metadata, identity.cluster, own).admit
+
+    def _record_peer_starts(self) -> None:
+        """Give the links each peer's registered start count, so that they reject a stale data directory."""
+        for node in self.metadata.catalogue.nodes():
+            start = node.incarnation  # a node marked dead may only be partitioned, and return in this incarnation
+            seen = self.peers.last_incarnation(node.node_id)
+            if start > seen.number and node.node_id != self.node_id:
+                self.peers.incarnations[node.node_id] = replace(seen, later=start)
 
     def _is_alone(self) -> bool:
         """Return whether this node has the catalogue's only replica, apart from its host's other shards."""
@@ -499,7 +554,9 @@ class Node:
 
     def _create_services(self) -> None:
         """Create the background services for placement, leadership, automatic deletion and upgrades."""
-        host, metadata, is_up = self.host, self.metadata, self.peers.is_up
+        host = self.host
+        metadata = self.metadata
+        is_up = self.peers.is_up
         catalogue = metadata.catalogue
         self._reassigner = Reassigner(host, catalogue, self.node_id, metadata.submit_nowait)
         self.slow_hosts = SlowHosts(self.peers, catalogue, lambda: self._leader_balancer.reconcile())
@@ -507,7 +564,8 @@ class Node:
         self._announcements = Announcements(host, self.peers, catalogue, self.groups.find)
         self._disk_alarms = DiskAlarms(self.peers, self.pressure, self._space_changed, self._other_hosts)
         metadata.nodes_without_space = self._disk_alarms.nodes_without_space
-        outages, tasks = metadata.outages, self._environment.tasks
+        outages = metadata.outages
+        tasks = self._environment.tasks
         offers = LeadershipOffers(
             host.clock,
             self.peers,
@@ -563,7 +621,8 @@ class Node:
         metadata.on_change = self._catalogue_changed
 
     async def _open_replicas(self) -> None:
-        environment, metadata = self._environment, self.metadata
+        environment = self._environment
+        metadata = self.metadata
         self.replicas = Replicas(self.groups, self._context(), metadata.catalogue)
         self.replicas.on_assignment = self._on_assignment
         metadata.on_change = self._apply_catalogue_change
@@ -583,16 +642,21 @@ class Node:
         environment.tasks.spawn("homes", homes.run)
 
     def _make_broker(self) -> Broker:
-        environment, metadata, replicas, peers = self._environment, self.metadata, self.replicas, self.peers
+        environment = self._environment
+        metadata = self.metadata
+        replicas = self.replicas
+        peers = self.peers
         deleted = metadata.catalogue.group_is_deleted
         leaders = LeaderCache(self.node_id, replicas.group, metadata.leader_hints.nodes_of, metadata.outages)
-        rpc = self.rpc = RpcClient(
+        rpc = RpcClient(
             leaders, replicas, replicas.leads, metadata.catalogue, peers, environment.tasks, environment.clock
         )
-        self._dead_letter_probe = self._auto_deleter.probe = DeadLetterProbe(metadata, rpc)
+        self.rpc = rpc
+        self._dead_letter_probe = DeadLetterProbe(metadata, rpc)
+        self._auto_deleter.probe = self._dead_letter_probe
         replicas.coordinators.send_marker = lambda group, *fields: rpc.call(group, TransactionMarkerRpc(*fields))
         incarnation = incarnation_of(metadata.node_id, metadata.incarnation)
-        forwarder = self.forwarder = PublishForwarder(
+        forwarder = PublishForwarder(
             self.host,
             leaders,
             replicas,
@@ -602,7 +666,9 @@ class Node:
             self.pressure,
             lambda: metadata.catalogue.features,
         )
-        rpc_server = self.rpc_server = RpcServer(peers, replicas, deleted)
+        self.forwarder = forwarder
+        rpc_server = RpcServer(peers, replicas, deleted)
+        self.rpc_server = rpc_server
         replicas.on_closed = [forwarder.forget, leaders.forget, rpc_server.forget]
         cleanup = ConsumerCleanup(
             self.host, lambda group, names: rpc.call(group, ReleaseLeasesRpc(names)), deleted
@@ -611,17 +677,7 @@ class Node:
             rpc, replicas, deleted, cleanup.enqueue, peers, environment.tasks, environment.clock
         )
         RemoteConsumers(self.host, peers, replicas)
-        status = StatusService(
-            environment,
-            self.health,
-            metadata.catalogue,
-            peers,
-            self.groups,
-            replicas,
-            self.store,
-            self.limits_reached,
-            self.pressure,
-        )
+        status = self._make_status_service()
         self._resolver = NameResolver(metadata, environment.tasks)
         self._attachments = Attachments(metadata.catalogue)
         context = BrokerContext(
@@ -648,6 +704,19 @@ class Node:
             topology,
             Siblings(metadata.catalogue, peers, self._settings.shard),
             self.limits_reached,
+        )
+
+    def _make_status_service(self) -> StatusService:
+        return StatusService(
+            self._environment,
+            self.health,
+            self.metadata.catalogue,
+            self.peers,
+            self.groups,
+            self.replicas,
+            self.store,
+            self.limits_reached,
+            self.pressure,
         )
 
     def _context(self) -> PartitionContext:
@@ -711,6 +780,7 @@ class Node:
         self._feature_upgrader.reconcile()
 
     def _catalogue_changed(self, result: Result | None) -> None:
+        """Tell the background services of a change. None stands for a snapshot, which may change anything."""
         self._ephemeral_subscriptions.reconcile()
         if result is None or isinstance(result.command, ChangeClusterSettings):
             self.peers.extend_silence(self.metadata.catalogue.settings.silence_ms - SILENCE_MS_DEFAULT)
@@ -726,7 +796,8 @@ class Node:
         elif isinstance(result.command, CreateTopic) and isinstance(result.value, Topic):
             self._exclusives.created(result.value.settings)
         elif isinstance(result.command, DeleteTopic) and isinstance(result.value, Topic):
-            if not pinned_node(result.value.settings):  # clients may create and delete one for each request
+            # Skip the queues that are tied to one node: clients may create and delete one for each request.
+            if not pinned_node(result.value.settings):
                 self._controller.reconcile()
         elif isinstance(result.command, ResizeTopic | ChangeClusterSettings | ActivateFeatures):
             self._controller.reconcile()  # the balance, replica count or move limits may have changed
@@ -745,6 +816,7 @@ class Node:
             self._leader_balancer.reconcile()
 
     def _apply_catalogue_change(self, result: Result | None) -> None:
+        """Like `_catalogue_changed`, and also tell the broker and the replicas, once those exist."""
         self._catalogue_changed(result)
         if result is not None:
             self._review_leaders(result)
@@ -753,7 +825,8 @@ class Node:
         if result is not None and isinstance(result.command, KeyCommand):
             return
         if result is None or isinstance(result.command, EnableAuthentication):
-            self.broker.auth.on_users_changed()  # first: clients recover a closed connection, but not a consumer
+            # Close connections before consumers are cancelled below. Clients recover only from the former.
+            self.broker.auth.on_users_changed()
         if result is None or isinstance(result.command, Definition | AccountCommand):
             self.broker.access.reconcile()
         if result is None:
@@ -785,7 +858,8 @@ class Node:
 
     def rewind_if_ahead(self) -> None:
         """Correct the log times of the internal Raft groups that this node leads. Partitions do so when used."""
-        metadata, strings = self.metadata, self.replicas.string_replica
+        metadata = self.metadata
+        strings = self.replicas.string_replica
         if metadata.catalogue.features < LEVEL_7:
             return
         if metadata.replica.ready and self.clock.status.must_rewind(

@@ -2,6 +2,9 @@
 
 Catalogue changes are processed in order, and a catalogue snapshot triggers a full reconciliation. A replica that
 is deleted or moved away fails its pending requests before its data is removed.
+
+Rule: a replica's data is deleted only if the catalogue, the cluster's replicated metadata, proves that the replica
+was removed (`_is_removed`). A replica that is merely unknown is kept, because the local catalogue may be stale.
 """
 
 from __future__ import annotations
@@ -97,8 +100,8 @@ class Replicas:
         self.traffic: Traffic = defaultdict(int)
         self._topics: dict[int, _LocalTopic] = {}  # by topic id
         self._by_group: dict[int, Partition] = {}
-        self._unopened: dict[int, Topic] = {}  # by group
-        self._requested: set[int] = set()  # of those
+        self._unopened: dict[int, Topic] = {}  # by group: the empty queues left closed at startup
+        self._requested: set[int] = set()  # the unopened groups that are about to open
         groups.on_missing = self._request
         self.on_assignment: Callable[[int], None] = lambda group: None
         """Called with the id of a Raft group whose replica placement has changed."""
@@ -115,6 +118,7 @@ class Replicas:
         self.on_closed: Sequence[Callable[[int], None]] = ()
         """Callbacks that receive the Raft group id of each partition of a deleted topic."""
         self._pending_changes: deque[Result | Topic | None] = deque()
+        """A Result is a catalogue change, a Topic is an unopened queue to open, and None reconciles everything."""
         self._has_changes = trio.Event()
         self._changed = trio.Event()
         """Set, and replaced, when a topic was opened or closed."""
@@ -162,7 +166,8 @@ class Replicas:
 
     async def _apply_change(self, result: Result | Topic | None) -> None:
         if isinstance(result, Topic):
-            if (topic := self._catalogue.topic_by_id(result.topic_id)) is not None:
+            topic = self._catalogue.topic_by_id(result.topic_id)
+            if topic is not None:
                 await self._open(topic)
             return
         if result is None:
@@ -180,8 +185,9 @@ class Replicas:
             case DeleteTopic() if isinstance(value, Topic):
                 self._close(value)
             case command if isinstance(command, SubscriptionCommand) and isinstance(value, Topic):
-                if (local := self._topics.get(value.topic_id)) is not None:  # also if only some have a leader
-                    self._subscriptions_changed(local.partitions)
+                local = self._topics.get(value.topic_id)
+                if local is not None:  # also if only some have a leader
+                    self._subscriptions_changed(local.partitions.values())
             case PutPolicy() | PutPolicies() | DeletePolicy() | ChangeClusterSettings() | FinishRestore():
                 await self._policies_changed()
             case CreateVirtualHost() | PutVirtualHost() | DeleteVirtualHost() if (
@@ -209,21 +215,24 @@ class Replicas:
             if self._is_removed(group_id, replica):
                 self.groups.drop(group_id, replica)
         await self._nodes_changed()
-        self._subscriptions_changed(dict(enumerate(self.all_partitions())))
+        self._subscriptions_changed(self.all_partitions())
         for group_id in list(self._catalogue.assignments.unsettled):
             self.on_assignment(group_id)  # resume reassignments that arrived in a snapshot
 
     # Unopened queues
 
     async def _leave_closed(self, group_id: int) -> bool:
+        """Return whether a queue is empty and can stay closed. If so, let storage reclaim its entries."""
         assignment = self._catalogue.assignment(group_id)
-        replica = assignment and assignment.replica_on(self.groups.node_id)
-        if not replica or group_id in self._catalogue.assignments.unsettled:
+        replica = assignment.replica_on(self.groups.node_id) if assignment is not None else None
+        if replica is None or group_id in self._catalogue.assignments.unsettled:
             return False
-        if is_idle := await is_empty(log := self.groups.log_of(group_id, replica.replica)):
-            log.retain(())
-            log.on_damage = lambda _: self._request(group_id)
-        return is_idle
+        log = self.groups.log_of(group_id, replica.replica)
+        if not await is_empty(log):
+            return False
+        log.retain(())
+        log.on_damage = lambda _: self._request(group_id)
+        return True
 
     def _request(self, group_id: int) -> None:
         """Begin to open a queue. Meanwhile requests are retried, as during an election."""
@@ -234,13 +243,16 @@ class Replicas:
 
     async def open_idle(self, topics: Iterable[Topic] | None = None) -> None:
         """Open these queues, or all, for a report on them. A few at a time, so that clients' queues come first."""
-        left = (
-            [*self._unopened.values()] if topics is None else [e for e in topics if e.groups[0] in self._unopened]
-        )
-        for some in (left[at : at + 4 * OPEN_SLICE] for at in range(0, len(left), 4 * OPEN_SLICE)):
-            for topic in some:
+        if topics is None:
+            closed = list(self._unopened.values())
+        else:
+            closed = [topic for topic in topics if topic.groups[0] in self._unopened]
+        chunk_size = 4 * OPEN_SLICE
+        for start in range(0, len(closed), chunk_size):
+            chunk = closed[start : start + chunk_size]
+            for topic in chunk:
                 self._request(topic.groups[0])
-            for topic in some:
+            for topic in chunk:
                 with suppress(NotFound, Unavailable):
                     await self.wait_opened(topic)
 
@@ -273,7 +285,9 @@ class Replicas:
 
     def strings(self, group_id: int) -> StringReplica | None:
         replica = self.string_replica
-        return replica if replica is not None and replica.group and replica.group.group == group_id else None
+        if replica is None or replica.group is None or replica.group.group != group_id:
+            return None
+        return replica
 
     def _command_replica(self, group_id: int) -> CommandReplica | None:
         coordinator = self.coordinators.get(group_id)
@@ -309,9 +323,13 @@ class Replicas:
     def store(self, group_id: int, publish: Publish) -> None:
         """Validate a batch and post it to the local partition, preserving each client's publish order."""
         partition = self._by_group.get(group_id)
-        validator, client, check = self._context.validator, (group_id, publish.client), None
+        validator = self._context.validator
+        client = (group_id, publish.client)
+        check = None
         if partition is not None and partition.failure is None:
-            entry_node = publish.via_node or publish.entry_node or self.groups.node_id
+            entry_node = publish.via_node or publish.entry_node
+            if not entry_node:  # the client is connected to this node
+                entry_node = self.groups.node_id
             self.traffic[group_id, entry_node] += 1 + len(publish.batch) // BYTES_PER_REQUEST
             check = partition.publishes.validator(publish, queued=validator.has_queued(client))
         if partition is None or check is None:
@@ -336,7 +354,8 @@ class Replicas:
                 )
             )
         else:
-            publish.header_options, publish.validation_error = validated.value, validated.error
+            publish.header_options = validated.value
+            publish.validation_error = validated.error
             post(self, group_id, publish, publish.promise)
 
     async def wait_opened(self, topic: Topic) -> Mapping[int, Partition]:
@@ -346,10 +365,15 @@ class Replicas:
         """
         count = len(topic.groups)
         self._request(topic.groups[0])
-        while not (local := self._topics.get(topic.topic_id)) or local.opened < count or not local.ready.is_set():
+        local = self._topics.get(topic.topic_id)
+        while local is None or local.opened < count or not local.ready.is_set():
             if self._catalogue.topic_is_deleted(topic.topic_id):
                 raise _deleted_error(topic)
-            await (self._changed if local is None or local.opened < count else local.ready).wait()
+            if local is None or local.opened < count:
+                await self._changed.wait()
+            else:
+                await local.ready.wait()
+            local = self._topics.get(topic.topic_id)
         with trio.move_on_after(LEADER_WAIT_MS / 1_000) as limit:
             for partition in list(local.partitions.values()):
                 await partition.group.wait_for_leader()
@@ -365,7 +389,7 @@ class Replicas:
             await self._changed.wait()
 
     async def _on_moved(self, topic: Topic, group: int) -> None:
-        """Every node hears of every move, so it must not go through all of the topic's partitions."""
+        """Reconcile only the partition that has moved. Every node hears of every move, so this must be cheap."""
         local = self._topics.get(topic.topic_id)
         if local is None or local.topic is not topic or not local.ready.is_set():
             await self._open(topic)
@@ -384,7 +408,8 @@ class Replicas:
             return
         local = self._topics.get(topic.topic_id)
         if local is None:
-            local = self._topics[topic.topic_id] = _LocalTopic(topic, {}, trio.Event())
+            local = _LocalTopic(topic, {}, trio.Event())
+            self._topics[topic.topic_id] = local
         local.topic = topic
         for number, group_id in enumerate(topic.groups):
             await self._reconcile_partition(local, number, group_id)
@@ -407,8 +432,10 @@ class Replicas:
 
     def apply_settings(self, topic_id: int | None = None) -> None:
         """Apply the catalogue's current settings to one topic's partitions, or to all if `topic_id` is None."""
-        for each in (topic_id,) if topic_id is not None else tuple(self._topics):
-            local, topic = self._topics.get(each), self._catalogue.topic_by_id(each)
+        topic_ids = [topic_id] if topic_id is not None else list(self._topics)
+        for changed_id in topic_ids:
+            local = self._topics.get(changed_id)
+            topic = self._catalogue.topic_by_id(changed_id)
             if local is not None and topic is not None:
                 for partition in local.partitions.values():
                     old = partition.topic
@@ -417,7 +444,8 @@ class Replicas:
 
     def on_target_changed(self, name: str | None) -> None:
         """Reconfigure the queues whose rules depend on whether dead-letter queue `name` exists. None means any."""
-        for topic in self._catalogue.topics() if name is None else self._catalogue.dead_letter_sources(name):
+        sources = self._catalogue.topics() if name is None else self._catalogue.dead_letter_sources(name)
+        for topic in sources:
             local = self._topics.get(topic.topic_id)
             if local is not None and topic.settings.dead_letter and topic.settings.rules.keeps_unmoved:
                 for partition in local.partitions.values():
@@ -436,7 +464,8 @@ class Replicas:
         topic = self._catalogue.topic_by_id(local.topic.topic_id)  # may have changed while opening
         assert topic is not None, "a group with an assignment must have a topic"
         log.defers = ends_with_node(topic.settings, self.groups.node_id)
-        partition = local.partitions[number] = Partition(self._context, topic, number, log)
+        partition = Partition(self._context, topic, number, log)
+        local.partitions[number] = partition
         self._by_group[group_id] = partition
         goals = self._catalogue.leader_goals(group_id)
         assert goals is not None, "it has a topic and an assignment"
@@ -448,7 +477,10 @@ class Replicas:
             partition.group.campaign_now()
 
     async def _reconcile_strings(self, group_id: int) -> None:
-        assignment, context, previous = self._catalogue.assignment(group_id), self._context, self.string_replica
+        """Open, replace or close the local replica of the Redis strings to match its assignment."""
+        assignment = self._catalogue.assignment(group_id)
+        context = self._context
+        previous = self.string_replica
         replica = assignment.replica_on(self.groups.node_id) if assignment is not None else None
         if previous and previous.group and (replica is None or replica.replica != previous.group.replica):
             self.string_replica = None
@@ -462,11 +494,13 @@ class Replicas:
             if opened.group is not None:
                 context.on_leadership(opened.group, opened.ready)
 
-        log, refusal = self.groups.log_of(group_id, replica.replica), context.leader_hints.refusal
+        log = self.groups.log_of(group_id, replica.replica)
+        refusal = context.leader_hints.refusal
         opened = StringReplica(
             context.host, context.tasks, log, context.pressure, refusal, on_role_change, context.clock_status
         )
-        self.string_replica, eager = opened, assignment.preferred == self.groups.node_id
+        self.string_replica = opened
+        eager = assignment.preferred == self.groups.node_id
         await self.groups.open(
             group_id, replica.replica, opened, initial_membership(assignment, replica), eager=eager
         )
@@ -507,13 +541,14 @@ class Replicas:
         """Close a deleted topic: fail its pending requests, then delete its data."""
         local = self._topics.pop(topic.topic_id, None)
         self._forget_unopened(topic)
-        for partition in list(local.partitions.values()) if local is not None else ():
-            state = partition.state
-            for name, shared in state.shared.items():
-                state.discards.delete(name, shared, state.next_offset)
-            partition.report_discards()
-            self.closed_counters.add(partition.traffic)
-            partition.close(_deleted_error(topic))
+        if local is not None:
+            for partition in list(local.partitions.values()):
+                state = partition.state
+                for name, shared in state.shared.items():
+                    state.discards.delete(name, shared, state.next_offset)
+                partition.report_discards()
+                self.closed_counters.add(partition.traffic)
+                partition.close(_deleted_error(topic))
         for group_id in topic.groups:
             self._by_group.pop(group_id, None)
             self._drop_removed(group_id)
@@ -526,14 +561,16 @@ class Replicas:
         self._notify_change()
 
     def _notify_change(self) -> None:
-        changed, self._changed = self._changed, trio.Event()
+        changed = self._changed
+        self._changed = trio.Event()
         changed.set()
 
     # Notifying partitions
 
     async def _policies_changed(self) -> None:
         for group_id, old in self._unopened.items():
-            if (topic := self._catalogue.topic_by_id(old.topic_id)) is not None and not may_idle(topic):
+            topic = self._catalogue.topic_by_id(old.topic_id)
+            if topic is not None and not may_idle(topic):
                 self._request(group_id)
         for number, topic_id in enumerate(list(self._topics), 1):
             self.apply_settings(topic_id)
@@ -541,17 +578,18 @@ class Replicas:
                 await trio.lowlevel.checkpoint()
 
     async def _nodes_changed(self) -> None:
-        for group_id in () if self._context.alone() else self._unopened:
-            self._request(group_id)
+        if not self._context.alone():  # only a single node leaves queues closed
+            for group_id in self._unopened:
+                self._request(group_id)
         for number, partition in enumerate(self.all_partitions()):
             if partition.holds_leases and not partition.stopped:
                 partition.post(NodesChanged(), always=True)
             if number % OPEN_SLICE == 0:
                 await trio.lowlevel.checkpoint()
 
-    def _subscriptions_changed(self, partitions: Mapping[int, Partition]) -> None:
+    def _subscriptions_changed(self, partitions: Iterable[Partition]) -> None:
         """Notify topic partitions that their subscriptions in the catalogue may have changed."""
-        for partition in partitions.values():
+        for partition in partitions:
             if partition.topic.kind == "topic" and not partition.stopped:
                 partition.post(SubscriptionsChanged(), always=True)
 

@@ -8,7 +8,7 @@ from typing import NamedTuple
 from node.clock.cluster_clock import TOLERANCE_MS
 
 EARLIEST_MS = 1_577_836_800_000
-"""The start of 2020. An earlier clock has lost its setting, and has no say."""
+"""The start of 2020. An earlier clock has lost its setting, and gets no vote."""
 
 
 class Reading(NamedTuple):
@@ -30,21 +30,43 @@ def agree(one_ms: int, other_ms: int) -> bool:
     return abs(one_ms - other_ms) <= TOLERANCE_MS
 
 
+def _safest_time(votes: dict[int, int], last_ms: int) -> int:
+    """Choose among the times with the most votes, when none has a majority.
+
+    The earliest deletes the least data. But time cannot have gone back from `last_ms` while the nodes were down.
+    """
+    if not votes:
+        return last_ms
+    most_votes = max(votes.values())
+    candidates = [time_ms for time_ms, count in votes.items() if count == most_votes]
+    plausible = [time_ms for time_ms in candidates if time_ms >= last_ms - TOLERANCE_MS]
+    return min(plausible) if plausible else min(candidates)
+
+
 def choose_time(readings: Sequence[Reading], nodes: int, is_guess: bool = False) -> tuple[int, bool]:
     """Return the time, and whether a majority of the cluster's `nodes` stands behind it, now or earlier.
 
     The first reading is this node's own. `is_guess` says that its time was neither stored nor ever agreed.
     """
-    clocks = [each.system_ms for each in readings if each.system_ms >= EARLIEST_MS]
-    votes = {time_ms: sum(agree(time_ms, other_ms) for other_ms in clocks) for time_ms in clocks}
+    clocks = [reading.system_ms for reading in readings if reading.system_ms >= EARLIEST_MS]
+    votes: dict[int, int] = {}  # by system time: how many clocks agree with it
+    for time_ms in clocks:
+        votes[time_ms] = sum(1 for other_ms in clocks if agree(time_ms, other_ms))
     for time_ms, count in votes.items():
         if 2 * count > nodes:
             return time_ms, True
-    if agreed := [each for each in readings if each.is_agreed]:  # best from a node whose clock is still right
-        return max(agreed, key=lambda each: agree(each.system_ms, each.cluster_ms)).cluster_ms, True
-    # The earliest clock deletes the least, but time cannot have gone back while the nodes were down.
-    last_ms = readings[0].cluster_ms
-    if is_guess:
-        last_ms = min(each.cluster_ms for each in readings)
-    chosen_ms = min(votes, key=lambda each: (-votes[each], each < last_ms - TOLERANCE_MS, each), default=last_ms)
-    return (readings[0].system_ms if agree(chosen_ms, readings[0].system_ms) else chosen_ms), False
+
+    # Keep a time that a majority agreed on earlier, preferably from a node whose system clock still shows it.
+    agreed = [reading for reading in readings if reading.is_agreed]
+    for reading in agreed:
+        if agree(reading.system_ms, reading.cluster_ms):
+            return reading.cluster_ms, True
+    if agreed:
+        return agreed[0].cluster_ms, True
+
+    own = readings[0]
+    last_ms = min(reading.cluster_ms for reading in readings) if is_guess else own.cluster_ms
+    chosen_ms = _safest_time(votes, last_ms)
+    if agree(chosen_ms, own.system_ms):
+        return own.system_ms, False
+    return chosen_ms, False

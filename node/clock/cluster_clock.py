@@ -27,10 +27,14 @@ class ClockStatus(Struct):
     """When the node started or its time last jumped, in monotonic time."""
 
     def keeps_until_ns(self, time_ms: int) -> int:
-        """Return the monotonic time before which data must not be deleted for a time that has passed, or 0."""
+        """Return the monotonic time until which data that expired at `time_ms` must be kept, or 0.
+
+        Only data that a jump forward may have expired is kept, until the grace period ends.
+        """
         return self.grace_until_ns if time_ms < self.jumped_to_ms else 0
 
     def must_rewind(self, log_time_ms: int, wall_ms: int) -> bool:
+        """Return whether a log's time is so far ahead of the agreed time that it must be set back."""
         return self.is_agreed and log_time_ms > wall_ms + self.step_ms
 
 
@@ -50,6 +54,7 @@ class ClusterClock:
 
     def wall_ms(self) -> int:
         monotonic_ms = self.monotonic_ns() // NS_PER_MS
+        # The base is the wall time at monotonic time 0. It follows the system clock's drift, but not its steps.
         base_ms = self.system.wall_ms() - monotonic_ms
         if abs(base_ms - self._base_ms) <= TOLERANCE_MS:
             self._base_ms = base_ms

@@ -1,4 +1,8 @@
-"""Compares the nodes' clocks, sets this node's time, and starts a grace period when it jumps forward."""
+"""Compares the nodes' clocks, sets this node's time, and starts a grace period when it jumps forward.
+
+During a *grace period*, data from before the jump is not deleted by age. An operator can then still correct a
+wrong clock without losing messages.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +23,7 @@ from replication.runtime.environment import NS_PER_MS, Environment
 from replication.runtime.promise import Promise, resolved
 
 CHANNEL = "clock"
-"""Peer channel. A node of an older version refuses it, and has no say."""
+"""Peer channel. A node of an older version refuses it, so its clock is not counted."""
 CHECK_MS = 1_000
 COMPARE_MS = 5_000
 """Interval between comparisons while nothing is wrong. Otherwise every check compares."""
@@ -48,7 +52,7 @@ class ClockMonitor:
         self._peers = peers
         self.voters: Callable[[Iterable[int]], list[int]] = list
         """Picks the peers whose clocks count."""
-        self._is_first = True
+        self._is_first = True  # until the first comparison, in which a jump may be just downtime
         self._is_guess = True  # until a time is read from disk or agreed; a guess is never stored
         self._is_wrong = False
         self._is_saving = False
@@ -67,15 +71,17 @@ class ClockMonitor:
 
     async def start(self) -> None:
         """Find a time that is safe to use. In a cluster, call `compare` once a majority is up."""
-        clock, peers = self._clock, self._peers
+        clock = self._clock
+        peers = self._peers
         stored = await self._environment.tasks.offload("identity", partial(read_time, self._environment.disk))
         if stored is not None:
             self._is_guess = False
             clock.set(stored.cluster_ms)
             self._adopt_jump(stored)
         until_ns = clock.monotonic_ns() + FIRST_PEER_MS * NS_PER_MS
-        while stored is None and peers.nodes_known() and not peers.nodes_up() and clock.monotonic_ns() < until_ns:
-            await self._sleep(POLL_MS)
+        if stored is None:  # wait for a peer that can tell the time
+            while peers.nodes_known() and not peers.nodes_up() and clock.monotonic_ns() < until_ns:
+                await self._sleep(POLL_MS)
         if stored is None or not peers.nodes_known():
             await self.compare()
 
@@ -91,7 +97,10 @@ class ClockMonitor:
                 compared_ns = self._clock.monotonic_ns()
 
     async def _agrees_with_first_shard(self) -> bool:
-        """Shards share a clock, so one comparison for each host is enough while nothing is wrong."""
+        """Return whether this node has the same time as its host's first shard, and so can skip a comparison.
+
+        Shards share a clock, so one comparison for each host is enough while nothing is wrong.
+        """
         first_shard = self._peers.hosts.first_shard
         if first_shard == self._peers.identity.node_id or self.error_ms or not self._clock.status.is_agreed:
             return False
@@ -104,10 +113,14 @@ class ClockMonitor:
         return True
 
     async def compare(self) -> None:
-        clock, status = self._clock, self._clock.status
-        answers = [await each.wait() for each in [self._ask(node) for node in self.voters(self._peers.nodes_up())]]
-        own, now_ms = self._reading(), clock.monotonic_ns() // NS_PER_MS
-        others = [each.after(now_ms) for each in answers if each is not None]
+        """Read the peers' clocks, and set this node's time to the one that they agree on."""
+        clock = self._clock
+        status = self._clock.status
+        requests = [self._ask(node) for node in self.voters(self._peers.nodes_up())]
+        answers = [await request.wait() for request in requests]
+        own = self._reading()
+        now_ms = clock.monotonic_ns() // NS_PER_MS
+        others = [answer.after(now_ms) for answer in answers if answer is not None]
         nodes = len(self.voters(self._peers.nodes_known())) + 1
         time_ms, is_agreed = choose_time([own, *others], nodes, self._is_guess)
         if is_agreed:
@@ -123,17 +136,22 @@ class ClockMonitor:
     def _save_if_due(self) -> None:
         clock = self._clock
         if clock.monotonic_ns() >= self._next_save_ns and not self._is_saving and not self._is_guess:
-            self._is_saving, self._next_save_ns = True, clock.monotonic_ns() + SAVE_MS * NS_PER_MS
+            self._is_saving = True
+            self._next_save_ns = clock.monotonic_ns() + SAVE_MS * NS_PER_MS
             self._environment.tasks.spawn("clock/save", self._save)
 
     def _on_jump(self, from_ms: int, to_ms: int, others: list[Reading]) -> None:
-        status, jump_ms = self._clock.status, to_ms - from_ms
+        """Record a jump of this node's time. If peers already have the new time, share their grace period."""
+        status = self._clock.status
+        jump_ms = to_ms - from_ms
         status.steady_since_ns = self._clock.monotonic_ns()
         self._next_save_ns = 0
-        if confirming := [each for each in others if each.is_agreed and agree(each.cluster_ms, to_ms)]:
-            self._adopt_jump(max(confirming, key=lambda each: each.grace_ms))
-        elif jump_ms > (DOWNTIME_MS if self._is_first else STEP_MS):
-            self._adopt_jump(Reading(0, 0, False, jump_ms, to_ms, GRACE_MS))
+        confirming = [peer for peer in others if peer.is_agreed and agree(peer.cluster_ms, to_ms)]
+        harmless_ms = DOWNTIME_MS if self._is_first else STEP_MS
+        if confirming:
+            self._adopt_jump(max(confirming, key=lambda peer: peer.grace_ms))
+        elif jump_ms > harmless_ms:
+            self._record_jump(jump_ms, to_ms, GRACE_MS)
             _logger.warning(
                 "the time has jumped forward, after long downtime or a clock error; older data is not deleted by "
                 "age during the grace period",
@@ -141,18 +159,23 @@ class ClockMonitor:
                 grace_s=GRACE_MS // 1_000,
             )
         elif jump_ms < -STEP_MS:  # a grace period goes on, because this may undo only one of several jumps
-            self._adopt_jump(Reading(0, 0, False, jump_ms, to_ms, self.grace_ms))
+            self._record_jump(jump_ms, to_ms, self.grace_ms)
             _logger.warning("the time has jumped back", jump_s=-jump_ms // 1_000)
         elif not self.grace_ms:
             status.jump_ms = jump_ms
 
     def _adopt_jump(self, reading: Reading) -> None:
+        self._record_jump(reading.jump_ms, reading.jumped_to_ms, reading.grace_ms)
+
+    def _record_jump(self, jump_ms: int, jumped_to_ms: int, grace_ms: int) -> None:
         status = self._clock.status
-        status.jump_ms, status.jumped_to_ms = reading.jump_ms, reading.jumped_to_ms
-        status.grace_until_ns = reading.grace_ms and self._clock.monotonic_ns() + reading.grace_ms * NS_PER_MS
+        status.jump_ms = jump_ms
+        status.jumped_to_ms = jumped_to_ms
+        status.grace_until_ns = self._clock.monotonic_ns() + grace_ms * NS_PER_MS if grace_ms else 0
 
     def _report_error(self) -> None:
-        error_ms, was_wrong = self.error_ms, self._is_wrong
+        error_ms = self.error_ms
+        was_wrong = self._is_wrong
         self._is_wrong = error_ms != 0
         if self._is_wrong and not was_wrong:
             _logger.warning("the system clock is wrong, and is not used; correct it", ahead_s=error_ms // 1_000)
@@ -160,12 +183,23 @@ class ClockMonitor:
             _logger.info("the system clock is right again")
 
     def _reading(self) -> Reading:
-        clock, status = self._clock, self._clock.status
-        times = clock.system.wall_ms(), clock.wall_ms()
-        return Reading(*times, status.is_agreed, status.jump_ms, status.jumped_to_ms, self.grace_ms)
+        clock = self._clock
+        status = self._clock.status
+        return Reading(
+            clock.system.wall_ms(),
+            clock.wall_ms(),
+            status.is_agreed,
+            status.jump_ms,
+            status.jumped_to_ms,
+            self.grace_ms,
+        )
 
     def _ask(self, node: int) -> Promise[Reading | None]:
-        """Resolve with a peer's reading as of this node's monotonic time 0, or None if it gives none in time."""
+        """Resolve with a peer's reading, or with None if it gives none in time.
+
+        Readings arrive at different moments, so each is moved back to this node's monotonic time 0.
+        `reading.after(monotonic now)` then gives the peer's present time.
+        """
         answer: Promise[Reading | None] = Promise()
         sent_ms = self._clock.monotonic_ns() // NS_PER_MS
 

@@ -45,7 +45,7 @@ class CpuMeter:
 
 
 class CpuUse:
-    """This node's use in the last window, and that of its peers."""
+    """This node's CPU use in the last measuring window (homes.py ends each), and that of its peers."""
 
     def __init__(self, peers: Peers) -> None:
         self._peers = peers
@@ -66,7 +66,7 @@ class CpuUse:
             self._full_windows = 0
 
     async def has_spare(self, node: int) -> bool:
-        """Ask a peer."""
+        """Ask a peer whether it has CPU to spare. A peer that does not answer has none."""
         try:
             head, _ = await self._peers.call(node, CHANNEL, AskCpuUse().to_head(), timeout_ms=TIMEOUT_MS).wait()
         except PlaitError:

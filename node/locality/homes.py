@@ -87,7 +87,7 @@ class Homes:
                 await self._review(self._last_window)
 
     async def _wait_one_window(self) -> None:
-        """Polls, because the setting can change."""
+        """Wait in short steps, because the setting for a window's length can change meanwhile."""
         began_ns = self._clock.monotonic_ns()
         while self._clock.monotonic_ns() - began_ns < self._window_ms() * NS_PER_MS:
             await self._clock.sleep_ms(POLL_MS)
@@ -96,6 +96,7 @@ class Homes:
         return 1_000 * (self._catalogue.settings.leader_locality_s or LEADER_LOCALITY_S_DEFAULT) // WINDOWS
 
     async def _review(self, counts: Traffic) -> None:
+        """Move the partitions whose clients are elsewhere, and shed some more if this node is overloaded."""
         by_group: dict[int, Counter[int]] = defaultdict(Counter)
         async for (group, node), requests in paced(self._clock, counts.items()):
             by_group[group][self._catalogue.host_of(node)] += requests
@@ -109,8 +110,10 @@ class Homes:
             busy += 1
             if move := self._follow(group, goals, by_host):
                 following.append(move)
-            elif self._cpu.is_overloaded and (move := self._with_home(group, goals, None, by_host)):
-                shed.append(move)
+            elif self._cpu.is_overloaded:
+                move = self._with_home(group, goals, home=None, by_host=by_host)
+                if move is not None:
+                    shed.append(move)
         for move in await self._apply(following, MOVES_PER_WINDOW, "their clients are in another rack"):
             self._trends.on_moved(move.group)
         if busy > 1:  # a lone partition would only take the overload with it
@@ -118,22 +121,24 @@ class Homes:
             await self._apply(shed, limit, "this node has no CPU to spare")
 
     def _goals_if_movable(self, group: int) -> LeaderGoals | None:
+        """Return what decides a partition's leader, or None if it is not led here or an operator has placed it."""
         assignment = self._catalogue.assignment(group)
         if assignment is None or assignment.requested or not self._leads(group):
             return None
         return self._catalogue.leader_goals(group)
 
     def _follow(self, group: int, goals: LeaderGoals, by_host: Counter[int]) -> _Move | None:
+        """Return a move to the rack in which the partition's traffic has settled, if that is another rack."""
         by_rack: Counter[str] = Counter()
         for host, requests in by_host.items():
             by_rack[self._catalogue.rack_of(host)] += requests
         rack = dominant_rack(by_rack)
         if not rack or rack == self._catalogue.rack_of(self._node_id):
             return None
-        nearby = [each for each in goals.voters if each.rack == rack and self._is_healthy(each.node_id)]
+        nearby = [voter for voter in goals.voters if voter.rack == rack and self._is_healthy(voter.node_id)]
         if not nearby or not self._trends.observe(group, rack):
             return None
-        busiest = max(nearby, key=lambda each: by_host[each.host_id])
+        busiest = max(nearby, key=lambda voter: by_host[voter.host_id])
         return self._with_home(group, goals, busiest, by_host)
 
     def _with_home(self, group: int, goals: LeaderGoals, home: Node | None, by_host: Counter[int]) -> _Move | None:
@@ -146,14 +151,14 @@ class Homes:
 
     async def _apply(self, moves: list[_Move], limit: int, why: str) -> list[_Move]:
         """Record the busiest moves to nodes that can take them, and return those."""
-        leaders = sorted({each.leader for each in moves})
+        leaders = sorted({move.leader for move in moves})
         with_spare = [node for node in leaders if await self._cpu.has_spare(node)]
-        possible = [each for each in moves if each.leader in with_spare]
-        chosen = sorted(possible, key=lambda each: each.requests, reverse=True)[:limit]
+        possible = [move for move in moves if move.leader in with_spare]
+        chosen = sorted(possible, key=lambda move: move.requests, reverse=True)[:limit]
         if not chosen:
             return []
         try:
-            await self._submit(SetHomes([[each.group, each.home] for each in chosen], self._clock.wall_ms()))
+            await self._submit(SetHomes([[move.group, move.home] for move in chosen], self._clock.wall_ms()))
         except PlaitError:  # the next window tries again
             return []
         _logger.info("moving leaderships", partitions=len(chosen), why=why)

@@ -12,7 +12,7 @@ Traffic = defaultdict[tuple[int, int], int]
 It is a plain dictionary, so that counting costs a request no call.
 """
 BYTES_PER_REQUEST = 16 * 1024
-"""A publish counts as one more request for each time this size."""
+"""A publish counts as one request, plus one for every BYTES_PER_REQUEST of its size."""
 
 
 class Activity(Struct, frozen=True):

@@ -47,7 +47,7 @@ class Trends:
     def next_window(self) -> None:
         self._window += 1
         oldest = self._window - MEMORY_WINDOWS
-        self._by_group = {group: each for group, each in self._by_group.items() if each.last_window > oldest}
+        self._by_group = {group: trend for group, trend in self._by_group.items() if trend.last_window > oldest}
 
     def observe(self, group: int, rack: str) -> bool:
         """Record that another rack dominated this window. Return whether the partition should move there."""

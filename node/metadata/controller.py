@@ -63,7 +63,7 @@ class Controller(Actor):
         settings: ControllerSettings,
         take_survey: Callable[[Survey, int], Promise[Survey]] = lambda previous, percent: resolved(previous),
     ) -> None:
-        """`submit` proposes a command to the local catalogue replica."""
+        """`submit` sets a command's time and proposes it to the local catalogue replica."""
         super().__init__(host, "controller")
         self._catalogue = catalogue
         self._node_id = node_id
@@ -94,7 +94,8 @@ class Controller(Actor):
 
     def reconcile(self) -> None:
         """Schedule a scan of all Raft groups for replicas that should move to other nodes."""
-        self._rescan = self._urgent = True
+        self._rescan = True
+        self._urgent = True
         if self._leads:
             self._schedule_in(0)
 
@@ -105,7 +106,8 @@ class Controller(Actor):
         now_ns = self.host.clock.monotonic_ns()
         self._check_nodes(now_ns)
         if len(self._catalogue.nodes()) == 1:
-            self._unscanned, self._rescan = None, False
+            self._unscanned = None
+            self._rescan = False
             self._surveyed_ns = None
         elif self._in_flight == 0:
             self._survey_if_due(now_ns)
@@ -125,16 +127,17 @@ class Controller(Actor):
             del self._unreachable[node_id]
         for node in self._catalogue.nodes():
             is_dead = self._is_dead(node, now_ns)
+            has_ever_started = node.incarnation > 0
             if self._catalogue.is_removable(node):
                 _logger.info("node is removed", node=node.node_id, name=node.name)
-                self._propose(RemoveNode(node.node_id, 0))
-            elif is_dead != node.dead and node.incarnation and node.node_id not in self._declaring:
+                self._propose(RemoveNode(node.node_id, log_time_ms=0))
+            elif is_dead != node.dead and has_ever_started and node.node_id not in self._declaring:
                 _logger.warning("node is dead" if is_dead else "node is back", node=node.node_id, name=node.name)
                 self._declare(node, is_dead)
 
     def _declare(self, node: Node, is_dead: bool) -> None:
         self._declaring.add(node.node_id)
-        pending = self._propose(SetLiveness(node.node_id, node.incarnation, is_dead, 0))
+        pending = self._propose(SetLiveness(node.node_id, node.incarnation, is_dead, log_time_ms=0))
         pending.then(lambda _: self._declaring.discard(node.node_id))
 
     def _is_dead(self, node: Node, now_ns: int) -> bool:
@@ -160,14 +163,15 @@ class Controller(Actor):
         is_due = self._surveyed_ns is None or now_ns - self._surveyed_ns >= self._settings.survey_ms * NS_PER_MS
         if is_due:
             self._surveyed_ns = now_ns
-        has_new_host = not hosts <= self._surveyed_hosts  # its disk may be too small for an equal count
+        # A new host is surveyed at once, because its disk may be too small for an equal share of the replicas.
+        has_new_host = not hosts.issubset(self._surveyed_hosts)
         if (is_due or has_new_host) and not self._is_surveying:
             self._is_surveying = True
             self._surveyed_hosts = hosts
             self._take_survey(self._survey, percent).then(self._on_survey)
 
     def _hosts_wholly_up(self) -> set[tuple[int, int]]:
-        """Return each host whose shards have all started, with their number."""
+        """Return the (id, number of shards) of each host whose shards have all started and are reachable."""
         up = [
             node for node in self._catalogue.nodes() if node.incarnation and node.node_id not in self._unreachable
         ]
@@ -180,6 +184,7 @@ class Controller(Actor):
             return
         before = self._survey
         self._survey = taken.value
+        # A move that the old figures ruled out may be possible now.
         if before.disks.has_refused or before.cores.has_refused:
             self._rescan = True
         if self._survey.disks.has_overload() or self._survey.cores.has_overload():
@@ -187,11 +192,11 @@ class Controller(Actor):
         self._schedule_in(0)
 
     def _scan_order(self) -> list[int]:
-        """The heaviest groups come first, so that few moves end an overload."""
+        """Return all Raft groups. During an overload the heaviest come first, so that few moves end it."""
         heavy: list[int] = []
         for usage in (self._survey.cores, self._survey.disks):
             if usage.has_overload():
-                heavy += sorted(usage.amounts, key=usage.amounts.__getitem__, reverse=True)
+                heavy += [group for group, _ in Counter(usage.amounts).most_common()]
         return list(dict.fromkeys(heavy + [group for group, _ in self._catalogue.assignments.items()]))
 
     # Groups
@@ -223,7 +228,8 @@ class Controller(Actor):
             if group is None:
                 self._unscanned = None
                 return
-            moves_left -= self._rebalance(group, plans)
+            if self._rebalance(group, plans):
+                moves_left -= 1
 
     def _redirect_stuck_moves(self) -> None:
         """Redirect reassignments that cannot finish because a target node is down or leaving."""
@@ -238,6 +244,7 @@ class Controller(Actor):
                     self._reassign(group, assignment, move)
 
     def _rebalance(self, group: int, plans: ReplicaPlans) -> bool:
+        """Move a group's replicas if they have a better place. Return whether a move was proposed."""
         assignment = self._catalogue.assignment(group)
         # A group without a majority cannot move, and would only use up the limit on moves.
         if assignment is None or not assignment.settled or not plans.cluster.has_majority(assignment.placements):
@@ -278,7 +285,8 @@ class Controller(Actor):
         def done(pending: Promise[Any]) -> None:
             self._in_flight -= 1
             if pending.error is not None:
-                self._rescan = self._urgent = True
+                self._rescan = True
+                self._urgent = True
             if self._leads:
                 self._schedule_in(SCAN_INTERVAL_MS)
 

@@ -16,7 +16,7 @@ def default_coordinators(hosts: int, shards_per_host: int) -> int:
 
 
 def count_coordinators(catalogue: Catalogue) -> int:
-    """Return 0 before the cluster is bootstrapped."""
+    """Return the number of coordinator partitions, or 0 before the cluster is bootstrapped."""
     topic = catalogue.topic(COORDINATOR_TOPIC)
     return len(topic.groups) if topic is not None else 0
 

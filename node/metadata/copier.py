@@ -64,7 +64,8 @@ class CatalogueCopier:
         self._raft_leader = raft_leader
         self._apply = apply
         self._restore = restore
-        self._polling = self._is_stalled = False
+        self._polling = False
+        self._is_stalled = False
         self._reported_leader = 0
         self._recent: deque[tuple[int, bytes]] = deque()  # (log index, command)
         self._recent_bytes = 0
@@ -81,6 +82,7 @@ class CatalogueCopier:
         return self._polling
 
     def on_applied(self, index: int, command: bytes) -> None:
+        """Keep an applied command for the peers' polls."""
         self._recent.append((index, command))
         self._recent_bytes += len(command)
         while self._recent_bytes > RECENT_BYTES:
@@ -88,8 +90,10 @@ class CatalogueCopier:
             self._recent_bytes -= len(oldest)
 
     def on_installed(self) -> None:
+        """Forget the kept commands, because a snapshot has replaced the catalogue."""
         self._recent.clear()
-        self._recent_bytes, self._recent_after = 0, self._catalogue.applied_index
+        self._recent_bytes = 0
+        self._recent_after = self._catalogue.applied_index
 
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
         applied_index = PollCatalogue.from_head(head).applied_index
@@ -107,14 +111,19 @@ class CatalogueCopier:
             self._environment.tasks.spawn("catalogue/copy", self._run)
 
     async def _run(self) -> None:
-        peers, clock = self._peers, self._environment.clock
+        peers = self._peers
+        clock = self._environment.clock
         attempts = 0
         while self._is_stalled or not self._raft_leader():
             attempts += 1
-            if sources := [node for node in peers.nodes_up() if node not in peers.withdrawn]:
-                await self._poll(self.leader if self.leader in sources else sources[attempts % len(sources)])
+            sources = [node for node in peers.nodes_up() if node not in peers.withdrawn]
+            if self.leader in sources:
+                await self._poll(self.leader)
+            elif sources:  # try them in turn
+                await self._poll(sources[attempts % len(sources)])
             await clock.sleep_ms(POLL_INTERVAL_MS)
-        self._polling, self._reported_leader = False, 0
+        self._polling = False
+        self._reported_leader = 0
 
     async def _poll(self, node: int) -> None:
         catalogue = self._catalogue
@@ -130,7 +139,8 @@ class CatalogueCopier:
         self._reported_leader = changes.leader if changes.leader != self._peers.identity.node_id else 0
         time_slice = TimeSlice(self._environment.clock)
         if changes.is_snapshot:
-            self._copy(await time_slice.finish(self._restore(bytes(payload))))
+            install: RestoreCallback = await time_slice.finish(self._restore(bytes(payload)))
+            self._copy(install)
             return
         for index, command in cbor2.loads(payload):
             await time_slice.finish(catalogue.prepare(index, command))

@@ -36,9 +36,13 @@ async def declare_shards(metadata: Metadata, shard: Shard, clock: Clock) -> None
             "pass the host's directory to --data, and do not rename what is inside"
         )
     for other in metadata.catalogue.shards_of(own.node_id):
+        # A surplus shard whose data directory is gone cannot hand over its replicas.
         if other.shard >= shard.count and other.node_id not in shard.siblings:
             metadata.catalogue.check_dispensable(other)
-    while not own.shard and (own.shards, own.shared_native) != (shard.count, shard.native):
+    is_unchanged = own.shards == shard.count and own.shared_native == shard.native
+    if own.shard != 0 or is_unchanged:
+        return
+    while True:
         if metadata.catalogue.features < LEVEL_7:
             raise BadRequest(
                 f"--shards {shard.count} needs this version on every node; start without it and finish the upgrade"
@@ -53,10 +57,10 @@ async def declare_shards(metadata: Metadata, shard: Shard, clock: Clock) -> None
 
 
 def other_hosts(catalogue: Catalogue, own: int, nodes: Iterable[int]) -> list[int]:
-    """Return the first of `nodes` on each host but that of node `own`. Shards share a clock and a disk."""
-    found: dict[int, int] = {}
+    """Return one of `nodes` for each host, except the host of node `own`. Shards share a clock and a disk."""
+    node_by_host: dict[int, int] = {}
     host_of = catalogue.hosts_by_node()
     for node in nodes:
-        found.setdefault(host_of.get(node, node), node)
-    found.pop(catalogue.host_of(own), None)
-    return list(found.values())
+        node_by_host.setdefault(host_of.get(node, node), node)
+    node_by_host.pop(catalogue.host_of(own), None)
+    return list(node_by_host.values())

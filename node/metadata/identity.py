@@ -11,6 +11,7 @@ import contextlib
 from collections.abc import Callable, Mapping
 from functools import partial
 from hashlib import sha256
+from math import ceil
 from struct import Struct
 
 import cbor2
@@ -118,21 +119,21 @@ class IdentityFile:
 
 def read_identity(disk: Disk) -> NodeIdentity | None:
     """Read the newest intact identity file (blocking), or return None if there is none. Raises StorageDamaged."""
-    found: list[NodeIdentity] = []
+    copies: list[NodeIdentity] = []
     unreadable: list[str] = []
     for name in FILES:
         try:
-            found.append(_read(disk, name))
+            copies.append(_read(disk, name))
         except FileNotFoundError:
             pass
         except (ValueError, OSError):  # treat an unreadable copy like a corrupt one
             unreadable.append(name)
-    if not found and unreadable:
+    if not copies and unreadable:
         raise StorageDamaged(
             f"{' and '.join(unreadable)}: damaged, so the node that owns this data directory cannot be "
             "identified. Restore one of these files from a backup, or run `plait recover`"
         )
-    return max(found, key=lambda each: each.starts, default=None)
+    return max(copies, key=lambda copy: copy.starts, default=None)
 
 
 def has_identity(disk: Disk) -> bool:
@@ -176,7 +177,8 @@ def _create_copy(disk: Disk, name: str, body: bytes) -> None:
 def _write_copy(file: File, body: bytes) -> None:
     """Write and sync one identity file: the body, zero padding and a CRC of both."""
     min_bytes = max(len(body) + _CRC.size, file.size())
-    padded = body.ljust(-(-min_bytes // COPY_BYTES) * COPY_BYTES - _CRC.size, b"\0")
+    file_bytes = ceil(min_bytes / COPY_BYTES) * COPY_BYTES
+    padded = body.ljust(file_bytes - _CRC.size, b"\0")
     file.pwrite([padded + _CRC.pack(crc32c(padded))], 0)
     file.sync()
 
@@ -197,29 +199,32 @@ def _read(disk: Disk, name: str) -> NodeIdentity:
     finally:
         file.close()
     body = content[: -_CRC.size]
-    if len(content) <= _CRC.size or _CRC.unpack(content[-_CRC.size :])[0] != crc32c(body):
+    if len(content) <= _CRC.size or content[-_CRC.size :] != _CRC.pack(crc32c(body)):
         raise ValueError(f"{name} is damaged")
     format_version, *fields = cbor2.loads(body)
     if format_version not in range(1, _FORMAT + 1):
         raise StorageDamaged(
             f"{name} is of format {format_version}, this version reads 1 to {_FORMAT}: use a newer Plait"
         )
-    fields += [[], [], "", []][len(fields) - _FIRST_FIELDS :]
-    node_id, number, starts, founders, start_nonces, contact_rows, cluster, addresses = fields
+    # Older formats lack some of the last four fields.
+    defaults = [[], [], "", []]  # start nonces, contacts, cluster, addresses
+    present = len(fields) - _FIRST_FIELDS
+    fields += defaults[present:]
+    node_id, disk_id, starts, founders, start_nonces, contact_rows, cluster, addresses = fields
     contacts = {
         node: PeerContact(Incarnation(incarnation, nonce), start)
         for node, incarnation, nonce, start in contact_rows
     }
     return NodeIdentity(
-        node_id, number, starts, dict(founders), dict(start_nonces), contacts, cluster, dict(addresses)
+        node_id, disk_id, starts, dict(founders), dict(start_nonces), contacts, cluster, dict(addresses)
     )
 
 
 def _encode(identity: NodeIdentity) -> bytes:
     founders = sorted(identity.founders.items())
     contact_rows = [
-        [node, each.incarnation.number, each.incarnation.token, each.start]
-        for node, each in sorted(identity.contacts.items())
+        [node, contact.incarnation.number, contact.incarnation.token, contact.start]
+        for node, contact in sorted(identity.contacts.items())
     ]
     start_nonces = sorted(identity.start_nonces.items())
     addresses = sorted(identity.addresses.items())

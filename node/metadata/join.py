@@ -33,6 +33,8 @@ RETRIABLE_CODES = ("busy", "disk")
 SHARD = "shard"
 """The key in a JOIN's extras for the number of a shard, which joins through its host's first one."""
 ADDRESS_BYTES_MAX = HANDSHAKE_BYTES_MAX - 512
+ADDRESS_OVERHEAD_BYTES = 9
+"""What the node id and the encoding add to each address."""
 
 Address = tuple[str, int]
 
@@ -46,10 +48,10 @@ async def join_cluster(
     while True:
         reason = "no address was tried"
         for address in addresses:
-            found = await _try_join(environment, address, join, key)
-            if isinstance(found, Joined):
-                return found
-            reason = f"{address[0]}:{address[1]}: {found}"
+            outcome = await _try_join(environment, address, join, key)
+            if isinstance(outcome, Joined):
+                return outcome
+            reason = f"{address[0]}:{address[1]}: {outcome}"
         now_ns = clock.monotonic_ns()
         if now_ns >= next_warning_ns:
             next_warning_ns = now_ns + WARN_INTERVAL_MS * 1_000_000
@@ -65,12 +67,13 @@ async def ask_members(
     Raises BadRequest if a node rejects it permanently. Unreachable addresses are ignored.
     """
     responses = [await _try_join(environment, address, join, key) for address in addresses]
-    return [each for each in responses if isinstance(each, Joined)]
+    return [response for response in responses if isinstance(response, Joined)]
 
 
 async def _try_join(
     environment: Environment, address: Address, join: Join, key: ClusterKey | None
 ) -> Joined | str:
+    """Return a member's response, or the reason for a failure that is worth a retry."""
     try:
         with trio.fail_after(CONNECT_TIMEOUT_MS / 1_000):
             stream = await environment.network.connect(*address)
@@ -125,7 +128,8 @@ class JoinHandler:
             raise Refusal("malformed", "the join request has no peer address")
         if join.node:
             self._check_replaceable(join)
-        if type(shard := join.extras.get(SHARD, 0)) is not int:
+        shard = join.extras.get(SHARD, 0)
+        if type(shard) is not int:
             raise Refusal("malformed", "the join request's shard is not a number")
         try:
             node = await self._metadata.add_node(join, shard)
@@ -152,8 +156,9 @@ class JoinHandler:
     def _joined(self, node: int) -> Joined:
         catalogue = self._metadata.catalogue
         voters = self._metadata.leader_hints.nodes_of(METADATA_GROUP)
-        nodes = sorted(catalogue.nodes(), key=lambda each: (each.node_id not in voters, each.shard))
-        addresses = {each.node_id: each.peer for each in nodes}
+        # Not all addresses may fit, so the catalogue's voters come first, and then each host's first shard.
+        nodes = sorted(catalogue.nodes(), key=lambda member: (member.node_id not in voters, member.shard))
+        addresses = {member.node_id: member.peer for member in nodes}
         addresses.setdefault(*self._own)
         others = {other: address for other, address in addresses.items() if other != node and address}
         return Joined(VERSION_MAX, self._cluster, node, first_addresses(others))
@@ -161,9 +166,10 @@ class JoinHandler:
 
 def first_addresses(addresses: Mapping[int, str]) -> dict[int, str]:
     """Return as many addresses as fit in a JOINED. The catalogue supplies the rest."""
-    found, size_bytes = {}, 0
+    fitting = {}
+    size_bytes = 0
     for node, address in list(addresses.items())[:NODES_MAX]:
-        size_bytes += len(address.encode()) + 9
+        size_bytes += len(address.encode()) + ADDRESS_OVERHEAD_BYTES
         if size_bytes <= ADDRESS_BYTES_MAX:
-            found[node] = address
-    return found
+            fitting[node] = address
+    return fitting

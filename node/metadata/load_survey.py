@@ -32,9 +32,9 @@ SHARD_TIMEOUT_MS = 1_000
 HOST_TIMEOUT_MS = 2_000
 NEGLIGIBLE_BYTES = 16 * 1024
 DISK_MARGIN = 0.03, 0.10
-"""The least and the most, as a fraction of the space that the host has for its logs."""
+"""The lower and upper bound of the tolerated imbalance, as a fraction of a host's space for logs."""
 TRAFFIC_MARGIN = 10.0, math.inf
-"""In requests per second."""
+"""The same bounds for traffic, in requests per second."""
 BUSY_PERCENT = 50
 """A node that uses less of its core keeps its leaderships, however idle the others are."""
 
@@ -48,7 +48,7 @@ class AskLoad(Message):
 
 class NodeReport(Struct, frozen=True):
     free_bytes: int
-    """Above the threshold at which publishes stop."""
+    """The free space above the threshold at which publishes stop."""
     file_bytes: int
     """Includes what has been deleted or moved away, until compaction frees it."""
     stored_bytes: dict[int, int]
@@ -57,6 +57,7 @@ class NodeReport(Struct, frozen=True):
 
 
 Reports = dict[int, NodeReport]
+"""By node id."""
 
 
 class LoadSurvey:
@@ -71,13 +72,14 @@ class LoadSurvey:
         peers.serve(CHANNEL, self._serve)
 
     def take(self, previous: Survey, percent: int) -> Promise[Survey]:
+        """Survey all hosts. `percent` is the imbalance that the cluster's settings tolerate."""
         return spawn(self._peers.environment.tasks, "load survey", self._take(previous, percent))
 
     async def _take(self, previous: Survey, percent: int) -> Survey:
-        hosts = [each.node_id for each in self._catalogue.hosts()]
+        hosts = [host.node_id for host in self._catalogue.hosts()]
         reports = await self._ask(hosts, whole_host=True)
         reports |= await self._report(whole_host=True)
-        active = {each.node_id for each in self._catalogue.nodes() if each.state == "active"} & reports.keys()
+        active = {node.node_id for node in self._catalogue.nodes() if node.state == "active"} & reports.keys()
         disks = await self._disks(reports, active, Margin(percent, *DISK_MARGIN))
         cores = await self._cores(reports, active, Margin(percent, *TRAFFIC_MARGIN))
         disks.count_survey(previous.disks, hosts)
@@ -86,7 +88,10 @@ class LoadSurvey:
         return Survey(disks, cores)
 
     async def _disks(self, reports: Reports, active: set[int], margin: Margin) -> Usage:
-        """A replica counts where it is assigned, so that a move in progress does not cause another."""
+        """Sum the partitions' sizes by host.
+
+        A replica counts where it is assigned, so that a move in progress does not cause another.
+        """
         sizes: dict[int, int] = {}
         pacer = Pacer(self._clock)
         for report in reports.values():
@@ -107,13 +112,14 @@ class LoadSurvey:
         """A host's capacity is its free space plus its logs, so other files on the disk make it smaller."""
         capacities = {}
         for host in self._catalogue.hosts():
-            shards = [each.node_id for each in self._catalogue.shards_of(host.node_id)]
+            shards = [shard.node_id for shard in self._catalogue.shards_of(host.node_id)]
             if active.issuperset(shards):
                 file_bytes = sum(reports[node].file_bytes for node in shards)
-                capacities[host.node_id] = 1 + file_bytes + reports[host.node_id].free_bytes
+                capacities[host.node_id] = 1 + file_bytes + reports[host.node_id].free_bytes  # never 0
         return capacities
 
     async def _cores(self, reports: Mapping[int, NodeReport], active: set[int], margin: Margin) -> Usage:
+        """Sum the partitions' request rates by the node that would lead them if all nodes were healthy."""
         movable: dict[int, float] = {}
         used: dict[int, float] = defaultdict(float)
         pacer = Pacer(self._clock)
@@ -123,9 +129,11 @@ class LoadSurvey:
                 if goals is None:
                     continue
                 used[choose_leader(goals, lambda node: True)] += rate
-                if goals.home is None and goals.pinned_rack is None:  # those outrank the preferred leader
+                # A partition that follows its clients, or is pinned to a rack, ignores its preferred leader.
+                if goals.home is None and goals.pinned_rack is None:
                     movable[group] = movable.get(group, 0) + rate
-        return Usage(movable, used, dict.fromkeys(active, 1), margin)
+        capacities = dict.fromkeys(active, 1)  # each node has one core
+        return Usage(movable, used, capacities, margin)
 
     async def _ask(self, nodes: Iterable[int], whole_host: bool) -> Reports:
         timeout_ms = HOST_TIMEOUT_MS if whole_host else SHARD_TIMEOUT_MS
@@ -141,7 +149,7 @@ class LoadSurvey:
 
     async def _report(self, whole_host: bool) -> Reports:
         shards = self._catalogue.shards_of(self._node_id) if whole_host else []
-        reports = await self._ask([each.node_id for each in shards], whole_host=False)
+        reports = await self._ask([shard.node_id for shard in shards], whole_host=False)
         stored_bytes = {}
         async for log_id in paced(self._clock, list(self._store.groups())):
             group, _ = split_log_id(log_id)

@@ -58,7 +58,8 @@ class PeerAddresses:
             del self._known[node_id]
             self.announced.pop(node_id, None)
             self._peers.remove_node(node_id)
-        if (registered := catalogue.node(own)) is not None:
+        registered = catalogue.node(own)
+        if registered is not None:
             self._own_address = registered.peer
         if self._to_persist() != dict(self._identity.identity.addresses):
             self._tasks.spawn("addresses", self._persist)
@@ -69,7 +70,11 @@ class PeerAddresses:
             self._peers.connect_to(node, *split_address(address))
 
     def _to_persist(self) -> dict[int, str]:
-        """The node's own address is for running_original.py. A copy of a node without peers does no harm."""
+        """Return the addresses to save: the peers', and this node's own if it has peers.
+
+        With its own address, a copy of the data directory can detect that the original still runs
+        (running_original.py). A copy of a node without peers does no harm.
+        """
         if self._known and self._own_address:
             return self._known | {self._identity.identity.node_id: self._own_address}
         return dict(self._known)

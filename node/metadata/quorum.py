@@ -29,7 +29,9 @@ def quorum_of(leader: Group | None) -> Quorum:
     last_index = leader.core.log.last_index
     members = [QuorumMember(leader.leader_node, leader.membership.is_voter(leader.replica), last_index, True)]
     members += [
-        QuorumMember(each.node, each.voter, each.index, each.caught_up and each.index == last_index)
-        for each in leader.followers()
+        QuorumMember(
+            follower.node, follower.voter, follower.index, follower.caught_up and follower.index == last_index
+        )
+        for follower in leader.followers()
     ]
     return Quorum(leader.leader_node, leader.term, leader.core.commit, members)

@@ -44,13 +44,15 @@ class AddressExchange:
 
     async def run(self, seeds: Sequence[Address], join: Join, key: ClusterKey | None) -> None:
         """While a node is missing, send this node's address to `seeds` and the connected nodes, and use theirs."""
-        clock, peers = self._environment.clock, self._peers
+        clock = self._environment.clock
+        peers = self._peers
         with self._scope:
             while True:
                 await clock.sleep_ms(EXCHANGE_INTERVAL_MS)
                 if peers.nodes_up() == peers.nodes_known():
                     continue
-                connected = [address for node in peers.nodes_up() if (address := peers.link(node).address)]
+                addresses = [peers.link(node).address for node in peers.nodes_up()]
+                connected = [address for address in addresses if address]
                 for member in dict.fromkeys([*seeds, *connected]):
                     with suppress(BadRequest):  # the peer links report another cluster or a removal
                         for joined in await ask_members(self._environment, [member], join, key):

@@ -1,7 +1,8 @@
 """Refuses to start on a copy of a running node's data directory.
 
 Peers would take the copy for a restart, and then refuse the original, which has the newer data. So a node whose
-address has changed first greets the old one under its own id. Only the original refuses that with "self".
+address has changed first sends a handshake with its own node id to its old address. If the original still runs
+there, it sees its own id and refuses with the code "self", which no other node does.
 """
 
 from __future__ import annotations

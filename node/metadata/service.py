@@ -2,6 +2,9 @@
 
 Commands are forwarded to the catalogue's leader and return only after the local replica has applied them, so
 callers read their own writes.
+
+A *read barrier* asks the leader for its version and waits until the local copy has it. The *feature level*
+(`catalogue.features`) says which commands every node of the cluster understands.
 """
 
 from __future__ import annotations
@@ -121,7 +124,7 @@ class Metadata:
         self._nodes_changed_ns = 0  # when a peer last came up or went down
         peers.on_node.append(self._node_changed)
         self.visibility = CatalogueVisibility(peers, self.catalogue, self._reach_version)
-        self._block = ProducerBlock(1, 0)  # producer ids that this node can still issue
+        self._block = ProducerBlock(1, 0)  # producer ids that this node can still issue; empty at first
         self._block_lock = trio.Lock()
 
     @property
@@ -196,7 +199,10 @@ class Metadata:
         return topic
 
     def _nodes_to_avoid(self) -> list[int]:
-        """A full node is avoided only while none is down, or a new partition might be placed on those instead."""
+        """Return the nodes that should get no new replica: the unreachable ones, or else those with full disks.
+
+        If both kinds were avoided, a new partition might be placed on unreachable nodes instead of full ones.
+        """
         return self.unreachable_nodes() or self.nodes_without_space()
 
     async def resize(self, name: str, partitions: int, replicas: int) -> Topic:
@@ -217,10 +223,14 @@ class Metadata:
             changed = settings_changed(known.kind, known.declared, settings, record_limit_bytes)
             check_tiering(changed, self.has_archive, known.declared)
             check_applicable(known.kind, settings)
-        if expected is not None:
-            expected = expected[0], without_policy(expected[1])
-        change = name, _declarable(settings), self._clock.wall_ms()
-        topic = await self.submit(ChangeTopic(*change) if expected is None else ChangeTopicIf(*change, *expected))
+        declared = _declarable(settings)
+        now_ms = self._clock.wall_ms()
+        if expected is None:
+            command = ChangeTopic(name, declared, now_ms)
+        else:
+            topic_id, attributes = expected
+            command = ChangeTopicIf(name, declared, now_ms, topic_id, without_policy(attributes))
+        topic = await self.submit(command)
         assert isinstance(topic, Topic)
         return topic
 
@@ -297,18 +307,24 @@ class Metadata:
         began_ns = self._clock.monotonic_ns()
         if leader := self._remote_leader():
             await self._catch_up(leader)
-        elif not (self.catalogue.features >= LEVEL_9 and await self._voter_reads.confirm().wait()):
-            await self.replica.read_index().wait()
+        else:
+            is_confirmed = False
+            if self.catalogue.features >= LEVEL_9:
+                is_confirmed = await self._voter_reads.confirm().wait()
+            if not is_confirmed:
+                await self.replica.read_index().wait()
         self._current_ns = max(self._current_ns, began_ns)
 
     def has_confirmed_changes(self) -> bool:
         """Return whether the local catalogue has every change that was confirmed to a client (visibility.py).
 
-        A node is left out of that wait while it seems down. So it needs one read barrier after each event that may
-        have made it seem so.
+        A change is confirmed without waiting for nodes that seem down. So this node needs one read barrier after
+        each event that may have made it seem down, such as a broken link.
         """
         group = self.replica.group
-        if self.catalogue.features < LEVEL_9 or group is None or not group.leader_node or self.copier.is_copying:
+        if self.catalogue.features < LEVEL_9 or self.copier.is_copying:
+            return False
+        if group is None or not group.leader_node:
             return False
         if self.catalogue.version < self.visibility.awaited_version or group.has_unapplied_entries:
             return False
@@ -316,7 +332,7 @@ class Metadata:
 
     def is_known_to_exist(self, topic: Topic | None) -> bool:
         """Return whether a topic or queue that the local catalogue has needs no read barrier."""
-        if topic is None or may_end_by_itself(topic.settings):  # no node is waited for when it does
+        if topic is None or may_end_by_itself(topic.settings):  # automatic deletion waits for no node
             return False
         return self.has_confirmed_changes()
 
@@ -341,7 +357,10 @@ class Metadata:
         return not self.leader or (is_recent and self._current_ns < interrupted_ns)
 
     def check_current(self) -> None:
-        """Raise Unavailable in place of a denied permission, which cannot wait for `read_barrier`."""
+        """Raise Unavailable if the local catalogue may be behind, and start catching up.
+
+        Call this before denying a permission. Such checks are synchronous, so they cannot await `read_barrier`.
+        """
         if self.may_be_behind():
             spawn(self._tasks, "catalogue/catch up", self.read_barrier())
             raise Unavailable(
@@ -365,6 +384,7 @@ class Metadata:
         return await (self._rpc.quorum(leader) if leader else self._confirmed_quorum().wait())
 
     def prepare_entry(self, entry: Entry) -> Steps[None] | None:
+        """Return the expensive work of a command as steps that run before it is applied, or None."""
         if entry.kind != KIND_COMMANDS or entry.index <= self.copier.copied_index:
             return None
         return self.catalogue.prepare(entry.index, entry.payload)
@@ -427,11 +447,12 @@ class Metadata:
             version, value, error = await self._rpc.submit(leader, payload)
             await self.wait_for_version(version)
             local = self.catalogue.topic_by_id(value.topic_id) if isinstance(value, Topic) else None
-            if local is not None and local.overlay is not None:  # which the response leaves out
+            if local is not None and local.overlay is not None:  # the response lacks the settings from policies
                 value = local
         else:
             result: Result = await self.replica.submit(payload).wait()
-            value, error = result.value, result.error
+            value = result.value
+            error = result.error
         self._current_ns = max(self._current_ns, began_ns)  # a command is as good as a read barrier
         if isinstance(command, ReadLocally) and self.catalogue.features >= LEVEL_9:
             await self.visibility.wait()
@@ -479,8 +500,12 @@ class Metadata:
             )
 
     def _wake_waiters(self) -> None:
-        while self._version_waiters and self._version_waiters[0][0] <= self.catalogue.version:
-            heapq.heappop(self._version_waiters)[2].set()
+        while self._version_waiters:
+            version, _, event = self._version_waiters[0]
+            if version > self.catalogue.version:
+                return
+            heapq.heappop(self._version_waiters)
+            event.set()
 
 
 def _declarable(settings: dict[str, Any]) -> dict[str, Any]:

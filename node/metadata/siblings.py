@@ -35,8 +35,9 @@ class Siblings:
         self._peers = peers
         self._node_id = peers.identity.node_id
         self._handlers: dict[str, Callable[..., Any]] = {}
-        self.number, self.count = shard.number, shard.count
-        """This shard's number, and how many shards of the host serve clients."""
+        self.number = shard.number
+        self.count = shard.count
+        """How many shards of the host serve clients."""
         peers.serve(CHANNEL, self._serve)
 
     def serve(self, name: str, handler: Callable[..., Any]) -> None:

@@ -1,7 +1,8 @@
 """Makes a change of the catalogue take effect on every node before its client gets the confirmation.
 
-A node can therefore trust what it finds in its own copy, without a read barrier, unless it may have been left out.
-A name that it does not find still needs the barrier: new topics and queues are not waited for.
+The catalogue is the cluster's replicated metadata. Because of this wait, a node can trust what it finds in its own
+copy without asking the leader (a read barrier), unless the wait may have skipped it as unreachable. A name that
+it does not find still needs the barrier, because the creation of a topic or queue does not wait for all nodes.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ class CatalogueVisibility:
         peers.serve(CHANNEL, self._serve)
 
     def on_applied(self, command: Command | None) -> None:
-        """None is a snapshot."""
+        """Note when an exchange or binding was declared. None is a snapshot, which may declare anything."""
         match command:
             case DeclareExchange():
                 self._note_declared(command.name)
@@ -61,7 +62,11 @@ class CatalogueVisibility:
                 self._note_declared(None)
 
     async def wait_if_recent(self, name: str) -> None:
-        """Wait for a declaration that changes nothing, if another client's equal one may still be on its way."""
+        """Wait for all nodes if `name` was declared only just now.
+
+        A repeated declaration changes nothing. But it must not be confirmed while the first one, from another
+        client, has yet to reach some node.
+        """
         self._forget_old()
         if name in self._declared_ns or None in self._declared_ns:
             await self.wait()
@@ -72,7 +77,7 @@ class CatalogueVisibility:
         self._forget_old()
 
     def _forget_old(self) -> None:
-        """By then the first client's wait has ended."""
+        """Forget the declarations older than CATCH_UP_MS, whose wait for the other nodes has ended."""
         before_ns = self._peers.environment.clock.monotonic_ns() - CATCH_UP_MS * NS_PER_MS
         while self._declared_ns and next(iter(self._declared_ns.values())) < before_ns:
             self._declared_ns.popitem(last=False)

@@ -35,7 +35,9 @@ class VoterReads:
     def confirm(self) -> Promise[bool]:
         """Resolve to whether this node has applied all that was committed. If not, ReadIndex has to decide."""
         group = self._replica.group
-        if group is None or not (group.ready and group.membership.learners):
+        if group is None or not group.ready:
+            return resolved(False)
+        if not group.membership.learners:  # ReadIndex then also involves only the voters
             return resolved(False)
         if is_confirmed_by(group):  # the only voter
             return resolved(True)
@@ -45,7 +47,7 @@ class VoterReads:
         calls = [self._peers.call(node, CHANNEL, AskTerm().to_head(), timeout_ms=TIMEOUT_MS) for node in others]
         for call in calls:
             call.then(partial(_on_answer, group, witnesses, confirmed))
-        all_of(calls).then(lambda _: confirmed.resolve(False))
+        all_of(calls).then(lambda _: confirmed.resolve(False))  # ignored if a majority has decided
         return confirmed
 
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:

@@ -26,6 +26,7 @@ from replication.runtime.promise import Promise, resolved
 
 CHANNEL = "catch-up"
 """Peer channel on which a node asks for the commit indexes that it has yet to reach."""
+NO_LEADER = 0
 POLL_MS = 100
 ELECTION_WAIT_MS = 30_000
 """How long after startup a group without a leader keeps the node unready."""
@@ -68,42 +69,46 @@ class CatchUpCheck:
     async def _check(self, await_elections: bool) -> str:
         """Return why the node has not caught up, or "" if it has."""
         leaders = await self._leaders()
-        if await_elections and 0 in leaders:
+        if await_elections and NO_LEADER in leaders:
             return "some replicas on this node have no leader yet"
         targets: dict[int, int] = {}
-        for node in sorted(leaders - {0, self._groups.node_id}):
+        for node in sorted(leaders - {NO_LEADER, self._groups.node_id}):
             try:
-                found = await self._ask(node)
+                leader_targets = await self._ask(node)
             except PlaitError:
                 return f"node {node}, which leads replicas on this node, has not reported their lag yet"
-            if found is None:
+            if leader_targets is None:
                 return f"replicas on this node are catching up with node {node}"
-            targets |= found
+            targets |= leader_targets
         deadline_ns = self._clock.monotonic_ns() + CAUGHT_UP_MS * NS_PER_MS
-        while behind := sum(self._is_behind(group, index) for group, index in targets.items()):
-            self._health.catching_up = f"replicas on this node are catching up: {behind} left"
-            await self._pause()
+        await self._wait_until_reached(targets)
         self._rounds += 1
         is_fast = not targets or self._clock.monotonic_ns() <= deadline_ns
         return "" if is_fast or self._rounds >= ROUNDS_MAX else self._health.catching_up
 
+    async def _wait_until_reached(self, targets: dict[int, int]) -> None:
+        while True:
+            behind = [group for group, index in targets.items() if self._is_behind(group, index)]
+            if not behind:
+                return
+            self._health.catching_up = f"replicas on this node are catching up: {len(behind)} left"
+            await self._pause()
+
     async def _leaders(self) -> set[int]:
-        """Return the nodes that lead the groups in which this node votes, with 0 for a pending election."""
+        """Return the nodes that lead the groups in which this node votes, and NO_LEADER during an election."""
         leaders = set()
         async for group in paced(self._clock, list(self._groups.opened.values())):
             if self._is_awaited(group):
                 leader = group.leader_node
-                leaders.add(leader if self._peers.is_up(leader) else 0)
+                leaders.add(leader if self._peers.is_up(leader) else NO_LEADER)
         return leaders
 
     def _is_awaited(self, group: Group) -> bool:
         """Return false for a learner, which no majority needs, and for a replica that cannot catch up."""
-        return (
-            group.core is not None
-            and group.role is not Role.FENCED
-            and self._groups.node_id in group.membership.voters.values()
-            and group.has_quorum(self._peers.is_up)
-        )
+        if group.core is None or group.role is Role.FENCED:
+            return False
+        is_voter = self._groups.node_id in group.membership.voters.values()
+        return is_voter and group.has_quorum(self._peers.is_up)
 
     def _is_behind(self, group_id: int, index: int) -> bool:
         group = self._groups.opened.get(group_id)

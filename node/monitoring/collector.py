@@ -5,7 +5,7 @@ One scrape runs at a time and its result is cached briefly, which makes frequent
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable
 from itertools import chain
 from typing import Protocol
 
@@ -82,12 +82,14 @@ class MetricsCollector:
             page = await self.collect()
             if self.add_shards is not None:
                 page = await self.add_shards(page)
-            self._page, self._page_ns = page.encode(), self._clock.monotonic_ns()
+            self._page = page.encode()
+            self._page_ns = self._clock.monotonic_ns()
             return self._page
 
     async def collect(self) -> Page:
         """Return this process's metrics."""
-        began_ns, page = self._clock.monotonic_ns(), Page()
+        began_ns = self._clock.monotonic_ns()
+        page = Page()
         await self._collect(page)
         page.put(metrics.SCRAPE, (self._clock.monotonic_ns() - began_ns) / NS_PER_S)
         return page
@@ -116,17 +118,21 @@ class MetricsCollector:
         page.put(metrics.MEMORY, self._memory().used_bytes)
 
     def _put_node(self, page: Page, node: MonitoredNode) -> None:
-        host, pressure, leadership = node.host, node.pressure, node.groups.leadership_log
+        host = node.host
+        pressure = node.pressure
+        leadership = node.groups.leadership_log
         metadata = node.metadata
         page.put(metrics.INFO, 1, metadata.cluster_id, str(metadata.node_id), __version__)
         page.put(metrics.INCARNATION, metadata.incarnation)
         page.put(metrics.NODES, len(metadata.catalogue.nodes()))
         page.put(metrics.HOSTS, len(metadata.catalogue.hosts()))
         page.put(metrics.EXPIRY_PAUSED, metadata.catalogue.count_paused_expiry())
-        for each in metadata.catalogue.archives.describe(self._clock.wall_ms(), metadata.catalogue.is_restoring):
-            page.put(metrics.ARCHIVE_AGE, each["age_ms"] / 1_000, each["url"], each["role"])
-            page.put(metrics.ARCHIVE_LATE, int(each["late"]), each["url"], each["role"])
-            page.put(metrics.ARCHIVE_DAMAGED, each["damaged_objects"], each["url"])
+        for archive in metadata.catalogue.archives.describe(
+            self._clock.wall_ms(), metadata.catalogue.is_restoring
+        ):
+            page.put(metrics.ARCHIVE_AGE, archive["age_ms"] / 1_000, archive["url"], archive["role"])
+            page.put(metrics.ARCHIVE_LATE, int(archive["late"]), archive["url"], archive["role"])
+            page.put(metrics.ARCHIVE_DAMAGED, archive["damaged_objects"], archive["url"])
         for mirror in metadata.catalogue.mirrors.describe(self._clock.wall_ms()):
             page.put(metrics.MIRROR_LAG, mirror.lag, mirror.direction, mirror.url)
             page.put(metrics.MIRROR_FAILING, int(bool(mirror.problem)), mirror.direction, mirror.url)
@@ -145,7 +151,8 @@ class MetricsCollector:
         page.put(metrics.WAITING, pressure.wait_budget.size_bytes)
         for reason, count in pressure.refused.items():
             page.put(metrics.REFUSED, count, reason)
-        if (strings := node.replicas.string_replica) is not None:
+        strings = node.replicas.string_replica
+        if strings is not None:
             page.put(metrics.STRINGS, sum(strings.state.index.counts.values()))
             page.put(metrics.STRING_BYTES, strings.state.index.size_bytes)
         for limit, count in pressure.limits_reached.items():
@@ -156,21 +163,21 @@ class MetricsCollector:
         page.put(metrics.LOST, leadership.lost)
 
     def _put_storage(self, page: Page, node: MonitoredNode) -> None:
-        found = node.store.metrics(self._clock.monotonic_ns())
-        page.put(metrics.DISK_FREE, found.free_bytes)
+        storage = node.store.metrics(self._clock.monotonic_ns())
+        page.put(metrics.DISK_FREE, storage.free_bytes)
         page.put(metrics.DISK_PRESSURE, PRESSURES[node.store.pressure])
-        page.put(metrics.WAL_SYNCS, found.wal_syncs)
-        page.put(metrics.WAL_BYTES, found.wal_bytes)
-        page.put(metrics.WAL_SECONDS, found.wal_sync_ns / NS_PER_S)
-        page.put(metrics.WAL_SLOW, found.wal_slow_syncs)
-        page.put(metrics.WAL_SYNC_IN_FLIGHT, found.wal_sync_in_flight_ns / NS_PER_S)
-        page.put(metrics.WAL_WAITING, found.wal_files_waiting)
+        page.put(metrics.WAL_SYNCS, storage.wal_syncs)
+        page.put(metrics.WAL_BYTES, storage.wal_bytes)
+        page.put(metrics.WAL_SECONDS, storage.wal_sync_ns / NS_PER_S)
+        page.put(metrics.WAL_SLOW, storage.wal_slow_syncs)
+        page.put(metrics.WAL_SYNC_IN_FLIGHT, storage.wal_sync_in_flight_ns / NS_PER_S)
+        page.put(metrics.WAL_WAITING, storage.wal_files_waiting)
         page.put(metrics.ARCHIVE_READ, node.replicas.archive.downloaded_bytes)
         page.put(metrics.ARCHIVE_READ_FAILURES, node.replicas.archive.downloader.failures)
-        page.put(metrics.FLUSHES, found.flushes)
-        page.put(metrics.SEGMENTS, found.segment_files)
-        page.put(metrics.SNAPSHOTS, found.snapshot_files)
-        compaction = found.compaction
+        page.put(metrics.FLUSHES, storage.flushes)
+        page.put(metrics.SEGMENTS, storage.segment_files)
+        page.put(metrics.SNAPSHOTS, storage.snapshot_files)
+        compaction = storage.compaction
         page.put(metrics.SEGMENT_BYTES, compaction.segment_bytes)
         page.put(metrics.SEGMENT_LIVE, compaction.live_bytes)
         page.put(metrics.REMOVED, compaction.removed)
@@ -181,77 +188,83 @@ class MetricsCollector:
     # these yield to the event loop while they count
 
     async def _count_groups(self, page: Page, node: MonitoredNode) -> ReplicaSum:
-        found = ReplicaSum()
+        totals = ReplicaSum()
         async for group in paced(self._clock, list(node.groups.opened.values())):
-            found.count(group, self._clock.monotonic_ns())
-        page.put(metrics.REPLICAS, found.replicas)
-        page.put(metrics.LEADERS, found.leaders)
-        page.put(metrics.QUIESCED, found.quiesced)
-        page.put(metrics.FENCED, found.fenced)
-        page.put(metrics.LAGGING, found.lagging)
-        page.put(metrics.UNDER_REPLICATED, found.under_replicated)
-        page.put(metrics.APPLY_LAG, found.apply_lag)
-        return found
+            totals.count(group, self._clock.monotonic_ns())
+        page.put(metrics.REPLICAS, totals.replicas)
+        page.put(metrics.LEADERS, totals.leaders)
+        page.put(metrics.QUIESCED, totals.quiesced)
+        page.put(metrics.FENCED, totals.fenced)
+        page.put(metrics.LAGGING, totals.lagging)
+        page.put(metrics.UNDER_REPLICATED, totals.under_replicated)
+        page.put(metrics.APPLY_LAG, totals.apply_lag)
+        return totals
 
     async def _count_partitions(self, page: Page, node: MonitoredNode, replicas: ReplicaSum) -> None:
-        total, other, kinds = PartitionSum(), PartitionSum(), {"queue": 0, "topic": 0}
+        total = PartitionSum()
+        other = PartitionSum()
+        kinds = {"queue": 0, "topic": 0}
         shown: dict[str, PartitionSum] = {}
         every = chain.from_iterable(node.replicas.by_topic())
         async for partition in paced(self._clock, every):
             topic = partition.topic
             own = shown.get(topic.name)
             if own is None and len(shown) < METRICS_TOPICS_MAX and topic.name != OTHER:
-                own = shown[topic.name] = PartitionSum()
-            (own if own is not None else other).count(partition)
+                own = PartitionSum()
+                shown[topic.name] = own
+            if own is None:
+                own = other
+            own.count(partition)
         for partitions in node.replicas.by_topic():
             kinds[partitions[0].topic.kind] += 1
         if other.partitions:
             shown[OTHER] = other
-        for name, found in shown.items():
-            _put_topic(page, name, found)
-            total.add(found)
+        for name, totals in shown.items():
+            _put_topic(page, name, totals)
+            total.add(totals)
         total.traffic.add(node.replicas.closed_counters)
         _put_total(page, total, replicas)
         for kind, count in kinds.items():
             page.put(metrics.TOPICS, count, kind)
 
 
-def _put_topic(page: Page, name: str, found: PartitionSum) -> None:
-    page.put(metrics.TOPIC_PARTITIONS, found.led, name)
-    page.put(metrics.TOPIC_RECORDS, found.traffic.records, name)
-    page.put(metrics.TOPIC_BYTES, found.traffic.size_bytes, name)
-    page.put(metrics.TOPIC_BACKLOG, found.backlog_records, name)
-    page.put(metrics.TOPIC_BACKLOG_BYTES, found.backlog_bytes, name)
-    page.put(metrics.TOPIC_ARCHIVED_BYTES, found.archived_bytes, name)
-    page.put(metrics.TOPIC_LEASED, found.leased, name)
-    for reason, records in found.traffic.discarded_records.items():
+def _put_topic(page: Page, name: str, totals: PartitionSum) -> None:
+    page.put(metrics.TOPIC_PARTITIONS, totals.led, name)
+    page.put(metrics.TOPIC_RECORDS, totals.traffic.records, name)
+    page.put(metrics.TOPIC_BYTES, totals.traffic.size_bytes, name)
+    page.put(metrics.TOPIC_BACKLOG, totals.backlog_records, name)
+    page.put(metrics.TOPIC_BACKLOG_BYTES, totals.backlog_bytes, name)
+    page.put(metrics.TOPIC_ARCHIVED_BYTES, totals.archived_bytes, name)
+    page.put(metrics.TOPIC_LEASED, totals.leased, name)
+    for reason, records in totals.traffic.discarded_records.items():
         page.put(metrics.TOPIC_DISCARDED, records, name, reason)
 
 
-def _put_total(page: Page, found: PartitionSum, replicas: ReplicaSum) -> None:
-    page.put(metrics.PARTITIONS, found.partitions)
-    page.put(metrics.PARTITIONS_LED, found.led)
-    page.put(metrics.BATCHES, found.traffic.batches)
-    page.put(metrics.RECORDS, found.traffic.records)
-    page.put(metrics.BYTES, found.traffic.size_bytes)
-    page.put(metrics.REDELIVERED, found.traffic.redelivered_records)
-    page.put(metrics.DEAD_LETTERED, found.traffic.dead_lettered_records)
+def _put_total(page: Page, totals: PartitionSum, replicas: ReplicaSum) -> None:
+    page.put(metrics.PARTITIONS, totals.partitions)
+    page.put(metrics.PARTITIONS_LED, totals.led)
+    page.put(metrics.BATCHES, totals.traffic.batches)
+    page.put(metrics.RECORDS, totals.traffic.records)
+    page.put(metrics.BYTES, totals.traffic.size_bytes)
+    page.put(metrics.REDELIVERED, totals.traffic.redelivered_records)
+    page.put(metrics.DEAD_LETTERED, totals.traffic.dead_lettered_records)
     for reason in DISCARD_REASONS:
-        page.put(metrics.DISCARDED, found.traffic.discarded_records[reason], reason)
-    page.put(metrics.BACKLOG, found.backlog_records)
-    page.put(metrics.BACKLOG_BYTES, found.backlog_bytes)
-    page.put(metrics.LEASED, found.leased)
-    page.put(metrics.CONSUMERS, found.consumers)
-    page.put(metrics.MAILBOX, found.waiting + replicas.waiting)
-    page.put(metrics.MAILBOX_MAX, max(found.waiting_max, replicas.waiting_max))
+        page.put(metrics.DISCARDED, totals.traffic.discarded_records[reason], reason)
+    page.put(metrics.BACKLOG, totals.backlog_records)
+    page.put(metrics.BACKLOG_BYTES, totals.backlog_bytes)
+    page.put(metrics.LEASED, totals.leased)
+    page.put(metrics.CONSUMERS, totals.consumers)
+    page.put(metrics.MAILBOX, totals.waiting + replicas.waiting)
+    page.put(metrics.MAILBOX_MAX, max(totals.waiting_max, replicas.waiting_max))
 
 
 def _put_peers(page: Page, node: MonitoredNode) -> None:
     peers = node.peers
-    known: Iterable[int] = peers.nodes_known()
-    for count, other in enumerate(known, 1):
+    known = peers.nodes_known()
+    for other in known:
         page.put(metrics.PEER_UP, int(peers.is_up(other)), str(other))
-        page.put(metrics.PEERS, count)
+    if known:
+        page.put(metrics.PEERS, len(known))
     counters = peers.counters
     sent, received = peers.bytes_total()
     page.put(metrics.PEER_FRAMES, counters.frames_sent)

@@ -39,7 +39,7 @@ class Health:
         self.catching_up = ""
         """Why the replicas have not caught up since startup. Empty once they have."""
         self.slowness: Callable[[], Slowness | None] = lambda: None
-        """Returns why this host is set aside, if it is."""
+        """Returns why this host counts as slow and has given up its leaderships, if it does."""
         self.of_shards: Callable[[], Awaitable[tuple[list[str], list[str]]]] | None = None
         """Returns the liveness and readiness failures of the host's other shards."""
 
@@ -63,16 +63,16 @@ class Health:
 
     def readiness_failures(self) -> list[str]:
         """Return the reasons why the node cannot serve requests. The list is empty if it is ready."""
-        found = self.liveness_failures()
+        failures = self.liveness_failures()
         if self.store is not None and self.store.watchdog.hung:
-            found.append(HUNG_DISK)
+            failures.append(HUNG_DISK)
         if self.stage != SERVING:
-            found.append(f"this node is {self.stage}")
+            failures.append(f"this node is {self.stage}")
         if self.stage in (SERVING, REGISTERING, OPENING):
-            found += self._catalogue_failures()
+            failures += self._catalogue_failures()
         if self.stage == SERVING and self.catching_up:
-            found.append(self.catching_up)
-        return found
+            failures.append(self.catching_up)
+        return failures
 
     def reasons_to_avoid(self) -> list[str]:
         """Return why clients would be served faster by another host. That is no reason to be unready."""
@@ -83,9 +83,14 @@ class Health:
 
     def missing_nodes(self) -> dict[int, str]:
         """Return the peer address, or "" if it is unknown, of each node that this one cannot reach."""
-        peers = self.peers
-        links = [peers.link(node) for node in peers.nodes_known()] if peers is not None else []
-        return {link.node: join_address(*link.address) if link.address else "" for link in links if not link.up}
+        if self.peers is None:
+            return {}
+        missing = {}
+        for node in self.peers.nodes_known():
+            link = self.peers.link(node)
+            if not link.up:
+                missing[link.node] = join_address(*link.address) if link.address else ""
+        return missing
 
     def has_majority(self) -> bool:
         """Return whether this node can reach a majority of the catalogue's voters."""

@@ -17,8 +17,14 @@ METRICS_MS = 8_000
 REASONS_MAX = 3
 """Maximum reasons for not being ready in a host's status, which must fit in one response with all others."""
 SUMMED = (
-    *("replicas", "leads", "fenced", "under_replicated"),
-    *("backlog_records", "backlog_bytes", "leased_records", "memory_bytes"),
+    "replicas",
+    "leads",
+    "fenced",
+    "under_replicated",
+    "backlog_records",
+    "backlog_bytes",
+    "leased_records",
+    "memory_bytes",
 )
 
 
@@ -46,8 +52,8 @@ class HostMonitor:
         """Return the host's metrics, in which each shard's samples have the label `shard`."""
         page = Page()
         not_live, not_ready = await self._collector.health.of_host()
-        page.put(metrics.HEALTHY, int(not not_live))
-        page.put(metrics.READY, int(not not_ready))
+        page.put(metrics.HEALTHY, 0 if not_live else 1)
+        page.put(metrics.READY, 0 if not_ready else 1)
         others = await self._siblings.ask("metrics", timeout_ms=METRICS_MS)
         for number, rows in {0: own.to_rows(), **others}.items():
             page.put(metrics.SHARD_UP, int(rows is not None), str(number))
@@ -79,12 +85,14 @@ def host_status(shards: Sequence[Node], reports: Mapping[int, dict[str, Any]]) -
         status["memory_bytes_max"] = sum(report.get("memory_bytes_max", 0) for report in heard)
         status["alarms"] = sorted({alarm for report in heard for alarm in report.get("alarms", ())})
         status["lagging"] = [lag for report in heard for lag in report["lagging"]]
-        status["limits_reached"] = {name: why for each in heard for name, why in each["limits_reached"].items()}
-        status["not_ready"] = [
-            f"shard {node.shard}: {reason}"
-            for node in in_order
-            for reason in reports.get(node.node_id, {"not_ready": ["it is unreachable"]})["not_ready"]
-        ][:REASONS_MAX]
+        status["limits_reached"] = {
+            name: why for report in heard for name, why in report["limits_reached"].items()
+        }
+        not_ready = []
+        for node in in_order:
+            reasons = reports[node.node_id]["not_ready"] if node.node_id in reports else ["it is unreachable"]
+            not_ready += [f"shard {node.shard}: {reason}" for reason in reasons]
+        status["not_ready"] = not_ready[:REASONS_MAX]
     return status
 
 

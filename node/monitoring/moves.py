@@ -17,16 +17,17 @@ def describe_moves(catalogue: Catalogue) -> dict[str, Any]:
     moves = []
     for group in groups[:LISTED_MOVES]:
         assignment = catalogue.assignment(group)
-        assert assignment is not None, "it is unsettled"
+        assert assignment is not None, "a moving group has an assignment"
         moves.append(_describe(catalogue, group, assignment))
     return {"moving": len(groups), "moves": moves}
 
 
 def _describe(catalogue: Catalogue, group: int, assignment: Assignment) -> dict[str, Any]:
+    # Only a move that an operator requested records its origin.
     reason = Reason.REQUEST.value if assignment.origin is not None else assignment.reason
     return {
         "partition": partition_name(catalogue, group),
-        "leaves": [catalogue.host_of(each.node) for each in assignment.leaving],
+        "leaves": [catalogue.host_of(replica.node) for replica in assignment.leaving],
         "replicas": [catalogue.host_of(node) for node in assignment.nodes],
         "reason": reason,
         "why": EXPLANATIONS.get(reason, ""),

@@ -15,7 +15,10 @@ from replication.runtime.pacing import paced
 
 LISTED_UNHEALTHY = 30
 """Maximum unhealthy partitions that the status names. The totals count all of them."""
-PROBLEMS = ("no leader", "too few replicas", "move deferred")
+NO_LEADER = "no leader"
+TOO_FEW_REPLICAS = "too few replicas"
+MOVE_DEFERRED = "move deferred"
+PROBLEMS = (NO_LEADER, TOO_FEW_REPLICAS, MOVE_DEFERRED)
 """In order of severity."""
 
 CaughtUp = Sequence[Collection[int]]
@@ -28,8 +31,10 @@ def caught_up(leader: Group, lagging: Collection[int]) -> CaughtUp:
     """Report on a group, given its lagging replicas. A new voter counts once the old voters are not needed."""
     membership = leader.membership
     voters = membership.outgoing or membership.voters
-    members = voters, membership.learners
-    return [[node for replica, node in each.items() if replica not in lagging] for each in members]
+    return [
+        [node for replica, node in voters.items() if replica not in lagging],
+        [node for replica, node in membership.learners.items() if replica not in lagging],
+    ]
 
 
 class PartitionHealth:
@@ -47,13 +52,16 @@ class PartitionHealth:
         self._catalogue = catalogue
         self._up = set(up)
         self._replicating = self._up.difference(hung)
-        self._stalled = {node.node_id for node in catalogue.nodes()} - self._replicating if hung else set()
+        self._stalled: set[int] = set()
+        """While any disk hangs: the nodes that cannot write, because they are hung or down."""
+        if hung:
+            self._stalled = {node.node_id for node in catalogue.nodes()} - self._replicating
         self._unreported = self._up - reports.keys()
         self._led: dict[int, CaughtUp] = {}
-        for each in reports.values():
-            self._led.update(each)
+        for leaderships in reports.values():
+            self._led.update(leaderships)
         self._local_replica = local_replica
-        self._plans = ReplicaPlans(catalogue, self._up.__contains__)
+        self._plans = ReplicaPlans(catalogue, self._is_up)
 
     async def summary(self, clock: Clock) -> dict[str, Any]:
         """Return the totals and the worst partitions, as fields of the cluster's status."""
@@ -62,37 +70,47 @@ class PartitionHealth:
         async for group, assignment in paced(clock, list(self._catalogue.assignments.items())):
             if self._catalogue.group_is_deleted(group):
                 continue
-            nodes = {each.node for each in (*assignment.target, *assignment.leaving)}
+            nodes = {replica.node for replica in (*assignment.target, *assignment.leaving)}
             in_sync = self._replicating & self._reported_in_sync(group, assignment, nodes)
             wanted = self._plans.wanted_replicas(group)
-            has_leader = group in self._led or self._may_have_unreported_leader(group, assignment)
-            if self._stalled and assignment.settled:  # a leader does not notice that a majority cannot write
-                has_leader &= assignment.has_majority_without(self._stalled)
-            found = (
-                not has_leader,
-                has_leader and len(in_sync) < wanted,
-                self._plans.is_deferred(group, assignment),
-            )
-            if not any(found):
+            problems = []
+            if not self._has_leader(group, assignment):
+                problems.append(NO_LEADER)
+            elif len(in_sync) < wanted:
+                problems.append(TOO_FEW_REPLICAS)
+            if self._plans.is_deferred(group, assignment):
+                problems.append(MOVE_DEFERRED)
+            if not problems:
                 continue
-            problems = [problem for problem, applies in zip(PROBLEMS, found, strict=True) if applies]
             for problem in problems:
                 totals[problem] += 1
-            if len(worst := rows[problems[0]]) < LISTED_UNHEALTHY:
+            listed = rows[problems[0]]  # a partition is listed once, under its worst problem
+            if len(listed) < LISTED_UNHEALTHY:
                 name = partition_name(self._catalogue, group)
                 row = {"replicas": sorted(nodes), "in_sync": sorted(in_sync), "wanted": wanted}
-                worst.append({"partition": name, "problems": problems, **row})
-        leaderless, under_replicated, deferred = totals.values()
+                listed.append({"partition": name, "problems": problems, **row})
+        deferred = totals[MOVE_DEFERRED]
         return {
-            "leaderless": leaderless,
-            "under_replicated": under_replicated,
+            "leaderless": totals[NO_LEADER],
+            "under_replicated": totals[TOO_FEW_REPLICAS],
             "deferred_moves": deferred,
             "deferral": describe_down(self._plans.down) if deferred else "",
             "unhealthy": [row for problem in PROBLEMS for row in rows[problem]][:LISTED_UNHEALTHY],
         }
 
+    def _is_up(self, node: int) -> bool:
+        return node in self._up
+
+    def _has_leader(self, group: int, assignment: Assignment) -> bool:
+        if self._stalled and assignment.settled and not assignment.has_majority_without(self._stalled):
+            return False  # a leader does not notice that a majority cannot write
+        return group in self._led or self._may_have_unreported_leader(group, assignment)
+
     def _reported_in_sync(self, group: int, assignment: Assignment, assigned: set[int]) -> set[int]:
-        """An assigned replica may not have joined yet. A learner does not count where a voter is wanted."""
+        """Return the nodes that the leader reports as caught up. Without a report, assume all `assigned` nodes.
+
+        A learner does not count on a node that should have a voter.
+        """
         if group not in self._led:
             return assigned
         voters, learners = self._led[group]
@@ -101,9 +119,12 @@ class PartitionHealth:
         return set(learners).difference(assignment.voters.values()).union(voters)
 
     def _may_have_unreported_leader(self, group: int, assignment: Assignment) -> bool:
-        """Judge by the local replica or, without one, by whether the group could have elected such a node."""
+        """Return whether a node that is up but sent no report may lead the group.
+
+        A local replica knows the leader. Without one, it is enough that the group could have elected such a node.
+        """
         local = self._local_replica(group)
         if local is not None and not local.failure:
-            return local.leader_node in self._unreported and local.has_quorum(self._up.__contains__)
+            return local.leader_node in self._unreported and local.has_quorum(self._is_up)
         could_lead = not self._unreported.isdisjoint(assignment.voters.values())
         return could_lead and self._plans.cluster.has_majority(assignment.placements)

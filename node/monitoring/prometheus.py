@@ -43,8 +43,8 @@ class Page:
         """Add the result of `to_rows` with one more label, except for metrics that this page has without it."""
         for name, kind, text, labels, samples in rows:
             if Metric(name, kind, text, tuple(labels)) not in self._values:
-                found = self._values.setdefault(Metric(name, kind, text, (*labels, label)), {})
-                found.update({(*values, value): sample for values, sample in samples})
+                labelled = self._values.setdefault(Metric(name, kind, text, (*labels, label)), {})
+                labelled.update({(*values, value): sample for values, sample in samples})
 
     def encode(self) -> bytes:
         """Encode all samples, sorted by metric name and labels."""

@@ -22,7 +22,7 @@ SHARD_WAL_FILES = 3
 """The free-space threshold leaves each shard of a host room for this many WAL files."""
 RELEASE_PERCENT = 50
 RELEASE_SAMPLES = 10
-"""From this memory use on, freed memory, which counts as used, goes back to the system every so many samples."""
+"""Freed memory still counts as used. From RELEASE_PERCENT on, it returns to the system every RELEASE_SAMPLES."""
 COLLECT_SAMPLES = 50
 """At the limit, garbage is also collected: a node that refuses work allocates too little to trigger that."""
 STALL_MS = 500
@@ -94,23 +94,12 @@ class ResourceMonitor:
             self._record_lag((clock.monotonic_ns() - due_ns) // NS_PER_MS)
 
     def _sample(self) -> None:
-        memory, pressure = self._environment.memory(), self._pressure
         cluster_settings = self._cluster_settings()
-        limit = self._memory_bytes_max or memory.machine_bytes * cluster_settings.memory_percent // 100
-        limit //= self._shards
-        pressure.input.memory_bytes_max = limit
-        pressure.memory_percent = memory.used_bytes * 100 // limit if limit else 0
-        if (
-            memory.used_bytes - pressure.request_memory_bytes < limit
-        ):  # or requests would wait for their own memory
-            pressure.memory_percent = min(pressure.memory_percent, 99)
-        if pressure.memory_percent >= RELEASE_PERCENT and self._samples % RELEASE_SAMPLES == 0:
-            self._environment.release_memory(
-                pressure.memory_percent >= 100 and self._samples % COLLECT_SAMPLES == 0
-            )
-        self._samples += 1
+        self._sample_memory(cluster_settings)
+        pressure = self._pressure
         self._update_space_thresholds(cluster_settings)
-        watchdog, now_ns = self._store.watchdog, self._environment.clock.monotonic_ns()
+        watchdog = self._store.watchdog
+        now_ns = self._environment.clock.monotonic_ns()
         watchdog.sample(now_ns, self._has_peers(), self._store.throttle.is_catching_up(now_ns))
         storage = self._store.pressure
         self._on_storage(now_ns, storage, watchdog.hung, watchdog.backlogged)
@@ -119,6 +108,21 @@ class ResourceMonitor:
             pressure.storage = storage
         self._leadership_log.report(now_ns)
         self._report_refusals(now_ns)
+
+    def _sample_memory(self, cluster_settings: ClusterSettings) -> None:
+        memory = self._environment.memory()
+        pressure = self._pressure
+        default_limit = memory.machine_bytes * cluster_settings.memory_percent // 100
+        limit = (self._memory_bytes_max or default_limit) // self._shards
+        pressure.input.memory_bytes_max = limit
+        pressure.memory_percent = memory.used_bytes * 100 // limit if limit else 0
+        # The memory of requests must not be what reaches the limit, or they would wait for themselves.
+        if memory.used_bytes - pressure.request_memory_bytes < limit:
+            pressure.memory_percent = min(pressure.memory_percent, 99)
+        if pressure.memory_percent >= RELEASE_PERCENT and self._samples % RELEASE_SAMPLES == 0:
+            collects_garbage = pressure.memory_percent >= 100 and self._samples % COLLECT_SAMPLES == 0
+            self._environment.release_memory(collects_garbage)
+        self._samples += 1
 
     def _update_space_thresholds(self, cluster_settings: ClusterSettings) -> None:
         own = self._store.settings
@@ -134,7 +138,8 @@ class ResourceMonitor:
         if refused == self._refused or now_ns - self._refused_ns < REFUSALS_MS * NS_PER_MS:
             return
         recent = {reason: count - self._refused.get(reason, 0) for reason, count in refused.items()}
-        self._refused, self._refused_ns = dict(refused), now_ns
+        self._refused = dict(refused)
+        self._refused_ns = now_ns
         _logger.warning("publishes refused", **{reason: count for reason, count in recent.items() if count})
 
     def _storage_changed(self, before: str, now: str) -> None:

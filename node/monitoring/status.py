@@ -123,12 +123,15 @@ class StatusService:
         hung = {node for node, report in reports.items() if HUNG_DISK in report.get("not_ready", ())}
         health = PartitionHealth(self._catalogue, up, led, self._groups.opened.get, hung | self._peers.withdrawn)
         partitions = await health.summary(self._clock)
+        details = self._health.details()
+        missing = [host for host, shards in hosts.items() if not any(shard.node_id in up for shard in shards)]
         return {
-            **{name: self._health.details()[name] for name in ("cluster_id", "catalogue_leader")},
+            "cluster_id": details["cluster_id"],
+            "catalogue_leader": details["catalogue_leader"],
             "asked_node": self._catalogue.host_of(own),
             "coordinators": count_coordinators(self._catalogue),
             "has_majority": self._health.has_majority(),
-            "missing_nodes": [host for host, shards in hosts.items() if up.isdisjoint(n.node_id for n in shards)],
+            "missing_nodes": missing,
             **partitions,
             **describe_moves(self._catalogue),
             "restoring": self._catalogue.is_restoring,
@@ -149,7 +152,9 @@ class StatusService:
 
     async def _count(self) -> dict[str, Any]:
         await self._replicas.open_idle()
-        replicas, partitions, lagging = ReplicaSum(), PartitionSum(), list[Group]()
+        replicas = ReplicaSum()
+        partitions = PartitionSum()
+        lagging: list[Group] = []
         now_ns = self._clock.monotonic_ns()
         led: dict[int, CaughtUp] = {}
         async for group in paced(self._clock, list(self._groups.opened.values())):
@@ -159,7 +164,8 @@ class StatusService:
             if group.ready and not lags:
                 led[group.group] = caught_up(group, ())
             elif group.ready and group.has_quorum(self._peers.is_up):
-                led[group.group] = caught_up(group, [f.replica for f in group.followers() if not f.caught_up])
+                behind = [follower.replica for follower in group.followers() if not follower.caught_up]
+                led[group.group] = caught_up(group, behind)
         async for partition in paced(self._clock, list(self._replicas.all_partitions())):
             partitions.count(partition)
         self._led = led
@@ -176,7 +182,7 @@ class StatusService:
             "leads": replicas.leaders,
             "fenced": replicas.fenced,
             "under_replicated": replicas.under_replicated,
-            "lagging": [each for group in lagging for each in self._lags(group)],
+            "lagging": [lag for group in lagging for lag in self._lags(group)],
             "backlog_records": partitions.backlog_records,
             "backlog_bytes": partitions.backlog_bytes,
             "leased_records": partitions.leased,
@@ -184,20 +190,27 @@ class StatusService:
             "disk_free_bytes": self._store.metrics(now_ns).free_bytes,
             "memory_bytes_max": self._pressure.input.memory_bytes_max,
             "disk_free_bytes_min": self._store.low_space_bytes,
-            "alarms": ["disk"] * at_least(self._pressure.storage, "low")
-            + ["memory"] * (self._pressure.memory_percent >= 100),
+            "alarms": self._alarms(),
         }
+
+    def _alarms(self) -> list[str]:
+        alarms = []
+        if at_least(self._pressure.storage, "low"):
+            alarms.append("disk")
+        if self._pressure.memory_percent >= 100:
+            alarms.append("memory")
+        return alarms
 
     def _lags(self, group: Group) -> list[dict[str, Any]]:
         return [
             {
                 "partition": partition_name(self._catalogue, group.group),
-                "node": each.node,
-                "lag_entries": each.lag_entries,
-                "state": "behind" if self._peers.is_up(each.node) else "unreachable",
+                "node": follower.node,
+                "lag_entries": follower.lag_entries,
+                "state": "behind" if self._peers.is_up(follower.node) else "unreachable",
             }
-            for each in group.followers()
-            if not each.caught_up
+            for follower in group.followers()
+            if not follower.caught_up
         ]
 
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:

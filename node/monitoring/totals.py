@@ -36,6 +36,7 @@ class PartitionSum(Struct):
         self.backlog_bytes += state.backlog_bytes()
         self.archived_bytes += state.archived_bytes()
         for name, shared in state.shared.items():
+            # A soft lease is a delivery that only the leader's memory records so far.
             self.leased += shared.window.leased_count + partition.dispatcher.soft.records(name)
             self.consumers += partition.dispatcher.consumer_count(name)
 
@@ -65,12 +66,16 @@ class ReplicaSum(Struct):
     def count(self, group: Group, now_ns: int) -> int:
         """Add a replica and return the number of its lagging followers."""
         self.replicas += 1
-        self.leaders += group.ready
-        self.quiesced += group.quiesced
-        self.fenced += group.role is Role.FENCED
+        if group.ready:
+            self.leaders += 1
+        if group.quiesced:
+            self.quiesced += 1
+        if group.role is Role.FENCED:
+            self.fenced += 1
         lagging = group.lagging(now_ns)
         self.lagging += lagging
-        self.under_replicated += lagging > 0
+        if lagging > 0:
+            self.under_replicated += 1
         self.apply_lag += group.apply_lag
         self.waiting += group.mailbox_size
         self.waiting_max = max(self.waiting_max, group.mailbox_size)

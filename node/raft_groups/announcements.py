@@ -31,7 +31,7 @@ CHANNEL = "announce"
 TIMEOUT_MS = 2_000
 RETRY_MS = 200
 PEERS_PER_MS = 2
-"""A node pauses between rounds in proportion to the peers that it has told, so that news share a frame."""
+"""A node pauses between rounds in proportion to the peers that it has told, so that changes are batched."""
 LISTED_MS = 10_000
 """How long a lost node stays in the list of brokers. librdkafka 2.16 hangs in `send_offsets_to_transaction` if its
 group coordinator leaves that list before it has looked up the new one.
@@ -114,21 +114,26 @@ class Announcements(Actor):
         return self._addresses.get(node, {}).get(listener)
 
     def may_use_dns(self, node: int) -> bool:
-        """Return whether a node advertises a DNS name. One that has announced nothing is like its peers."""
+        """Return whether a node advertises a DNS name. If it has announced nothing, whether any node does."""
         own = self._addresses.get(node)
         candidates = [own] if own else self._addresses.values()
         return any(is_dns_name(host) for addresses in candidates for host, _ in addresses.values())
 
     def leader(self, group: int) -> Leader:
         """Return a group's leader in the latest known term. Its node id is 0 if it is unknown or down."""
-        node = term = 0
+        node = 0
+        term = 0
         own = self._group_of(group)
         if own is not None and not own.failure:
-            node, term = own.leader_node, own.term
+            node = own.leader_node
+            term = own.term
             own.expedite_election()  # the client sends no request until it learns of a leader
         announced = self._leaders.leader(group)
-        if announced is not None and (announced.term > term or (announced.term == term and not node)):
-            node, term = announced.node_id, announced.term
+        if announced is not None:
+            fills_gap = announced.term == term and not node
+            if announced.term > term or fills_gap:
+                node = announced.node_id
+                term = announced.term
         return Leader(node if self.is_up(node) else 0, term)
 
     def on_leadership(self, group: Group, leads: bool) -> None:
@@ -157,22 +162,24 @@ class Announcements(Actor):
         for node in self._peers.nodes_up():
             outbox = self._outboxes.get(node)
             if outbox is None:
-                outbox = self._outboxes[node] = _Outbox(dict.fromkeys(self._led))
+                outbox = _Outbox(dict.fromkeys(self._led))
+                self._outboxes[node] = outbox
             if outbox.due and not outbox.in_flight:
                 self._send(node, outbox)
                 told += 1
-        self._next_round_ns = self.host.clock.monotonic_ns() + told // PEERS_PER_MS * 1_000_000
+        pause_ms = told // PEERS_PER_MS
+        self._next_round_ns = self.host.clock.monotonic_ns() + pause_ms * 1_000_000
 
     def _check_listeners(self) -> None:
+        """Warn about running nodes that lack a listener which this node has."""
         now_ms = self.host.clock.monotonic_ns() // 1_000_000
         for listener, missing in self._missing.items():
-            names = [
-                f"{node.node_id} ({node.name})"
-                for node in self._catalogue.nodes()
-                if node.shard < node.shards
-                and listener not in self._addresses.get(node.node_id, ())
-                and self._has_started(node.node_id)
-            ]
+            names = []
+            for node in self._catalogue.nodes():
+                serves_clients = node.shard < node.shards  # a surplus shard only hands over its replicas
+                has_listener = listener in self._addresses.get(node.node_id, ())
+                if serves_clients and not has_listener and self._has_started(node.node_id):
+                    names.append(f"{node.node_id} ({node.name})")
             if wait_ms := missing.update(names, now_ms):
                 self._schedule(wait_ms)
 
@@ -186,7 +193,8 @@ class Announcements(Actor):
         groups = list(islice(outbox.groups, LEADERSHIPS_MAX))
         for group in groups:
             del outbox.groups[group]
-        outbox.due, outbox.in_flight = bool(outbox.groups), True
+        outbox.due = bool(outbox.groups)
+        outbox.in_flight = True
         addresses = [(name, host, port) for name, (host, port) in self._addresses[self.node_id].items()]
         leaderships = [(group, self._led[group]) for group in groups if group in self._led]
         wants_everything = node not in self._current

@@ -112,11 +112,12 @@ class CommandReplica(Actor):
         assert self.group is not None
         entries = [self._proposals(command) for command, _ in messages]
         try:
-            index = self.group.propose([each for proposals in entries for each in proposals], self._term) - 1
+            first_index = self.group.propose([entry for proposals in entries for entry in proposals], self._term)
         except PlaitError as error:
             for _, promise in messages:
                 promise.reject(error)
             return
+        index = first_index - 1  # advances to each command's last entry
         for proposals, (command, promise) in zip(entries, messages, strict=True):
             index += len(proposals)
             self._waiting.append((index, promise, command))
@@ -135,8 +136,11 @@ class CommandReplica(Actor):
                 result = self._apply(entry)
             except PlaitError as error:
                 result = error
-            if self._waiting and self._waiting[0][0] == entry.index and entry.term == self._term:
-                self._waiting.popleft()[1].complete(result)
+            if self._waiting and entry.term == self._term:
+                index, promise, _ = self._waiting[0]
+                if index == entry.index:
+                    self._waiting.popleft()
+                    promise.complete(result)
 
     def snapshot(self) -> bytes | Steps[bytes] | None:
         return self.machine.snapshot()
@@ -150,7 +154,8 @@ class CommandReplica(Actor):
 
     def role_changed(self, change: RoleChange) -> None:
         """Record the new Raft role, and fail pending commands if leadership is lost."""
-        self._term, self.ready = change.term, change.ready
+        self._term = change.term
+        self.ready = change.ready
         if change.role is not Role.LEADER:
             self.failure = change.reason
             self._fail_waiting()
@@ -167,7 +172,8 @@ class CommandReplica(Actor):
 
     def _fail_waiting(self) -> None:
         while self._waiting:
-            self._waiting.popleft()[1].reject(
+            _, promise, _ = self._waiting.popleft()
+            promise.reject(
                 OutcomeUnknown(
                     f"{self.name} lost its leadership: the command may or may not have been applied; "
                     "check before retrying"

@@ -2,6 +2,8 @@
 
 The node first announces the shutdown, so peers stop transferring leadership to it. Groups that are not transferred
 in time hold a normal election after the node has stopped.
+
+Rule: a leadership goes only to a voter whose node is up, has a working disk and is not shutting down itself.
 """
 
 from __future__ import annotations
@@ -86,7 +88,8 @@ class ControlledShutdown:
         with trio.move_on_after(HANDOVER_MS_MAX / 1_000), trio.move_on_after(HANDOVER_MS / 1_000) as stalled:
             await self._announce()
             while await self._transfer_round():
-                before, left = left, len(self._led_groups())
+                before = left
+                left = len(self._led_groups())
                 if left < before:
                     stalled.relative_deadline = HANDOVER_MS / 1_000
         took_ms = (self._clock.monotonic_ns() - started_ns) // NS_PER_MS
@@ -120,7 +123,10 @@ class ControlledShutdown:
         return True
 
     def _rank(self, group: Group) -> tuple[int, bool]:
-        """Idle groups come last: if time runs out, no client waits for their elections."""
+        """Order the groups by their attempts so far, and then busy before idle.
+
+        If time runs out, no client waits for the election of an idle group.
+        """
         return self._attempts.get(group.group, 0), group.quiesced
 
     def _led_groups(self) -> list[Group]:
@@ -142,10 +148,16 @@ def choose_successor(
     then the node that was offered the fewest.
     """
 
-    def rank(each: FollowerStatus) -> tuple[int, ...]:
-        return not each.caught_up, each.has_backlog, wait_ms(each.node), offers.get(each.node, 0), each.node
+    def rank(follower: FollowerStatus) -> tuple[int, ...]:
+        return (
+            not follower.caught_up,
+            follower.has_backlog,
+            wait_ms(follower.node),
+            offers.get(follower.node, 0),
+            follower.node,
+        )
 
-    eligible = [each for each in group.followers() if each.voter and may_lead(each.node)]
+    eligible = [follower for follower in group.followers() if follower.voter and may_lead(follower.node)]
     return min(eligible, key=rank, default=None)
 
 

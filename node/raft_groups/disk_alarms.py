@@ -66,6 +66,7 @@ class DiskAlarms:
         self._sent_ns: dict[int, int] = {}
         """Send time of the unacknowledged report to each peer."""
         self._known_to_all: DiskReport | None = None
+        """The report that every peer has acknowledged, if there is one."""
         peers.serve(CHANNEL, self._on_report)
         peers.on_node.append(self._node_changed)
 
@@ -84,8 +85,9 @@ class DiskAlarms:
         """Record the local disk's state and report it to peers that are out of date. Called periodically."""
         peers = self._peers
         peers.drops_entries = backlogged
-        if (hung and self._others_can_serve()) != peers.has_withdrawn:
-            peers.set_withdrawn(peers.identity.node_id, not peers.has_withdrawn)
+        should_withdraw = hung and self._others_can_serve()
+        if should_withdraw != peers.has_withdrawn:
+            peers.set_withdrawn(peers.identity.node_id, should_withdraw)
             _logger.warning("withdrew from replication" if peers.has_withdrawn else "rejoined replication")
         if self._local.update(now_ns, storage):
             _logger.info("disk space of this node changed", space=self._local.level)
@@ -111,9 +113,15 @@ class DiskAlarms:
         Of nodes that withdrew at the same time, as when shared storage stalls, those with higher ids return.
         """
         peers = self._peers
-        own, up = peers.identity.node_id, peers.nodes_up()
-        others = [node for node in up if node not in peers.withdrawn or (peers.has_withdrawn and node > own)]
-        return 2 * len(self._other_hosts(others)) > len(self._other_hosts(up)) + 1
+        own = peers.identity.node_id
+        up = peers.nodes_up()
+        serving = []
+        for node in up:
+            returns_first = peers.has_withdrawn and node > own
+            if node not in peers.withdrawn or returns_first:
+                serving.append(node)
+        hosts_up = len(self._other_hosts(up)) + 1  # with this one
+        return 2 * len(self._other_hosts(serving)) > hosts_up
 
     def _forget_removed(self) -> None:
         known = self._peers.nodes_known()

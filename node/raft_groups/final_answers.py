@@ -1,4 +1,4 @@
-"""Confirms a leader's refusals, as a commit confirms its successes.
+"""Confirms that a node still leads before it refuses a request for good. A success needs no check: it commits.
 
 A leader that was paused or cut off does not know that it was replaced, and decides from an outdated state. Its
 refusal therefore waits for ReadIndex. If that fails, the request gets NotLeader and goes to the new leader.
@@ -13,7 +13,10 @@ from plait.wire.errors import Closed, InternalError, LimitReached, Overloaded, P
 from replication.runtime.promise import Promise
 
 LASTING_REASONS = ("backlog", "specials", "dead-letters", "restore")
-"""The reasons for Overloaded that come from a partition's state, and do not end by themselves."""
+"""The reasons for Overloaded that come from a partition's state, and do not end by themselves.
+
+"specials" is the limit on messages with delivery options, such as a delay.
+"""
 
 
 def is_final(error: Exception) -> bool:

@@ -51,9 +51,10 @@ class LeaderCache:
 
     def on_not_leader(self, group: int, node: int, error: NotLeader) -> None:
         """Update the cache from a NotLeader error and its leader hint."""
-        term, leader = error.term, error.leader
+        term = error.term
+        leader = error.leader
         self.invalidate(group, node)
-        if isinstance(term, int) and isinstance(leader, int) and leader and leader != node:
+        if isinstance(term, int) and isinstance(leader, int) and leader not in (0, node):
             self._table.record_hint(group, Leader(leader, term))
         elif leader == node:
             self._table.confirm(group, node, term)  # the node leads, but in a later term than requested

@@ -16,7 +16,7 @@ class LeaderHints:
     """Looks up leader addresses, replica locations and node restarts in the cluster metadata."""
 
     def __init__(self, catalogue: Catalogue, lost_majority: Callable[[int], str] = lambda group: "") -> None:
-        """See `Outages.lost_majority`."""
+        """`lost_majority(group)` returns why a group cannot elect a leader, or "" if it may."""
         self._lost_majority = lost_majority
         self._catalogue = catalogue
 
@@ -24,7 +24,8 @@ class LeaderHints:
         """Build a NotLeader error with the leader's id and address, if known."""
         leader = group.leader_node if group is not None else 0
         if not leader:
-            if group is not None and (cause := self._lost_majority(group.group)):
+            cause = self._lost_majority(group.group) if group is not None else ""
+            if cause:
                 return NotLeader(
                     f"{name}: {cause}; nothing was done; try again when those nodes are back", leader=0
                 )
@@ -54,8 +55,8 @@ class LeaderHints:
         assignment = self._catalogue.assignment(group)
         if assignment is None:
             return []
-        voters = [each.node for each in assignment.target if each.votes]
-        return list(dict.fromkeys([*voters, *(each.node for each in assignment.leaving)]))
+        voters = [replica.node for replica in assignment.target if replica.votes]
+        return list(dict.fromkeys([*voters, *(replica.node for replica in assignment.leaving)]))
 
     def min_live_incarnation(self, node_id: int) -> int:
         """Return the lowest incarnation (start count) of a node whose clients may still be connected.
@@ -64,5 +65,5 @@ class LeaderHints:
         """
         node = self._catalogue.node(node_id)
         if node is not None:
-            return node.incarnation + node.dead
+            return node.incarnation + 1 if node.dead else node.incarnation
         return REMOVED_INCARNATION if self._catalogue.node_was_removed(node_id) else 0

@@ -40,7 +40,8 @@ class LeadershipLog:
         return len(self._leads)
 
     def on_role_change(self, group: Group, change: RoleChange) -> None:
-        led, leads = group.group in self._leads, change.role is Role.LEADER and change.ready
+        led = group.group in self._leads
+        leads = change.role is Role.LEADER and change.ready
         if change.role is Role.FENCED:
             self.fenced += 1
         if leads and not led:
@@ -61,6 +62,9 @@ class LeadershipLog:
         totals = (self.gained, self.lost)
         if self._alone() or totals == self._reported or now_ns - self._reported_ns < REPORT_MS * NS_PER_MS:
             return
-        gained, lost = self.gained - self._reported[0], self.lost - self._reported[1]
-        self._reported, self._reported_ns = totals, now_ns
+        reported_gained, reported_lost = self._reported
+        gained = self.gained - reported_gained
+        lost = self.lost - reported_lost
+        self._reported = totals
+        self._reported_ns = now_ns
         _logger.info("leaderships changed", gained=gained, lost=lost, leads=self.leads)

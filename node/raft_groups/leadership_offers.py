@@ -32,7 +32,7 @@ CHANNEL = "lead"
 TIMEOUT_MS = 5_000
 """Long enough for a node with a slow link."""
 HOLD_MS = 15_000
-"""How long a node waits for leaderships after it went down, for each other recent time that it did."""
+"""After a node goes down, it gets no leaderships for this long times the number of its earlier recent losses."""
 RECENT_HOLDS = 20
 """A loss is recent for this many times HOLD_MS."""
 
@@ -84,7 +84,7 @@ class LeadershipOffers:
         self._catalogue = catalogue
         self._reach_version = reach_version
         self._hold_ns = hold_ms * NS_PER_MS
-        self._losses_ns: dict[int, list[int]] = defaultdict(list)  # by node
+        self._losses_ns: dict[int, list[int]] = defaultdict(list)  # by node: when it went down
         self._lost_while_slow: set[int] = set()
         self._suspect_until_ns: dict[int, int] = {}  # by node
         peers.serve(CHANNEL, self._on_offer)
@@ -93,19 +93,23 @@ class LeadershipOffers:
     def offer(self, node: int) -> Promise[bool]:
         """Resolve to whether leaderships may move to a peer. A peer that does not answer rejects the promise."""
         losses_ns = self._losses_ns.get(node)
-        if losses_ns and self._clock.monotonic_ns() < losses_ns[-1] + (len(losses_ns) - 1) * self._hold_ns:
-            return resolved(False)
-        if self._may_still_be_slow(node) and not self._outages.bridges:
+        if losses_ns:
+            earlier_losses = len(losses_ns) - 1
+            held_until_ns = losses_ns[-1] + earlier_losses * self._hold_ns
+            if self._clock.monotonic_ns() < held_until_ns:
+                return resolved(False)
+        # While this node lacks a link that its peers have, even a slow peer serves clients better.
+        allows_slow = bool(self._outages.bridges)
+        if self._may_still_be_slow(node) and not allows_slow:
             return resolved(False)
         if self._catalogue.features < LEVEL_8:
             return resolved(True)
         request = OfferLeadership(self._catalogue.version)
         call = self._peers.call(node, CHANNEL, request.to_head(), timeout_ms=TIMEOUT_MS)
-        # While this node lacks a peer link, even a slow host serves clients better.
-        return call.map(partial(_is_accepted, allows_slow=bool(self._outages.bridges)))
+        return call.map(partial(_is_accepted, allows_slow=allows_slow))
 
     def wait_ms(self, node: int) -> int:
-        """Estimate how long a peer should still lead nothing, for a node that cannot keep its leaderships."""
+        """Estimate how long a peer would still decline. A node that must hand over prefers the shortest wait."""
         if self._is_slow(node) or self._may_still_be_slow(node):
             return WELL_MS
         known = self._catalogue.node(node)
@@ -118,6 +122,7 @@ class LeadershipOffers:
         return node in self._suspect_until_ns and self._clock.monotonic_ns() < self._suspect_until_ns[node]
 
     def _may_have_moved(self, node: int) -> bool:
+        """Return whether a node has restarted behind a DNS name, so clients may have cached an old address."""
         known = self._catalogue.node(node)
         has_restarted = known is not None and known.incarnation > 1
         return has_restarted and self._announcements.may_use_dns(node)
@@ -140,7 +145,9 @@ class LeadershipOffers:
     def _node_changed(self, node: int, up: bool) -> None:
         now_ns = self._clock.monotonic_ns()
         if not up:
-            recent = [each for each in self._losses_ns[node] if each > now_ns - RECENT_HOLDS * self._hold_ns]
+            recent = [
+                loss_ns for loss_ns in self._losses_ns[node] if loss_ns > now_ns - RECENT_HOLDS * self._hold_ns
+            ]
             self._losses_ns[node] = [*recent[-RECENT_HOLDS:], now_ns]
             if self._is_slow(node):
                 self._lost_while_slow.add(node)

@@ -22,7 +22,8 @@ class MissingListener:
     def update(self, nodes: list[str], now_ms: int) -> int | None:
         """Record the nodes that lack it, and return the milliseconds until the next call, if one is due."""
         if nodes != self._nodes:
-            self._nodes, self._due_ms = nodes, now_ms + GRACE_MS
+            self._nodes = nodes
+            self._due_ms = now_ms + GRACE_MS
         if nodes == self._reported:
             return None
         if now_ms < self._due_ms:

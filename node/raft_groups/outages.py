@@ -1,8 +1,8 @@
 """Tells the partitions whose nodes are down from those that only this node cannot reach.
 
 Clients should leave this node for the second kind only. While a peer is down, this node asks a few random hosts
-whether they reach it, and all hosts once one does. If a host reaches every such peer, this node hands its
-leaderships over (preferred_leader.py).
+whether they reach it, and all hosts once one does. A host that reaches every such peer is a *bridge*. This node
+hands its leaderships to the bridges (preferred_leader.py).
 """
 
 from __future__ import annotations
@@ -71,13 +71,15 @@ class Outages(Actor):
     def unavailable(self, groups: Sequence[int]) -> list[int]:
         """Return the indexes of the Raft groups in which most voters are unreachable or hung."""
         down = self._down()
-        return [at for at, group in enumerate(groups if down else ()) if self._lacks_majority(group, down)]
+        if not down:
+            return []
+        return [index for index, group in enumerate(groups) if self._lacks_majority(group, down)]
 
     def name_of(self, group: int) -> str:
         return partition_name(self._catalogue, group)
 
     def lost_majority(self, group: int) -> str:
-        """Say for an error why no election can succeed, or return "" if one may."""
+        """Return the text for an error if a group cannot elect a leader, or "" if it may."""
         assignment = self._catalogue.assignment(group)
         down = self._down()
         if assignment is None or not self._lacks_majority(group, down):
@@ -86,17 +88,23 @@ class Outages(Actor):
         return f"no majority of its replicas is reachable (down: {', '.join(missing)})"
 
     def skippable(self, groups: Sequence[int]) -> list[int]:
-        """Like `unavailable`, but none instead of all, since a request must be left with something to ask."""
-        found = self.unavailable(groups) if len(groups) > 1 else []
-        return found if len(found) < len(groups) else []
+        """Return the indexes of the groups that a request may skip: the unavailable ones, unless that is all."""
+        indexes = self.unavailable(groups) if len(groups) > 1 else []
+        return indexes if len(indexes) < len(groups) else []
 
     def is_offline(self, group: int) -> bool:
         """Return whether a group is unavailable, and no other node would serve a client better."""
-        return self.unavailable([group, METADATA_GROUP]) == [0] and not self.is_served_elsewhere(group)
+        if not self.unavailable([group]):
+            return False
+        if self.unavailable([METADATA_GROUP]):  # this node may be the one that is cut off
+            return False
+        return not self.is_served_elsewhere(group)
 
     def is_served_elsewhere(self, group: int) -> bool:
         """Return whether a group is unavailable here, while a peer reaches most of its voters."""
-        reached = {node for each in self._answers.values() for node in each if each[node] >= AGREEING_ANSWERS}
+        reached: set[int] = set()
+        for counts in self._answers.values():
+            reached.update(node for node, count in counts.items() if count >= AGREEING_ANSWERS)
         if not reached or not self.unavailable([group]):
             return False
         return not self._lacks_majority(group, self._down() - reached)
@@ -148,16 +156,18 @@ class Outages(Actor):
             self._update_bridges()
 
     def _update_bridges(self) -> None:
-        lacking = {
-            peer: {node for node, count in each.items() if count >= BRIDGE_ANSWERS and not self._peers.is_up(node)}
-            for peer, each in self._answers.items()
-            if self._catalogue.features >= LEVEL_8  # an older node would hand the leaderships back
-        }
-        wanted = set[int]().union(*lacking.values())
-        hosts = {self._catalogue.host_of(peer) for peer, nodes in lacking.items() if nodes and nodes == wanted}
+        reached_by: dict[int, set[int]] = {}  # by peer: the nodes that it reaches and this node does not
+        wanted: set[int] = set()
+        if self._catalogue.features >= LEVEL_8:  # an older node would hand the leaderships back
+            for peer, counts in self._answers.items():
+                confirmed = [node for node, count in counts.items() if count >= BRIDGE_ANSWERS]
+                reached_by[peer] = {node for node in confirmed if not self._peers.is_up(node)}
+                wanted |= reached_by[peer]
+        hosts = {self._catalogue.host_of(peer) for peer, nodes in reached_by.items() if nodes and nodes == wanted}
         bridges = {shard.node_id for host in hosts for shard in self._catalogue.shards_of(host)}
         if bridges != self.bridges:
-            self.bridges, self._bridged_ns = bridges, self.host.clock.monotonic_ns()
+            self.bridges = bridges
+            self._bridged_ns = self.host.clock.monotonic_ns()
             if bridges:
                 _logger.warning("no link to nodes that others reach", nodes=sorted(wanted), via=sorted(bridges))
             self.on_bridges()
@@ -175,7 +185,7 @@ class Outages(Actor):
         return {*self.unreachable_nodes(), *self._peers.withdrawn}
 
     def _lacks_majority(self, group: int, down: Collection[int]) -> bool:
-        """False for a group whose replicas move, since its voters vary."""
+        """Return whether most of a group's voters are down. Return False while a move changes the voters."""
         assignment = self._catalogue.assignment(group)
         return assignment is not None and assignment.settled and not assignment.has_majority_without(down)
 
@@ -183,5 +193,8 @@ class Outages(Actor):
 def partition_name(catalogue: Catalogue, group: int) -> str:
     if group == METADATA_GROUP:
         return "catalogue"
-    found = catalogue.partition_of(group)
-    return f"{found[0].name}/{found[1]}" if found is not None else f"group {group}"
+    partition = catalogue.partition_of(group)
+    if partition is None:
+        return f"group {group}"
+    topic, number = partition
+    return f"{topic.name}/{number}"

@@ -9,6 +9,8 @@ node at its other end could not forward requests to it.
 
 A slow host (node/slow_hosts) hands its leaderships to hosts that are not slow. It is given one only by a node that
 cannot serve, because a slow leader is better than none.
+
+In every case, a transfer starts only to a replica that has caught up, and only if none is running for the group.
 """
 
 from __future__ import annotations
@@ -16,7 +18,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable
 from functools import cache, partial
 from itertools import islice
-from typing import Any
+from typing import Any, NamedTuple
 
 from cluster.catalogue.machine import METADATA_GROUP, Catalogue
 from cluster.placement.leaders import choose_leader
@@ -35,6 +37,12 @@ BACKOFF_MAX_MS = 16_000
 """Maximum backoff between transfer rounds."""
 TRANSFERS = 64
 """Maximum leadership transfers per round and node."""
+
+
+class _Transfer(NamedTuple):
+    group: Group
+    replica: int
+    """The replica that should take over."""
 
 
 class LeaderBalancer(Actor):
@@ -111,6 +119,7 @@ class LeaderBalancer(Actor):
 
     @property
     def _is_urgent(self) -> bool:
+        """Whether this node should give up all its leaderships."""
         return self._low_disk or bool(self._bridges) or self._is_slow(self._node_id)
 
     def on_bridges(self, bridges: Collection[int]) -> None:
@@ -134,40 +143,41 @@ class LeaderBalancer(Actor):
         groups = self._led if self._gained is None else self._gained
         wait_ms = cache(self._wait_ms)
         is_healthy = cache(self.is_healthy)
-        misplaced = [
-            (group, replica)
-            for group in groups.values()
-            if (replica := self._successor(group, wait_ms, is_healthy))
-        ]
-        misplaced.sort(key=lambda each: each[0].quiesced)  # clients wait for the busy ones
+        misplaced = []
+        for group in groups.values():
+            if replica := self._successor(group, wait_ms, is_healthy):
+                misplaced.append(_Transfer(group, replica))
+        misplaced.sort(key=lambda transfer: transfer.group.quiesced)  # busy groups first: clients wait for them
         self._gained = None if misplaced or self._is_urgent else {}
         if self._low_disk:
             self._transfer(misplaced)
         else:
             self._offer_all(misplaced)
         has_progressed = len(misplaced) < self._misplaced
-        if misplaced or self._leaving or (self._is_urgent and self._led):
+        must_hand_over = self._is_urgent and bool(self._led)
+        if misplaced or self._leaving or must_hand_over:
             if has_progressed:
                 self._pause_ms = self._first_pause_ms
             self._schedule_in(self._pause_ms)
             self._pause_ms = min(2 * self._pause_ms, BACKOFF_MAX_MS)
         self._misplaced = len(misplaced)
 
-    def _offer_all(self, misplaced: list[tuple[Group, int]]) -> None:
-        by_node: dict[int, list[tuple[Group, int]]] = {}
-        for group, replica in misplaced:
-            by_node.setdefault(group.membership.members()[replica], []).append((group, replica))
+    def _offer_all(self, misplaced: list[_Transfer]) -> None:
+        by_node: dict[int, list[_Transfer]] = {}
+        for transfer in misplaced:
+            node = transfer.group.membership.members()[transfer.replica]
+            by_node.setdefault(node, []).append(transfer)
         for node, transfers in by_node.items():
             self._offer(node).then(partial(self._on_answer, transfers))
 
-    def _on_answer(self, transfers: list[tuple[Group, int]], accepted: Promise[bool]) -> None:
+    def _on_answer(self, transfers: list[_Transfer], accepted: Promise[bool]) -> None:
         if accepted.value and not self.stopped:
             self._transfer(transfers)
 
-    def _transfer(self, transfers: list[tuple[Group, int]]) -> None:
+    def _transfer(self, transfers: list[_Transfer]) -> None:
         """Start some transfers. Over a slow link, those of earlier rounds are still running."""
         is_slow = self._is_slow(self._node_id)
-        ready = (each for each in transfers if self._can_transfer(*each))
+        ready = (transfer for transfer in transfers if self._can_transfer(transfer.group, transfer.replica))
         for group, replica in islice(ready, TRANSFERS):
             group.transfer(replica, is_slow=is_slow)  # a later round retries a failure
             if is_slow:
@@ -176,8 +186,10 @@ class LeaderBalancer(Actor):
     def _can_transfer(self, group: Group, replica: int) -> bool:
         if group.is_transferring:
             return False
-        target = next((each for each in group.followers() if each.replica == replica), None)
-        return target is not None and target.caught_up and (self._is_urgent or not target.has_backlog)
+        target = next((follower for follower in group.followers() if follower.replica == replica), None)
+        if target is None or not target.caught_up:
+            return False
+        return self._is_urgent or not target.has_backlog
 
     def _update_leaving(self) -> None:
         """While disk space is low, list the groups that another node could lead, possibly after catching up."""
@@ -223,8 +235,8 @@ class LeaderBalancer(Actor):
         if node == self._node_id:
             return 0
         assignment = self._catalogue.assignment(group.group)
-        assert assignment is not None, "it has goals"
-        replica = next(each.replica for each in assignment.target if each.node == node)
+        assert assignment is not None, "a group with leader goals has an assignment"
+        replica = next(assigned.replica for assigned in assignment.target if assigned.node == node)
         return replica if replica in group.membership.voters else 0
 
     def _catalogue_successor(self, group: Group) -> int:

@@ -88,8 +88,9 @@ class Reassigner(Actor):
                 del self._learners[number]
         for group in self._probes.keys() - self._pending.keys():
             del self._probes[group]
-        for group in [group for group in self._pending if group not in self._in_flight][:GROUPS_PER_ROUND]:
-            assignment, led = self._catalogue.assignment(group), self._led.get(group)
+        for group in self._next_round(self._pending):
+            assignment = self._catalogue.assignment(group)
+            led = self._led.get(group)
             if assignment is None or led is None:
                 self._pending.pop(group, None)
             elif self._matches_assignment(led, assignment):
@@ -100,15 +101,23 @@ class Reassigner(Actor):
                 del self._pending[group]  # move to the back, so a stuck group does not starve others
                 self._pending[group] = None
                 self._step(led, assignment)
-        for group in [group for group in self._lost if group not in self._in_flight][:GROUPS_PER_ROUND]:
+        # Replace the local replicas that have lost data.
+        for group in self._next_round(self._lost):
             self._request_replacement(group)
         if self._pending or self._learners:
             self._schedule_in(CHECK_INTERVAL_MS)
         elif self._lost:
             self._schedule_in(REPLACE_RETRY_MS)
 
+    def _next_round(self, groups: Iterable[int]) -> list[int]:
+        """Return the first groups that have no step in flight."""
+        idle = [group for group in groups if group not in self._in_flight]
+        return idle[:GROUPS_PER_ROUND]
+
     def _request_replacement(self, group: int) -> None:
-        assignment, lost = self._catalogue.assignment(group), self._lost.pop(group)
+        """Ask for the same placement with a new, empty replica on this node, unless that has already happened."""
+        assignment = self._catalogue.assignment(group)
+        lost = self._lost.pop(group)
         own = assignment.replica_on(self._node_id) if assignment is not None else None
         if assignment is None or own is None or own.replica != lost:
             return  # already replaced or unassigned
@@ -144,10 +153,12 @@ class Reassigner(Actor):
         return same and not members.joint and group.members_committed
 
     def _step(self, group: Group, assignment: Assignment) -> None:
+        """Take the next step: add learners, wait until they have caught up, or change the voters."""
         members = group.membership
         if members.joint or not group.members_committed:
             return
-        voters, learners = assignment.voters, assignment.learners
+        voters = assignment.voters
+        learners = assignment.learners
         missing = {
             replica: node for replica, node in {**voters, **learners}.items() if replica not in members.members()
         }
@@ -172,18 +183,23 @@ class Reassigner(Actor):
 
     def _confirm_majority(self, group: Group, voters: Mapping[int, int]) -> bool:
         """Return whether most of `voters` are up and have stored a recent probe. Send a probe if one is needed."""
-        assert group.core is not None, "it leads"
+        assert group.core is not None, "a leader has a Raft core"
         probe_index = group.core.membership_index
-        stored = {each.replica: each.index >= probe_index for each in group.followers() if each.caught_up}
-        stored[group.replica] = True
-        if 2 * sum(replica in stored for replica in voters) <= len(voters):
+        caught_up = {group.replica}
+        has_probe = {group.replica}
+        for follower in group.followers():
+            if follower.caught_up:
+                caught_up.add(follower.replica)
+                if follower.index >= probe_index:
+                    has_probe.add(follower.replica)
+        if not _is_majority(caught_up, voters):
             self._probes.pop(group.group, None)
             return False
         probed_ns = self._probes.get(group.group)
         if probed_ns is None or self.host.clock.monotonic_ns() - probed_ns > PROBE_MS * 1_000_000:
             self._probe(group, group.membership.learners)
             return False
-        return 2 * sum(stored.get(replica, False) for replica in voters) > len(voters)
+        return _is_majority(has_probe, voters)
 
     def _track(self, group: int, pending: Promise[Any], *, retry: bool = False) -> None:
         self._in_flight[group] = None
@@ -198,8 +214,9 @@ class Reassigner(Actor):
 
     def _schedule_in(self, wait_ms: int) -> None:
         when_ns = self.host.clock.monotonic_ns() + wait_ms * 1_000_000
-        wanted = (self._pending or self._learners or self._lost) and not self.stopped
-        if wanted and (self.alarm_ns is None or when_ns < self.alarm_ns):
+        has_work = self._pending or self._learners or self._lost
+        is_sooner = self.alarm_ns is None or when_ns < self.alarm_ns
+        if has_work and is_sooner and not self.stopped:
             self.host.alarm(when_ns, self, None)
 
 
@@ -225,16 +242,21 @@ class LearnerTracker:
 
     def update(self, followers: Iterable[FollowerStatus]) -> None:
         """Update progress from the leader's view of its followers. Drop promoted and removed replicas."""
-        known = {each.replica: each for each in followers if not each.voter}
+        known = {follower.replica: follower for follower in followers if not follower.voter}
         for replica in [replica for replica in (*self._targets, *self._caught_up) if replica not in known]:
             self._targets.pop(replica, None)
             self._caught_up.pop(replica, None)
         for replica, target in list(self._targets.items()):
             follower = known[replica]
-            self._targets[replica] = target = _next_target(follower, target)
+            target = _next_target(follower, target)
+            self._targets[replica] = target
             if follower.index >= target and follower.caught_up:
                 del self._targets[replica]
                 self._caught_up[replica] = None
+
+
+def _is_majority(replicas: set[int], voters: Mapping[int, int]) -> bool:
+    return 2 * len(replicas.intersection(voters)) > len(voters)
 
 
 def _next_target(follower: FollowerStatus, target: int | None) -> int:

@@ -3,6 +3,9 @@
 Each replica has its own log, even if it replaces an earlier replica of the same group on this node. An initial
 replica's log id is the group id, which entries also carry on the wire, so they are written as received. Later
 replicas have other log ids and re-encode their entries.
+
+Only `drop` deletes a log. It first unregisters the replica, and it waits while a backup still reads the log. Its
+caller decides that the replica was removed (node/replicas.py).
 """
 
 from __future__ import annotations
@@ -91,9 +94,10 @@ class GroupRegistry:
 
     def find(self, group: int) -> Group | None:
         """Return an open replica. An idle one that is still closed begins to open."""
-        if (found := self.opened.get(group)) is None:
+        replica = self.opened.get(group)
+        if replica is None:
             self.on_missing(group)
-        return found
+        return replica
 
     def stored_replicas(self) -> list[tuple[int, int]]:
         """Return (Raft group id, replica id) of each log on disk. Original replicas report INITIAL_REPLICA."""
@@ -107,7 +111,8 @@ class GroupRegistry:
         number = _log_id(group, replica)
         if self._store.has(number):
             return self._store.log(number)
-        self._replicas[group] = (*self.replicas_of(group), split_log_id(number)[1])
+        _, stored_replica = split_log_id(number)
+        self._replicas[group] = (*self.replicas_of(group), stored_replica)
         return self._store.create(number)
 
     def replicas_of(self, group: int) -> list[int]:
@@ -163,13 +168,17 @@ class GroupRegistry:
         if self.is_being_copied(group):
             self._postponed[group, replica] = None
             return
-        if others := tuple(each for each in self._replicas.pop(group, ()) if each != split_log_id(number)[1]):
+        assert self._in_use.get(group) != number, "a log in use must not be deleted"
+        _, dropped = split_log_id(number)
+        others = tuple(stored for stored in self._replicas.pop(group, ()) if stored != dropped)
+        if others:
             self._replicas[group] = others
         if self._store.has(number):  # there is no log if the topic was deleted before it was opened
             self._store.delete(number, partial(_on_dropped, group))
 
     def drop_postponed(self) -> None:
-        postponed, self._postponed = self._postponed, {}
+        postponed = self._postponed
+        self._postponed = {}
         for group, replica in postponed:
             self.drop(group, replica)
 
@@ -179,7 +188,8 @@ class GroupRegistry:
         if opened is None:
             return False
         return any(
-            on == node and opened.is_throttled(replica) for replica, on in opened.membership.members().items()
+            member_node == node and opened.is_throttled(replica)
+            for replica, member_node in opened.membership.members().items()
         )
 
     def _log_in_use(self, group: int) -> GroupLog | None:
@@ -191,13 +201,15 @@ def initial_membership(assignment: Assignment, replica: Replica) -> Membership |
     """Return a group's initial membership, or None for a later replica, which learns it from the leader."""
     if not assignment.is_initial(replica.replica):
         return None
-    voters = {each.replica: each.node for each in assignment.initial if each.votes}
-    learners = {each.replica: each.node for each in assignment.initial if not each.votes}
+    voters = {member.replica: member.node for member in assignment.initial if member.votes}
+    learners = {member.replica: member.node for member in assignment.initial if not member.votes}
     return Membership(voters, learners)
 
 
 def _log_id(group: int, replica: int) -> int:
-    return group if group == METADATA_GROUP or replica <= INITIAL_REPLICAS_MAX else replica << GROUP_BITS | group
+    if group == METADATA_GROUP or replica <= INITIAL_REPLICAS_MAX:
+        return group
+    return (replica << GROUP_BITS) | group
 
 
 def split_log_id(log: int) -> tuple[int, int]:
@@ -206,7 +218,8 @@ def split_log_id(log: int) -> tuple[int, int]:
 
 
 def _group_of(log: GroupLog) -> int:
-    return split_log_id(log.group)[0]
+    group, _ = split_log_id(log.group)
+    return group
 
 
 def _on_dropped(group: int, error: Exception | None) -> None:

@@ -57,7 +57,7 @@ class RecentDelays:
         self._seconds.append(delays)
 
     def reached_in(self, seconds: int) -> Delays:
-        """Return the delays that were reached in at least this many seconds."""
+        """Return for each measure the delay that was reached or exceeded in this many of the recent seconds."""
         ranked = self._worst_first()
         return {measure: values[seconds - 1] for measure, values in ranked.items() if len(values) >= seconds}
 
@@ -65,11 +65,11 @@ class RecentDelays:
         return {measure: values[-1] for measure, values in self._worst_first().items()}
 
     def _worst_first(self) -> dict[Measure, list[int]]:
-        found: dict[Measure, list[int]] = {}
+        by_measure: dict[Measure, list[int]] = {}
         for delays in self._seconds:
             for measure, delay_ms in delays.items():
-                found.setdefault(measure, []).append(delay_ms)
-        return {measure: sorted(values, reverse=True) for measure, values in found.items()}
+                by_measure.setdefault(measure, []).append(delay_ms)
+        return {measure: sorted(values, reverse=True) for measure, values in by_measure.items()}
 
 
 def keep_worst(delays: Delays, others: Delays) -> None:

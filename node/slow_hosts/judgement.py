@@ -1,6 +1,6 @@
 """Decides whether a host is slow, for how long it stays set aside, and which hosts may be set aside together.
 
-Rules:
+A host that is *set aside* hands its leaderships to others. Rules:
 - A host is slow only in comparison with a majority of the hosts. If all are slow, none is set aside.
 - At most a minority of the hosts is set aside.
 - A host that is set aside still votes and replicates, and leads what no other can. So a wrong judgement costs
@@ -19,9 +19,14 @@ from node.slow_hosts.delays import CAUSES, Cause, Delays, RecentDelays
 SLOW_SECONDS = 6
 """A host is judged by the delays that it reached in this many of the recent seconds."""
 PEER_SECONDS = 3
-"""Its peers report those of fewer seconds. When all slow down together, it knows that before it judges itself."""
+"""A host reports to its peers the delays that it reached in this many seconds.
+
+That is fewer than SLOW_SECONDS, so when all hosts slow down together, each learns of it before it judges itself.
+"""
 FACTOR = 3
+"""A host becomes slow at this multiple of its peers' delay, plus the cluster's tolerance."""
 STILL_SLOW_FACTOR = 1.5
+"""It stays slow above this multiple."""
 WELL_MS = 60_000
 """How long a host must be well to lead again."""
 WELL_MS_MAX = 16 * WELL_MS
@@ -44,7 +49,7 @@ class Slowness(Struct, frozen=True):
 
     @property
     def delays_clients(self) -> bool:
-        """A node needs no disk to forward requests."""
+        """Whether the host's own clients notice. A slow disk does not delay the requests that it forwards."""
         return self.cause != "disk" and not self.is_over
 
     def describe(self) -> str:
@@ -53,14 +58,17 @@ class Slowness(Struct, frozen=True):
 
 
 def delays_for_peers(recent: RecentDelays) -> Delays:
-    """A disk that is seldom used has fewer than PEER_SECONDS measurements."""
+    """Return the delays to report. A measure with too few samples, as for a seldom used disk, gives its lowest."""
     return recent.lowest() | recent.reached_in(PEER_SECONDS)
 
 
 def find_slowness(
     recent: RecentDelays, peers: Sequence[Delays], tolerance_ms: int, known: Slowness | None = None
 ) -> Slowness | None:
-    """`known` is the host's earlier slowness. It does not end merely because a peer is down, or a little busy."""
+    """Return the first cause for which this host is much slower than its peers, if any.
+
+    `known` is the host's earlier slowness. It does not end merely because a peer is down, or a little busy.
+    """
     own = recent.reached_in(SLOW_SECONDS)
     for cause in CAUSES:
         peers_ms = _majority_delay_ms(peers, cause)
@@ -71,6 +79,7 @@ def find_slowness(
                 peers_ms = known.peers_ms
         if cause not in own or peers_ms is None:
             continue
+        # A busy event loop notices late that a write or request has completed, which is no fault of the device.
         expected_ms = peers_ms if cause == "cpu" else max(peers_ms, own.get("loop", 0))
         if own[cause] > factor * expected_ms + tolerance_ms:
             return Slowness(cause, own[cause], peers_ms)
@@ -79,18 +88,23 @@ def find_slowness(
 
 def _majority_delay_ms(peers: Sequence[Delays], cause: Cause) -> int | None:
     """Return the delay within which a majority of the hosts stays, or None if too few peers report one."""
-    delays_ms = sorted(each[cause] for each in peers if cause in each)
-    majority = (len(delays_ms) + 1) // 2 + 1
+    delays_ms = sorted(delays[cause] for delays in peers if cause in delays)
+    hosts = len(delays_ms) + 1  # with this one
+    majority = hosts // 2 + 1
     return delays_ms[majority - 1] if len(delays_ms) >= majority else None
 
 
 def majority_round_trip_ms(round_trips_ms: Sequence[int]) -> int:
     """Return the time in which enough peers respond to form a majority with this host."""
-    return sorted(round_trips_ms)[(len(round_trips_ms) - 1) // 2]
+    peers_needed = (len(round_trips_ms) + 1) // 2
+    return sorted(round_trips_ms)[peers_needed - 1]
 
 
 def choose_set_aside(slow: Mapping[int, Slowness], hosts: int) -> dict[int, Slowness]:
-    """Choose among the slow hosts by what seldom changes, so that all nodes choose the same."""
+    """Return at most a minority of the hosts: first those that are still slow, then by id.
+
+    The order ignores the delays, which change often, so that all nodes choose the same.
+    """
     in_order = sorted(slow, key=lambda host: (slow[host].is_over, host))
     minority = max(0, hosts - 1) // 2
     return {host: slow[host] for host in in_order[:minority]}
@@ -104,12 +118,12 @@ class Recovery:
         self._well_ms = WELL_MS
         self._until_ms: int | None = None
 
-    def update(self, now_ms: int, found: Slowness | None) -> None:
-        if found is not None:
+    def update(self, now_ms: int, measured: Slowness | None) -> None:
+        if measured is not None:
             if self.slowness is None:
                 is_relapse = self._until_ms is not None and now_ms < self._until_ms + RELAPSE_MS
                 self._well_ms = min(2 * self._well_ms, WELL_MS_MAX) if is_relapse else WELL_MS
-            self.slowness = found
+            self.slowness = measured
             self._until_ms = now_ms + self._well_ms
         elif self.slowness is not None and self._until_ms is not None:
             self.slowness = replace(self.slowness, is_over=True) if now_ms < self._until_ms else None

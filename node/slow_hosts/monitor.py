@@ -3,6 +3,9 @@
 A host's first shard asks the first shard of each other host, which also measures the round trips. It judges only
 its own host. The other shards send it their delays and adopt its list. Nothing is stored or replicated, so no
 entry outlasts the host that it is about.
+
+A host that is *set aside* is much slower than its peers, and leads only what no other host can. A *shard* is one
+of the nodes that a host runs.
 """
 
 from __future__ import annotations
@@ -70,6 +73,7 @@ class _Probe(Struct):
     """Set while a request is in flight."""
 
     def delay_ms(self, now_ms: int) -> int:
+        """Return the last round trip, or the age of the request in flight if that is longer."""
         return self.round_trip_ms if self.sent_ms is None else max(self.round_trip_ms, now_ms - self.sent_ms)
 
 
@@ -113,7 +117,8 @@ class SlowHosts:
             self._follow(first_shard, delays)
 
     def _judge(self, delays: Delays) -> None:
-        hosts = [each.node_id for each in self._catalogue.hosts()]
+        """On a host's first shard: decide whether this host is slow, and which hosts are set aside."""
+        hosts = [host.node_id for host in self._catalogue.hosts()]
         self._record(delays)
         self._ask([host for host in hosts if host != self._node_id], {})
         reports = {host: probe.report for host, probe in self._probes.items() if probe.report is not None}
@@ -122,9 +127,9 @@ class SlowHosts:
             self._recovery = Recovery()
             self._adopt({})
             return
-        peer_delays = [each.delays for each in reports.values()]
-        found = find_slowness(self._recent, peer_delays, tolerance_ms, self._recovery.slowness)
-        self._recovery.update(self._now_ms(), found)
+        peer_delays = [report.delays for report in reports.values()]
+        slowness = find_slowness(self._recent, peer_delays, tolerance_ms, self._recovery.slowness)
+        self._recovery.update(self._now_ms(), slowness)
         slow = {host: report.slowness for host, report in reports.items() if report.slowness is not None}
         if self._recovery.slowness is not None:
             slow[self._node_id] = self._recovery.slowness
@@ -135,11 +140,12 @@ class SlowHosts:
         self._shard_delays = {}
         if self._probes:
             now_ms = self._now_ms()
-            delays["network"] = majority_round_trip_ms([each.delay_ms(now_ms) for each in self._probes.values()])
+            delays["network"] = majority_round_trip_ms([probe.delay_ms(now_ms) for probe in self._probes.values()])
         self._recent.add(delays)
         self._reported = delays_for_peers(self._recent)
 
     def _follow(self, first_shard: int, delays: Delays) -> None:
+        """On any other shard: send the delays to the first shard, and adopt its latest list."""
         self._ask([first_shard], delays)
         report = self._probes.get(first_shard, _Probe()).report
         self._adopt(report.set_aside if report is not None else {})

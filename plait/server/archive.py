@@ -1,4 +1,8 @@
-"""`plait serve --archive`: runs the archiver while no reachable node with a lower id would, and restores."""
+"""`plait serve --archive`: runs the archiver, and restores from the archive, each in a child process.
+
+One node per archive is *responsible* for archiving: of the reachable nodes that are able to, the one with the
+lowest id. The children read and write the cluster's data through a pipe to this node.
+"""
 
 from __future__ import annotations
 
@@ -81,7 +85,7 @@ async def serve_archive(settings: ArchiveSettings, node: Node, metrics: MetricsC
 
 
 class BusyTime:
-    """Includes the work in progress, so that a long checkpoint shows before it ends."""
+    """The archiver's working time. It includes work in progress, so a long checkpoint shows before it ends."""
 
     def __init__(self) -> None:
         self._finished_s = 0.0
@@ -98,7 +102,10 @@ class BusyTime:
 
 
 class ArchiverSupervisor:
-    """Two archivers can overlap for a moment. The archive then fences one."""
+    """Runs the archiver process while this node is responsible, and restarts it after a failure.
+
+    The archivers of two nodes can overlap for a moment. The archive then fences one.
+    """
 
     def __init__(self, node: Node, settings: ArchiveSettings) -> None:
         self._node = node
@@ -133,8 +140,8 @@ class ArchiverSupervisor:
 
     async def _is_responsible(self) -> bool:
         peers = self._node.peers
-        earlier = [each for each in peers.nodes_up() if each < self._node.node_id]
-        if peers.hosts.first_shard in earlier:  # its answer is nearly always enough, and stays on this host
+        earlier = [peer for peer in peers.nodes_up() if peer < self._node.node_id]
+        if peers.hosts.first_shard in earlier:  # ask it first: it is local, and nearly always able
             earlier.insert(0, peers.hosts.first_shard)
         for other in earlier:
             with suppress(PlaitError):
@@ -154,7 +161,7 @@ class ArchiverSupervisor:
             await trio.sleep(POLL_S)
 
     async def _run_while_responsible(self) -> str:
-        """Return why the process ended, unless another node has taken over."""
+        """Run the archiver. Return why its process ended, or "" if another node has taken over."""
         failure = ""
 
         async def run_process() -> None:
@@ -193,23 +200,30 @@ class _Restores:
         return resolved(RestoreResult(to_builtins(self._source)).to_response())
 
     def _start(self, request: RestoreRequest) -> RestoreJob:
-        jobs = self._source.restores
-        if not jobs or jobs[0].state != "running":
-            jobs[:] = [RestoreJob(request, time.time_ns() // 1_000_000), *jobs[: RESTORES_KEPT - 1]]
-            self._nursery.start_soon(self._restore, jobs[0])
-        elif jobs[0].request != request:
-            raise InUse(f"{jobs[0].request.new_name!r} is being restored; wait until that has ended")
-        return jobs[0]
+        """Start a restore. A repeated request gets the running job, and any other raises InUse meanwhile."""
+        jobs = self._source.restores  # newest first
+        if jobs and jobs[0].state == "running":
+            running = jobs[0]
+            if running.request != request:
+                raise InUse(f"{running.request.new_name!r} is being restored; wait until that has ended")
+            return running
+        job = RestoreJob(request, time.time_ns() // 1_000_000)
+        jobs.insert(0, job)
+        del jobs[RESTORES_KEPT:]
+        self._nursery.start_soon(self._restore, job)
+        return job
 
     async def _restore(self, job: RestoreJob) -> None:
         def update(report: Buffer) -> None:
             nonlocal job
-            self._source.restores[0] = job = msgpack.decode(report, type=RestoreJob)
+            job = msgpack.decode(report, type=RestoreJob)
+            self._source.restores[0] = job
 
         child = _Child(self._node, "restore", restore_child, self._settings.url, update)
         failure = await child.run((self._settings, job))
         if job.state == "running":
-            job.state, job.error = "failed", f"{failure}; repeat the restore to resume it"
+            job.state = "failed"
+            job.error = f"{failure}; repeat the restore to resume it"
         _logger.info("restore ended", name=job.request.new_name, state=job.state, error=job.error)
 
     async def _find_oldest(self) -> None:
@@ -221,7 +235,8 @@ class _Restores:
             source.oldest_ms = (await archive.checkpoint(first)).time_ms if first else None
             source.error = ""
         except PlaitError as error:
-            source.oldest_ms, source.error = None, error.message
+            source.oldest_ms = None
+            source.error = error.message
         await trio.sleep(LISTING_S if source.oldest_ms else POLL_S)
         self._is_listing = False
 
@@ -266,10 +281,11 @@ class _Child:
                     await process.wait()
 
     async def _answer_all(self, pipe: Pipe, arguments: object) -> str:
+        """Send the child its arguments, and serve its requests until it ends. Return why it failed, or ""."""
         failure = f"the {self._name} process ended unexpectedly"
         async with trio.open_nursery() as nursery:
             with suppress(trio.BrokenResourceError):
-                await pipe.send(NO_REQUEST, False, msgpack.encode(arguments))
+                await pipe.send(NO_REQUEST, is_error=False, payload=msgpack.encode(arguments))
                 frame = await pipe.receive()
                 while not frame.is_error:
                     if frame.number == NO_REQUEST:
@@ -284,9 +300,9 @@ class _Child:
     async def _answer(self, pipe: Pipe, number: int, operation: Buffer) -> None:
         with suppress(trio.BrokenResourceError):
             try:
-                await pipe.send(number, False, await self.execute(operation))
+                await pipe.send(number, is_error=False, payload=await self.execute(operation))
             except PlaitError as error:
-                await pipe.send(number, True, msgpack.encode([error.code, error.message]))
+                await pipe.send(number, is_error=True, payload=msgpack.encode([error.code, error.message]))
 
     async def execute(self, operation: Buffer) -> Buffer:
         return await self._node.broker.archive.run(decode_operation(operation)).wait()

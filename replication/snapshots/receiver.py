@@ -153,10 +153,14 @@ class SnapshotTransfers:
             return result
 
     def _boost(self, log: GroupLog, missing_entries: int) -> int:
-        """Return the factor for a transfer's steps. It grows if the last one left the replica as far behind."""
+        """Return the factor by which a transfer enlarges its disk writes.
+
+        It grows if the replica is as far behind as before its last transfer, since it would never catch up.
+        """
         expired_ns = self._clock.monotonic_ns() - ROUND_MEMORY_NS
-        for number in list(takewhile(lambda each: self._rounds[each].ended_ns < expired_ns, self._rounds)):
-            del self._rounds[number]
+        expired = list(takewhile(lambda group: self._rounds[group].ended_ns < expired_ns, self._rounds))
+        for group in expired:
+            del self._rounds[group]
         last = self._rounds.get(log.group)
         return 1 if last is None else next_boost(last.boost, last.entries, missing_entries)
 
@@ -217,7 +221,8 @@ class _Download:
         if state is None or not state.same_as(first):
             state = first
             self._remember(state)
-        state.term, state.last_offset = first.term, first.last_offset
+        state.term = first.term
+        state.last_offset = first.last_offset
         if not state.data:
             self._add_chunk(state, chunk)
         in_flight: deque[Promise[ReceivedResponse]] = deque()
@@ -275,15 +280,15 @@ class _Download:
 
     async def _fetch_entries(self, install: SnapshotInstall) -> int | None:
         """Download the missing entries. Return the sender's new snapshot index if it changed, otherwise None."""
-        longest = sorted(install.present, key=lambda one: one[0] - one[1])[:SKIPS_MAX]
-        skip = [list(one) for one in sorted(longest)]
+        longest = sorted(install.present, key=_range_length, reverse=True)[:SKIPS_MAX]
+        skip = [[first, last] for first, last in sorted(longest)]
         offset: int | None = FIRST_OFFSET if install.next_offset is None else install.next_offset
         pending: Promise[ReceivedResponse] | None = None
         while offset is not None:
             request = self._entries_request(install.index, offset, skip)
-            head, payload = await (
-                self._call(request) if pending is None else self._await_response(pending, request)
-            )
+            if pending is None:
+                pending = self._send(request)
+            head, payload = await self._await_response(pending, request)
             match parse(head, SnapshotMoved, EntriesChunk):
                 case SnapshotMoved(index):
                     return index
@@ -344,6 +349,11 @@ class _Download:
 
     async def _pause(self, wait_ms: int) -> None:
         await self._clock.sleep_ms(wait_ms)
+
+
+def _range_length(indexes: tuple[int, int]) -> int:
+    first, last = indexes
+    return last - first + 1
 
 
 def _abandon_all(promises: deque[Promise[ReceivedResponse]]) -> None:

@@ -77,24 +77,27 @@ class DeclaredQueues(BrokerService):
         Unless `exact` is set, the counts leave out unavailable partitions.
         Waits for an automatic deletion that has begun. Rejects with InUse for another client's exclusive queue.
         """
-        clock, pause_ms = self._clock, DELETION_POLL_MS
+        clock = self._clock
+        pause_ms = DELETION_POLL_MS
         until_ns = clock.monotonic_ns() + DELETION_WAIT_MS * 1_000_000
         check_features(LEVEL_6, self._catalogue.features)
         await self._metadata.create_deferred(name)
         own = self._exclusives.owner_id(client)
         is_known = self._metadata.is_known_to_exist(self._catalogue.topic(name))
         while clock.monotonic_ns() < until_ns:
-            is_own = _owner_of(self._catalogue.topic(name)) == own  # its deletion waits for this node
+            # Local metadata is enough for the client's own exclusive queue, whose deletion waits for this node.
+            is_own = _owner_of(self._catalogue.topic(name)) == own
             if not (is_known or is_own):
                 await self._metadata.read_barrier()
-            is_known = False
+            is_known = False  # a further round means that the queue is being deleted
             topic = self._catalogue.topic(name)
             if topic is None or topic.internal:
                 return None
             owner = _owner_of(topic)
             if owner is None or owner == own:
                 with suppress(NotFound):
-                    if (status := await self._count(topic, touch, exact)) is not None:
+                    status = await self._count(topic, touch, exact)
+                    if status is not None:
                         return status
             elif not await self._may_be_closing(owner):
                 raise InUse(f"{name} is an exclusive queue that belongs to another connection")
@@ -118,13 +121,19 @@ class DeclaredQueues(BrokerService):
         return True
 
     async def _may_be_closing(self, owner: str) -> bool:
-        """Ask the owner's node, because a client that reconnects may reach another node or shard."""
-        node, is_known = node_of_owner(owner), self._exclusives.is_closing(owner)
-        if is_known or node == self._metadata.node_id:
-            return is_known
+        """Return whether the connection that owns an exclusive queue may be closing, which deletes the queue.
+
+        The owner's node is asked, because a client that reconnects may reach another node or shard.
+        """
+        node = node_of_owner(owner)
+        if self._exclusives.is_closing(owner):
+            return True
+        if node == self._metadata.node_id:
+            return False
         try:
             head, _ = await self._peers.call(node, CHANNEL, AskOwner(owner).to_head(), timeout_ms=ASK_MS).wait()
-        except PlaitError:  # it may be ending or starting, so ask again; an older version never answers
+        except PlaitError:
+            # The node may be stopping or starting, so the caller should ask again. Older versions never answer.
             return self._catalogue.features >= LEVEL_7
         return not OwnerState.from_head(head).is_open
 
@@ -135,22 +144,32 @@ class DeclaredQueues(BrokerService):
     async def _count(self, topic: Topic, touch: bool, exact: bool) -> QueueStatus | None:
         """Ask the partitions' leaders. Return None if the queue is about to be deleted."""
         settings = settings_to_mapping(topic.settings)
-        may_end = settings.get("auto_delete") or settings.get("expires_ms")  # which the first partition decides
-        needed = len(topic.groups) if exact else 1 if may_end else 0
+        if exact:
+            needed = len(topic.groups)
+        elif settings.get("auto_delete") or settings.get("expires_ms"):
+            needed = 1  # the first partition decides on automatic deletion, so it must answer
+        else:
+            needed = 0
         counts = list((await self._ask_available(topic, self._counts_request(topic), needed)).values())
         if counts[0].ending:
             return None
         expires = isinstance(topic.settings, QueueSettings) and topic.settings.expires_ms is not None
         if touch and expires and not await self._apply(topic, usage.touch()):
             return None
-        ready, consumers = sum(each.ready for each in counts), max(each.consumers for each in counts)
-        leased, delayed = sum(each.leased for each in counts), sum(each.delayed for each in counts)
-        dead_letters = sum(each.dead_letters for each in counts)
-        declared = settings_to_mapping(topic.declared) if topic.overlay else settings
-        figures = ready, consumers, leased, delayed, dead_letters
-        return QueueStatus(topic.topic_id, topic.kind, settings, *figures, declared)
+        return QueueStatus(
+            topic.topic_id,
+            topic.kind,
+            settings,
+            ready=sum(partition.ready for partition in counts),
+            consumers=max(partition.consumers for partition in counts),
+            leased=sum(partition.leased for partition in counts),
+            delayed=sum(partition.delayed for partition in counts),
+            dead_letters=sum(partition.dead_letters for partition in counts),
+            declared=settings_to_mapping(topic.declared) if topic.overlay else settings,
+        )
 
     def _counts_request(self, topic: Topic) -> QueueCountsRpc:
+        """Include the local replica's Raft term if possible, which saves the leader a round of heartbeats."""
         if len(topic.groups) > 1 or self._catalogue.features < WitnessedCountsRpc.SINCE:
             return QueueCountsRpc()
         witness = witness_of(self._replicas.group(topic.groups[0]))

@@ -2,6 +2,8 @@
 
 This node asks the others to pause applying entries. When all have paused, no client can learn of anything new, and
 that is the cut's moment. They then resume, and save each state before it changes.
+
+The result lists a *part* for each partition: the node from which a backup can read the saved state.
 """
 
 from __future__ import annotations
@@ -45,10 +47,12 @@ from replication.runtime.pacing import paced
 from replication.runtime.promise import Promise, all_of, resolved
 
 CHANNEL = "cut"
-WAIT_MS, WAIT_MS_MAX = 50, 400
+WAIT_MS = 50
+WAIT_MS_MAX = 400
 """The wait for the nodes to pause, which doubles after a timeout. They resume after twice as long."""
 PING_MS = 1_000
-RETRY_MS, RETRY_MS_MAX = 50, 1_000
+RETRY_MS = 50
+RETRY_MS_MAX = 1_000
 ATTEMPTS_MS = 10_000
 """How long attempts continue while a group has no leader."""
 READ_MS = 25_000
@@ -108,31 +112,40 @@ class Cuts(BrokerService):
         context.peers.serve(CHANNEL, self._serve)
 
     async def take(self, request: TakeCut) -> Cut:
-        """The caller decides whether the result's omitted partitions are acceptable."""
+        """Take a cut, and retry for up to ATTEMPTS_MS while partitions are electing leaders.
+
+        The caller decides whether the result's omitted partitions are acceptable.
+        """
         check_majority(self._metadata)
         await self._replicas.open_idle()
         until_ns = self._clock.monotonic_ns() + ATTEMPTS_MS * NS_PER_MS
-        wait_ms, retry_ms = WAIT_MS, RETRY_MS
+        wait_ms = WAIT_MS
+        retry_ms = RETRY_MS
         while True:
             await self._metadata.read_barrier()
             check_features(LEVEL_8, self._catalogue.features)
             self._check_restored()
-            others = self._others_up()
-            others = list(await _answers(self._ask(others, Ping()), PING_MS))  # a hung node must not pause all
+            # Leave out the nodes that do not answer, so that a hung node does not keep the others paused.
+            pings = self._ask(self._others_up(), Ping())
+            others = list(await _answers(pings, PING_MS))
             name = f"{self._metadata.node_id}.{self._metadata.incarnation}.{next(self._numbers)}"
             try:
                 cut, took_part = await self._attempt(name, others, wait_ms, request.known_version)
             except PlaitError:
-                self.keep(name, False)
+                self.keep(name, keeps=False)
                 raise
-            if all(each.nodes for each in cut.omitted) or self._clock.monotonic_ns() > until_ns:
+            # A retry cannot help a partition that was omitted because its nodes are down.
+            is_final = all(omitted.nodes for omitted in cut.omitted)
+            if is_final or self._clock.monotonic_ns() > until_ns:
                 return cut
-            self.keep(name, False)
+            self.keep(name, keeps=False)
             await self._clock.sleep_ms(retry_ms)
-            wait_ms = min(2 * wait_ms, WAIT_MS_MAX) if took_part < len(others) else wait_ms
+            if took_part < len(others):
+                wait_ms = min(2 * wait_ms, WAIT_MS_MAX)
             retry_ms = min(2 * retry_ms, RETRY_MS_MAX)
 
     def keep(self, cut: str, keeps: bool) -> None:
+        """Renew a cut's saved states on all nodes, or release them."""
         self._ask(self._others_up(), KeepCut(cut, keeps))
         self._local.keep(cut, keeps)
 
@@ -142,22 +155,25 @@ class Cuts(BrokerService):
         try:
             if node == self._metadata.node_id:
                 return msgpack.encode(await self._local.read(request))
-            return (await self._ask([node], ReadCut(), request)[node].wait())[1]
+            calls = self._ask([node], ReadCut(), request)
+            _, payload = await calls[node].wait()
+            return payload
         except PlaitError as error:
             if is_transient(error):
                 raise cut_lost(f"node {node} could not be read ({error.message.partition(';')[0]})") from None
             raise
 
     async def find_unreadable(self, span: Span, on_all_nodes: bool) -> str:
+        """Return why a node cannot read an archived range of records, or "" if all that were asked can."""
         calls = self._ask(self._others_up() if on_all_nodes else [], TryArchive(), span)
         causes = [await self._try(span)]
         for call in calls.values():
             _, payload = await call.wait()
             causes.append(msgpack.decode(payload))
-        return next(filter(None, causes), "")
+        return next((cause for cause in causes if cause), "")
 
     async def _try(self, span: Span) -> str:
-        """Return why this node cannot read a span's list, or ""."""
+        """Return why this node cannot read the object that lists a span's contents, or "" if it can."""
         node = self._metadata.node_id
         if self._store is None:
             return f"node {node} has no --archive"
@@ -190,25 +206,22 @@ class Cuts(BrokerService):
         )
 
     def _check_restored(self) -> None:
+        """Raise InUse if any restore into this cluster is incomplete."""
         for marker in self._catalogue.restore_markers:
             backup = marker.removeprefix(MARKER_PREFIX)
             raise InUse(f"the restore of backup {backup} into this cluster is incomplete; finish it first")
 
     async def _attempt(self, name: str, others: list[int], wait_ms: int, known_version: int) -> tuple[Cut, int]:
         """Return a cut, and how many of the `others` took part in it."""
-        catalogue, own = self._catalogue, self._metadata.node_id
-        answers = await _answers(self._ask(others, PauseForCut(name, limit_ms=2 * wait_ms)), wait_ms)
-        paused = {node: msgpack.decode(answer, type=Paused) for node, answer in answers.items()}
-        if (version := max((each.catalogue_version for each in paused.values()), default=0)) > catalogue.version:
-            with trio.move_on_after(wait_ms / 2_000), suppress(PlaitError):
-                await self._metadata.wait_for_version(version)
-        paused = {node: each for node, each in paused.items() if each.catalogue_version <= catalogue.version}
+        catalogue = self._catalogue
+        paused = await self._pause(name, others, wait_ms)
 
         # This is the cut's moment, which lasts until the next `await`.
         self._check_restored()
-        committed = sorted(
-            {*self._local.committed(), *(key for each in paused.values() for key in each.committed)}
-        )
+        transactions = set(self._local.committed())
+        for state in paused.values():
+            transactions.update(state.committed)
+        committed = sorted(transactions)
         self._local.begin(name, committed, after_pause=False)
         calls = self._ask(list(paused), BeginCut(name), committed)
         self._ask([node for node in others if node not in paused], KeepCut(name, keeps=False))
@@ -217,17 +230,32 @@ class Cuts(BrokerService):
         cut = self._new_cut(name)
         topics = list(catalogue.topics())
 
-        reports = {own: await self._local.report(name, 0)}
+        reports = {self._metadata.node_id: await self._local.report(name, 0)}
         for node, answer in (await _answers(calls, READ_MS)).items():
             reports[node] = msgpack.decode(answer, type=Report)
-        cut.pause_ms = max(each.pause_ms for each in reports.values())
+        cut.pause_ms = max(report.pause_ms for report in reports.values())
         await self._add_parts(cut, topics, reports)
         return cut, len(reports) - 1
 
+    async def _pause(self, name: str, others: list[int], wait_ms: int) -> dict[int, Paused]:
+        """Pause other nodes. Return those that answered in time, unless their metadata is ahead of this node's."""
+        catalogue = self._catalogue
+        answers = await _answers(self._ask(others, PauseForCut(name, limit_ms=2 * wait_ms)), wait_ms)
+        paused = {node: msgpack.decode(answer, type=Paused) for node, answer in answers.items()}
+        newest_version = max((state.catalogue_version for state in paused.values()), default=0)
+        if newest_version > catalogue.version:
+            half_wait_s = wait_ms / 2_000
+            with trio.move_on_after(half_wait_s), suppress(PlaitError):
+                await self._metadata.wait_for_version(newest_version)
+        return {node: state for node, state in paused.items() if state.catalogue_version <= catalogue.version}
+
     async def _add_parts(self, cut: Cut, topics: list[Topic], reports: dict[int, Report]) -> None:
+        """Add each partition that has data to the cut's parts, or to `omitted` if it had no confirmed leader."""
         missing = []
         async for topic in paced(self._clock, topics):
-            for number, group in enumerate(() if is_exclusive(topic) or topic.is_loading else topic.groups):
+            if is_exclusive(topic) or topic.is_loading:
+                continue
+            for number, group in enumerate(topic.groups):
                 if node := _leader_of(group, reports):
                     if version := reports[node].replicas[group].version:
                         kind = _KINDS.get(topic.name, "messages")
@@ -247,8 +275,9 @@ class Cuts(BrokerService):
         assignment = self._catalogue.assignment(group)
         if assignment is None or not assignment.settled or not all(map(assignment.is_initial, assignment.voters)):
             return False
-        found = [reports[node].replicas.get(group) for node in assignment.voters.values() if node in reports]
-        return 2 * len(found) > len(assignment.voters) and not any(each and each.is_used for each in found)
+        replicas = [reports[node].replicas.get(group) for node in assignment.voters.values() if node in reports]
+        has_majority = 2 * len(replicas) > len(assignment.voters)
+        return has_majority and not any(replica.is_used for replica in replicas if replica is not None)
 
     def _ask(
         self, nodes: list[int], request: Message, body: object = None
@@ -279,9 +308,15 @@ class Cuts(BrokerService):
 
 
 async def _answers(calls: dict[int, Promise[ReceivedResponse]], wait_ms: int) -> dict[int, memoryview]:
+    """Return, by node, the payloads of the calls that succeed within `wait_ms`."""
     with trio.move_on_after(wait_ms / 1_000):
         await all_of(calls.values()).wait()
-    return {node: call.result()[1] for node, call in calls.items() if call.done and call.error is None}
+    payloads = {}
+    for node, call in calls.items():
+        if call.done and call.error is None:
+            _, payload = call.result()
+            payloads[node] = payload
+    return payloads
 
 
 def _leader_of(group: int, reports: dict[int, Report]) -> int:
@@ -289,11 +324,12 @@ def _leader_of(group: int, reports: dict[int, Report]) -> int:
 
     No later leader can have committed anything. Unlike ReadIndex, this wakes no idle group.
     """
-    found = {node: report.replicas[group] for node, report in reports.items() if group in report.replicas}
-    for node, replica in found.items():
-        agreeing = (
-            {other for other, each in found.items() if each.term == replica.term} if replica.voters else None
-        )
-        if agreeing and all(2 * len(agreeing.intersection(voters)) > len(voters) for voters in replica.voters):
+    replicas = {node: report.replicas[group] for node, report in reports.items() if group in report.replicas}
+    for node, replica in replicas.items():
+        if not replica.voters:  # only a leader reports them
+            continue
+        agreeing = {other for other in replicas if replicas[other].term == replica.term}
+        # During a membership change there are two sets of voters, and each needs a majority.
+        if all(2 * len(agreeing.intersection(voters)) > len(voters) for voters in replica.voters):
             return node
     return 0

@@ -57,45 +57,56 @@ class ArchiveRestores(BrokerService):
         self._peers.serve(CHANNEL, handler)
 
     async def describe(self) -> RestoreSource | None:
-        if not (jobs := await self._jobs_by_node()):
+        """Return the archive with the restores of all its nodes, newest first, or None if no node has one."""
+        jobs = await self._jobs_by_node()
+        if not jobs:
             return None
         source = convert(await self._ask(min(jobs), DescribeArchive()), RestoreSource)
-        source.restores = sorted((job for each in jobs.values() for job in each), key=lambda job: -job.started_ms)
+        all_jobs = [job for node_jobs in jobs.values() for job in node_jobs]
+        source.restores = sorted(all_jobs, key=lambda job: job.started_ms, reverse=True)
         return source
 
     async def start(self, request: RestoreRequest) -> RestoreJob:
-        """All nodes choose the same one, which runs one restore at a time."""
+        """Send a restore to the node that is running one, or else to the node with the lowest id.
+
+        Every node thus chooses the same target, which runs one restore at a time.
+        """
         if request.checkpoint is not UNSET or request.into_existing is not UNSET:
             check_features(LEVEL_9, self._catalogue.features)
         if request.checkpoint is not UNSET and request.at_ms is not None:
             raise BadRequest("give either a time or a checkpoint's number; nothing was restored")
-        if not (jobs := await self._jobs_by_node()):
+        jobs = await self._jobs_by_node()
+        if not jobs:
             raise NotFound("no reachable node has an archive; start the nodes with --archive URL")
-        busy = [node for node, each in jobs.items() if any(job.state == "running" for job in each)]
+        busy = [node for node, node_jobs in jobs.items() if any(job.state == "running" for job in node_jobs)]
         await self._metadata.read_barrier()
-        found = self._catalogue.topic(request.new_name)
-        if (
-            found and not found.is_loading and not request.into_existing
-        ):  # the restore would refuse it too, but later
+        existing = self._catalogue.topic(request.new_name)
+        # The restore would refuse this too, but only after the request has been answered.
+        if existing and not existing.is_loading and not request.into_existing:
             raise AlreadyExists(
                 f"{request.new_name!r} exists, and a restore never overwrites live data; choose another name"
             )
-        return convert(await self._ask(min(busy or jobs), StartRestore(to_builtins(request))), RestoreJob)
+        target = min(busy) if busy else min(jobs)
+        return convert(await self._ask(target, StartRestore(to_builtins(request))), RestoreJob)
 
     async def _jobs_by_node(self) -> dict[int, list[RestoreJob]]:
-        """Covers the nodes with this node's archive, or, if it has none, with that of the first that has one."""
-        own, peers = self._metadata.node_id, self._peers
+        """Return the recent restores of each node that uses the same archive as this one.
+
+        If this node has no archive, that of the first responding node counts.
+        """
+        own = self._metadata.node_id
+        peers = self._peers
         calls = {
             node: peers.call(node, CHANNEL, ListRestores().to_head(), timeout_ms=ASK_MS)
             for node in peers.nodes_up()
         }
-        found = {own: convert(await self._ask(own, ListRestores()), RestoreSource)} if self._local else {}
+        sources = {own: convert(await self._ask(own, ListRestores()), RestoreSource)} if self._local else {}
         for node, call in calls.items():
             with suppress(PlaitError):
                 head, _ = await call.wait()
-                found[node] = convert(RestoreResult.from_head(head).fields, RestoreSource)
-        url = next((each.url for each in found.values()), "")
-        return {node: each.restores for node, each in found.items() if each.url == url}
+                sources[node] = convert(RestoreResult.from_head(head).fields, RestoreSource)
+        url = next((source.url for source in sources.values()), "")
+        return {node: source.restores for node, source in sources.items() if source.url == url}
 
     async def _ask(self, node: int, request: Message) -> dict[str, Any]:
         if self._local and node == self._metadata.node_id:

@@ -83,4 +83,8 @@ class DirectReplies:
 
     def _deliver(self, namespace: str, address: str, reply: bytes) -> int:
         deliver = self._receivers.get((namespace, address))
-        return int(deliver is not None and (not reply or deliver(reply)))
+        if deliver is None:
+            return 0
+        if not reply:  # the sender only checks the address
+            return 1
+        return 1 if deliver(reply) else 0

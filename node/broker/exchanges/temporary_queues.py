@@ -1,7 +1,8 @@
 """Temporary queues: exclusive queues that the broker names. See docs/decisions/0023-temporary-queues.md.
 
-One enters the catalogue when a request needs it there, or within a second. Until a message has had to wait in it,
-messages go straight to its consumer. The name ends with the number of that consumer's node.
+Most live for a single reply, so their creation is *deferred*: a queue enters the catalogue (the replicated
+metadata) when a request needs it there, or within a second. Until a message has had to wait in the queue,
+messages go straight to its consumer. The name ends with the id of that consumer's node.
 
 A name is *settled* once its queue has entered the catalogue or has ended. Other nodes then need only
 the catalogue, so a reply to a deleted queue does not wait for the node that had it.
@@ -35,8 +36,10 @@ DEFERRED_MAX = 256
 SETTLED_MAX = 20_000
 """How many names of other nodes' queues are remembered as settled."""
 _NAME = re.compile(r"amq\.gen-[\w-]{22}-([0-9]{1,9})\Z")
-_NEEDS_PARTITION = re.compile("|".join(map(re.escape, sorted(ONCE - {TTL}))).encode())
-_PLAIN = QueueSettings()
+_OPTION_HEADERS = sorted(ONCE - {TTL})
+"""The headers of delivery options that only a partition can apply. A TTL has no effect on a direct delivery."""
+_NEEDS_PARTITION = re.compile("|".join(re.escape(header) for header in _OPTION_HEADERS).encode())
+_DEFAULT_SETTINGS = QueueSettings()
 
 Receive = Callable[[bytes | None, bytes | None, bytes], bool]
 """Delivers a value, key and encoded headers at once, or returns False."""
@@ -82,7 +85,8 @@ class _Answers(Struct):
 
 def node_of_queue(key: str) -> int:
     """Return the node of a temporary queue, or 0 for any other name."""
-    return int(found[1]) if (found := _NAME.search(key)) else 0
+    match = _NAME.search(key)
+    return int(match[1]) if match else 0
 
 
 class _Deferred(Struct):
@@ -101,19 +105,24 @@ class TemporaryQueues(BrokerService):
         self._unannounced: list[str] = []  # this node's settled names
         self._settled: OrderedDict[str, None] = OrderedDict()  # other nodes' names, oldest first
         self._answers: defaultdict[int, _Answers] = defaultdict(_Answers)  # by node
-        self._changed_ns = {0: self._clock.monotonic_ns()}  # when a node went up or down; 0 for the start
-        self._peers.on_node.append(lambda node, _: self._changed_ns.update({node: self._clock.monotonic_ns()}))
+        self._started_ns = self._clock.monotonic_ns()
+        self._changed_ns: dict[int, int] = {}  # by node: when it last went up or down
+        self._peers.on_node.append(self._node_changed)
         self._peers.serve(CHANNEL, self._serve)
         self._metadata.create_deferred = self._create_anywhere
 
     def name(self, token: str) -> str:
-        """`token` has 22 characters. An older node could not reach a temporary queue."""
-        return f"amq.gen-{token}" + (f"-{self._metadata.node_id}" if self._catalogue.features >= LEVEL_8 else "")
+        """Return a new queue's name for a token of 22 characters."""
+        if self._catalogue.features < LEVEL_8:  # an older node could not reach a temporary queue
+            return f"amq.gen-{token}"
+        return f"amq.gen-{token}-{self._metadata.node_id}"
 
     def defer(self, key: str, create: Callable[[], Awaitable[None]]) -> bool:
         """Call `create` later, and again while it fails. Return False if the caller must create the queue now."""
         is_full = len(self._deferred) >= DEFERRED_MAX or 2 * self._catalogue.topic_count > TOPICS_MAX
-        if is_full or not node_of_queue(key) or self._catalogue.definitions.policies.overlay(key, _PLAIN):
+        if is_full or not node_of_queue(key):
+            return False
+        if self._catalogue.definitions.policies.overlay(key, _DEFAULT_SETTINGS):  # a policy applies to it
             return False
         self._deferred[key] = _Deferred(create)
         if not self._has_timer:
@@ -122,7 +131,8 @@ class TemporaryQueues(BrokerService):
         return True
 
     def forget(self, key: str) -> None:
-        if self._deferred.pop(key, None) is not None:  # so the timer is running
+        """Stop deferring a queue, because it was created or has ended. The running timer announces that."""
+        if self._deferred.pop(key, None) is not None:
             self._unannounced.append(key)
 
     def note_settled(self, key: str) -> None:
@@ -136,6 +146,7 @@ class TemporaryQueues(BrokerService):
         return key not in self._settled
 
     async def _create_lasting(self) -> None:
+        """Periodically create the queues that have existed for at least DEFER_MS."""
         while self._deferred or self._unannounced:
             keys = list(self._deferred)
             await self._clock.sleep_ms(DEFER_MS)
@@ -145,8 +156,9 @@ class TemporaryQueues(BrokerService):
         self._has_timer = False
 
     def _announce_settled(self) -> None:
-        """A node that misses this asks for each name instead."""
-        keys, self._unannounced = self._unannounced, []
+        """Tell the peers which names are newly settled. A peer that misses this asks for each name instead."""
+        keys = self._unannounced
+        self._unannounced = []
         if keys and self._catalogue.features >= LEVEL_9:
             payload = msgpack.encode(keys)
             for node in self._peers.nodes_up():
@@ -154,35 +166,53 @@ class TemporaryQueues(BrokerService):
                     self._peers.call(node, CHANNEL, AnnounceSettled().to_head(), [payload])
 
     def _create(self, key: str) -> Promise[None]:
-        if (deferred := self._deferred.get(key)) is None:
+        deferred = self._deferred.get(key)
+        if deferred is None:
             return resolved(None)
         if deferred.attempt is None or deferred.attempt.error:
             deferred.attempt = self._spawn("create temporary", deferred.create())
         return deferred.attempt
 
     async def _create_anywhere(self, key: str) -> None:
-        if (node := node_of_queue(key)) == self._metadata.node_id:
+        """If a queue is deferred on any node, have that node create it now."""
+        node = node_of_queue(key)
+        if node == self._metadata.node_id:
             await self._create(key).wait()
-        elif node and self._catalogue.topic(key) is None and self.may_be_deferred(key) and not self.is_lost(node):
+            return
+        if not node or self._catalogue.topic(key) is not None:
+            return
+        if self.may_be_deferred(key) and not self.is_lost(node):
             try:
                 await self._peers.call(node, CHANNEL, CreateDeferred(key).to_head()).wait()
             except OutcomeUnknown:
                 raise Unavailable(f"node {node}, which has {key}, did not answer; try again") from None
 
+    def _node_changed(self, node: int, up: bool) -> None:
+        self._changed_ns[node] = self._clock.monotonic_ns()
+
     def is_lost(self, node: int) -> bool:
         """Return whether a node's temporary queues have ended with it."""
-        silent_ns = self._clock.monotonic_ns() - self._changed_ns.get(node, self._changed_ns[0])
+        silent_ns = self._clock.monotonic_ns() - self._changed_ns.get(node, self._started_ns)
         return not self._peers.is_up(node) and (self._peers.has_exited(node) or silent_ns > SILENT_MS * NS_PER_MS)
 
     def deliver(self, queue: str, value: bytes | None, key: bytes | None, headers: bytes) -> bool:
         """Pass a message to the consumer, if the queue's partition would do nothing else with it."""
-        if (receive := self.receivers.get(queue)) is None or _NEEDS_PARTITION.search(headers):
+        receive = self.receivers.get(queue)
+        if receive is None or _NEEDS_PARTITION.search(headers):
             return False
         topic = self._catalogue.topic(queue)
-        if topic is None or (partition := self._replicas.partition_of(topic.groups[0])) is None:
-            return queue in self._deferred and receive(value, key, headers)
-        is_used = partition.publishes.proposed_next or len(partition.dispatcher.ids()) > 1
-        if is_used or topic.overlay or _holds_back(topic.settings) or not receive(value, key, headers):
+        partition = self._replicas.partition_of(topic.groups[0]) if topic is not None else None
+        if topic is None or partition is None:
+            if queue not in self._deferred:
+                return False
+            return receive(value, key, headers)
+        if partition.publishes.proposed_next:  # this message must not overtake a stored one
+            return False
+        has_other_consumers = len(partition.dispatcher.ids()) > 1
+        has_policy = bool(topic.overlay)
+        if has_other_consumers or has_policy or _holds_back(topic.settings):
+            return False
+        if not receive(value, key, headers):
             return False
         partition.dispatcher.delivered_records += 1
         return True
@@ -216,7 +246,7 @@ class TemporaryQueues(BrokerService):
 
 
 def _holds_back(settings: Settings) -> bool:
-    """An administrator may have changed them."""
-    return not isinstance(settings, QueueSettings) or bool(
-        settings.paused or settings.delay_ms or settings.max_deliver_records_per_s
-    )
+    """Return whether a queue's settings delay deliveries. An administrator can change a temporary queue too."""
+    if not isinstance(settings, QueueSettings):
+        return True
+    return bool(settings.paused or settings.delay_ms or settings.max_deliver_records_per_s)

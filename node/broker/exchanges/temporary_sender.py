@@ -1,4 +1,9 @@
-"""Sends this node's messages for temporary queues, in order and once, until a queue has an accumulator."""
+"""Sends this node's messages for temporary queues (temporary_queues.py), in order and without duplicates.
+
+Messages go straight to the queue's consumer for as long as it takes them. After that they take the usual path: an
+*accumulator* batches them for the queue's partition. A message resolves to 1 if it was delivered or stored, and to
+0 if the queue no longer exists.
+"""
 
 from __future__ import annotations
 
@@ -32,16 +37,21 @@ RETRY_MS = 100
 class TemporarySender(BrokerService):
     def __init__(self, context: BrokerContext, queues: TemporaryQueues, accumulators: Accumulators) -> None:
         super().__init__(context)
-        self._queues, self._accumulators = queues, accumulators
+        self._queues = queues
+        self._accumulators = accumulators
         self.waiting: dict[str, deque[WaitingMessage]] = {}
         self._waiting_bytes: dict[str, int] = {}
         self._number = self._metadata.incarnation << 40
-        self._unanswered: dict[int, dict[int, None]] = {}  # by node
+        """The last request number. It begins with the node's start count, so it also grows across restarts."""
+        self._unanswered: dict[int, dict[int, None]] = {}
+        """By node: the numbers of the requests in flight, as an ordered set."""
 
     def put(self, queue: str, message: WaitingMessage) -> None:
         if queue in self.waiting:
             self._wait(queue, message)
-        elif (topic := self._catalogue.topic(queue)) is not None and topic.groups[0] in self._accumulators:
+            return
+        topic = self._catalogue.topic(queue)
+        if topic is not None and topic.groups[0] in self._accumulators:
             self._accumulators.of(topic, 0).put(message)
         elif self._queues.deliver(queue, message.body, message.key, message.headers):
             message.resolve(1)
@@ -51,6 +61,7 @@ class TemporarySender(BrokerService):
             self._tasks.spawn("temporary queue", self._send, queue, self.waiting[queue])
 
     def _wait(self, queue: str, message: WaitingMessage) -> None:
+        """Queue a message behind earlier ones. If too many wait, slow its publisher down, or else refuse it."""
         if self._waiting_bytes[queue] > WAITING_BYTES_MAX:
             if message.flow is None:
                 message.reject(too_many_waiting_error(queue))
@@ -60,31 +71,44 @@ class TemporarySender(BrokerService):
         self._waiting_bytes[queue] += _held_bytes(message)
 
     async def _send(self, queue: str, waiting: deque[WaitingMessage]) -> None:
+        """Deliver a queue's waiting messages directly, and pass the rest to its accumulator."""
         node = node_of_queue(queue)
         may_exist = self._catalogue.topic(queue) is not None or self._queues.may_be_deferred(queue)
         is_direct = may_exist and node != self._metadata.node_id
         while waiting and is_direct:
             is_direct = self._peers.is_up(node) and await self._deliver_some(node, queue, waiting)
-        while self._catalogue.topic(queue) is None and not all(each.done for each in waiting):
-            try:
-                await self._metadata.read_barrier(queue)
-                break
-            except PlaitError as error:
-                for each in (each for each in waiting if each.flow is None or not error.retriable):
-                    each.reject(error)
-                await self._clock.sleep_ms(RETRY_MS)
+        await self._look_up(queue, waiting)
         topic = self._catalogue.topic(queue)
         del self._waiting_bytes[queue]
-        for each in (each for each in self.waiting.pop(queue) if not each.done):
-            self._accumulators.of(topic, 0).put(each) if topic else each.resolve(0)
+        for message in self.waiting.pop(queue):
+            if message.done:
+                continue
+            if topic is None:
+                message.resolve(0)
+            else:
+                self._accumulators.of(topic, 0).put(message)
+
+    async def _look_up(self, queue: str, waiting: deque[WaitingMessage]) -> None:
+        """Refresh the local metadata if it lacks the queue. Only flow-controlled messages wait for a retry."""
+        while self._catalogue.topic(queue) is None and not all(message.done for message in waiting):
+            try:
+                await self._metadata.read_barrier(queue)
+                return
+            except PlaitError as error:
+                for message in waiting:
+                    if message.flow is None or not error.retriable:
+                        message.reject(error)
+                await self._clock.sleep_ms(RETRY_MS)
 
     async def _deliver_some(self, node: int, queue: str, waiting: deque[WaitingMessage]) -> bool:
-        """Return whether the consumer took all that were sent."""
-        largest_bytes = max(each.size_bytes for each in islice(waiting, BATCH_RECORDS))
+        """Send the oldest waiting messages to the consumer's node. Return whether the consumer took them all."""
+        largest_bytes = max(message.size_bytes for message in islice(waiting, BATCH_RECORDS))
         sent = list(islice(waiting, min(BATCH_RECORDS, 1 + BATCH_BYTES // largest_bytes)))
-        payload = msgpack.encode([(each.body, each.key, each.headers) for each in sent])
-        number = self._number = self._number + 1
-        unanswered, taken = self._unanswered.setdefault(node, {}), None
+        payload = msgpack.encode([(message.body, message.key, message.headers) for message in sent])
+        self._number += 1
+        number = self._number
+        taken: int | None = None  # stays None if the queue ends with its node
+        unanswered = self._unanswered.setdefault(node, {})
         unanswered[number] = None
         while not self._queues.is_lost(node):
             with suppress(PlaitError):
@@ -94,9 +118,10 @@ class TemporarySender(BrokerService):
                 break
             await self._clock.sleep_ms(RETRY_MS)
         del unanswered[number]
-        for message in sent[:taken]:
+        finished = sent if taken is None else sent[:taken]
+        for message in finished:
             self._waiting_bytes[queue] -= _held_bytes(message)
-            waiting.popleft().resolve(int(taken is not None))
+            waiting.popleft().resolve(0 if taken is None else 1)
         return taken == len(sent)
 
 

@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import Any, Literal, NamedTuple, Protocol, TypeVar
 
 import trio
-from msgspec import msgpack
+from msgspec import Struct, msgpack
 
 from cluster.catalogue.machine import COORDINATOR_TOPIC
 from cluster.model.features import LEVEL_7, LEVEL_8
@@ -27,7 +27,15 @@ from node.broker.overview.leader_reports import (
     LeaderReports,
     PartitionReport,
 )
-from node.broker.overview.results import ConnectionDetails, ConnectionInfo, Group, GroupOffset, Overview, total
+from node.broker.overview.results import (
+    ConnectionDetails,
+    ConnectionInfo,
+    Destination,
+    Group,
+    GroupOffset,
+    Overview,
+    total,
+)
 from node.broker.overview.rows import build_destination, group_offsets, sum_traffic
 from node.broker.overview.stuck import NO_MAJORITY
 from node.broker.results import Stuck
@@ -88,6 +96,18 @@ class Gateway(Protocol):
     def close_connection(self, number: int, connected_ms: int, reason: str) -> None: ...
 
 
+class _GroupSurvey(Struct):
+    """What the coordinators have reported about the consumer groups."""
+
+    groups: list[GroupReport]
+    is_complete: bool
+    """Whether every coordinator partition has reported."""
+    readers: dict[int, list[GroupReport]]
+    """By topic id: the groups that read the topic."""
+    offsets: Offsets
+    unresponsive_nodes: set[int]
+
+
 class ClusterOverview(BrokerService):
     """`Broker.overview`. Its cost depends on the number of partitions, but not on the number of callers."""
 
@@ -107,7 +127,8 @@ class ClusterOverview(BrokerService):
         self._acks = AckTotals()
         self._lock = trio.Lock()
         self._cached: Overview | None = None
-        self.collected_ns = self._expires_ns = 0
+        self.collected_ns = 0
+        self._expires_ns = 0
         context.peers.serve(CHANNEL, self._serve)
 
     @spawned("overview")
@@ -116,8 +137,9 @@ class ClusterOverview(BrokerService):
         async with self._lock:
             if is_fresh or self._cached is None or self.clock.monotonic_ns() >= self._expires_ns:
                 began_ns = self.clock.monotonic_ns()
-                self._cached, self.collected_ns = await self._collect(), began_ns
-                partitions = sum(each.partitions for each in self._cached.destinations)
+                self._cached = await self._collect()
+                self.collected_ns = began_ns
+                partitions = sum(destination.partitions for destination in self._cached.destinations)
                 cache_ns = max(CACHE_MS * 1_000_000, partitions * CACHE_NS_PER_PARTITION)
                 self._expires_ns = self.clock.monotonic_ns() + cache_ns
             return self._cached
@@ -137,33 +159,35 @@ class ClusterOverview(BrokerService):
     @spawned("connections")
     async def connections(self) -> list[ConnectionInfo]:
         """List the client connections of all nodes that respond."""
-        found = await self._ask(self._peers.nodes_up(), "connections", None, list[ConnectionInfo])
-        return [each for node in sorted(found) for each in found[node]]
+        by_node = await self._ask(self._peers.nodes_up(), "connections", None, list[ConnectionInfo])
+        return [connection for node in sorted(by_node) for connection in by_node[node]]
 
     @spawned("declarations")
     async def declarations(self) -> list[Declared]:
         """List what the SDK clients of all nodes that respond have declared."""
-        found = await self._ask(self._peers.nodes_up(), "declarations", None, list[Declared])
-        return [declared for node in sorted(found) for declared in found[node]]
+        by_node = await self._ask(self._peers.nodes_up(), "declarations", None, list[Declared])
+        return [declared for node in sorted(by_node) for declared in by_node[node]]
 
     @spawned("audit log")
     async def audit(self) -> list[AuditEntry]:
         """List the recent entries of all nodes that respond."""
-        found = await self._ask(self._peers.nodes_up(), "audit", None, list[AuditEntry])
-        return [each for node in sorted(found) for each in found[node]]
+        by_node = await self._ask(self._peers.nodes_up(), "audit", None, list[AuditEntry])
+        return [entry for node in sorted(by_node) for entry in by_node[node]]
 
     @spawned("connection details")
     async def connection_details(self, protocol: str) -> list[ConnectionDetails]:
         """Like `connections`, for one protocol."""
-        found = await self._ask(self._peers.nodes_up(), "details", protocol, list[ConnectionDetails])
-        return [each for node in sorted(found) for each in found[node]]
+        by_node = await self._ask(self._peers.nodes_up(), "details", protocol, list[ConnectionDetails])
+        return [details for node in sorted(by_node) for details in by_node[node]]
 
     @spawned("close connection")
-    async def close_connection(self, found: ConnectionInfo, reason: str) -> None:
+    async def close_connection(self, connection: ConnectionInfo, reason: str) -> None:
         """Begin to close a connection if it is still open. Rejects with Unavailable."""
-        argument = CloseConnection(found.node, found.protocol, found.id, found.connected_ms, reason)
-        if found.node not in await self._ask({found.node} - {self._node_id}, "close", argument, bool):
-            raise Unavailable(f"node {found.node}, which has the connection, did not respond; try again")
+        argument = CloseConnection(
+            connection.node, connection.protocol, connection.id, connection.connected_ms, reason
+        )
+        if connection.node not in await self._ask({connection.node} - {self._node_id}, "close", argument, bool):
+            raise Unavailable(f"node {connection.node}, which has the connection, did not respond; try again")
 
     def diagnose(self, name: str) -> Promise[list[Stuck]]:
         """Return why a queue or topic is stuck, according to the overview. Rejects with NotFound."""
@@ -171,68 +195,67 @@ class ClusterOverview(BrokerService):
         def find(overview: Overview) -> list[Stuck]:
             if self._catalogue.topic(name) is None:
                 raise NotFound(f"there is no queue or topic {name!r}; check the name")
-            return next((each.stuck for each in overview.destinations if each.name == name), [])
+            return next(
+                (destination.stuck for destination in overview.destinations if destination.name == name), []
+            )
 
         return self.get().map(find)
 
     async def groups_reading(self, topic_id: int) -> set[str]:
         """Return the Kafka groups whose members subscribe to a topic, without the cache."""
-        found = await self._ask(self._coordinator_peers(), "readers", topic_id, list[str])
-        return {name for names in found.values() for name in names}
+        by_node = await self._ask(self._coordinator_peers(), "readers", topic_id, list[str])
+        return {name for names in by_node.values() for name in names}
 
     async def acked(self, name: str) -> int | None:
+        """Return how many messages of a queue or topic were acknowledged, if a recent overview says so."""
+        destination = await self._recent_destination(name)
+        return destination.acked if destination is not None else None
+
+    async def _recent_destination(self, name: str) -> Destination | None:
         recent = await self.recent(PEER_TIMEOUT_MS)
-        return next((each.acked for each in recent[0].destinations if each.name == name), None) if recent else None
+        if recent is None:
+            return None
+        overview, _ = recent
+        return next((destination for destination in overview.destinations if destination.name == name), None)
 
     async def unread(self, topic: str) -> dict[str, list[Stuck]]:
         """Return why the groups and stream subscriptions of a topic are not read, from a recent overview."""
-        recent = await self.recent(PEER_TIMEOUT_MS)
-        rows = [each for each in recent[0].destinations if each.name == topic] if recent else []
-        return {
-            each.name: [reason for reason in each.stuck if reason.code in ("no_consumers", "uncommitted")]
-            for row in rows
-            for each in row.subscriptions
-            if each.kind in ("group", "stream")
-        }
+        destination = await self._recent_destination(topic)
+        if destination is None:
+            return {}
+        unread_codes = ("no_consumers", "uncommitted")
+        reasons = {}
+        for subscription in destination.subscriptions:
+            if subscription.kind in ("group", "stream"):
+                reasons[subscription.name] = [
+                    reason for reason in subscription.stuck if reason.code in unread_codes
+                ]
+        return reasons
 
     def _lacks_quorum(self, group: int) -> bool:
         """Return whether this node cannot reach a majority of a Raft group's replicas."""
         nodes = self._nodes(group)
-        return bool(nodes) and 2 * sum(map(self._local.is_up, nodes)) <= len(nodes)
+        reachable = [node for node in nodes if self._local.is_up(node)]
+        return bool(nodes) and 2 * len(reachable) <= len(nodes)
 
     def _nodes(self, group: int) -> list[int]:
         own = [self._node_id] if self._replicas.group(group) is not None else []
         return [*self._leaders.replicas(group), *own]
 
     async def _collect(self) -> Overview:
-        """Ask for the committed offsets first, so that the partition leaders can report their ages."""
-        catalogue, up = self._catalogue, self._peers.nodes_up()
-        asked = self._coordinator_peers()
-        coordinators = await self._ask(asked, "groups", None, dict[int, list[GroupReport]])
-        merged = {group: found for each in coordinators.values() for group, found in each.items()}
-        coordinator_topic = catalogue.topic(COORDINATOR_TOPIC)
-        complete = coordinator_topic is None or all(group in merged for group in coordinator_topic.groups)
-        groups = sorted((each for found in merged.values() for each in found), key=lambda each: each.name)
-        readers: defaultdict[int, list[GroupReport]] = defaultdict(list)
-        offsets: defaultdict[int, set[int]] = defaultdict(set)
-        async for group in paced(self.clock, groups):
-            for topic in filter(None, map(catalogue.topic_by_id, group.offsets)):
-                if topic.kind == "topic":
-                    readers[topic.topic_id].append(group)
-                    for number, raft_group in enumerate(topic.groups):
-                        offsets[raft_group].add(group.offsets[topic.topic_id].get(number, 0))
+        """Build an overview. Committed offsets come first, so that the partition leaders can report their ages."""
+        catalogue = self._catalogue
+        up = self._peers.nodes_up()
+        survey = await self._survey_groups()
         time_ms = self.clock.wall_ms()
-        unresponsive = set(asked).difference(coordinators)
-        arguments = await self._offsets_by_node(offsets, [node for node in up if node not in unresponsive])
-        extra_ms = sum(len(each.groups) for each in catalogue.topics()) * CACHE_NS_PER_PARTITION // 1_000_000
-        leaders = await self._ask_each(arguments, "partitions", dict[int, PartitionReport], extra_ms)
-        partitions = {group: report for each in leaders.values() for group, report in each.items()}
-        silent = unresponsive.union(arguments).difference(leaders)
-        destinations, positions = [], defaultdict[str, list[GroupOffset]](list)
-        traffic, purposes = {}, await self.dead_letter_queues.codes()
-        reasons = defaultdict[str, dict[str, Stuck]](dict)
-        listed = sorted((each for each in catalogue.topics() if not each.internal), key=lambda each: each.name)
-        async for topic in paced(self.clock, listed):
+        partitions, silent = await self._survey_partitions(survey, up)
+        purposes = await self.dead_letter_queues.codes()
+        destinations = []
+        traffic = {}
+        positions: defaultdict[str, list[GroupOffset]] = defaultdict(list)  # by consumer group
+        reasons: defaultdict[str, dict[str, Stuck]] = defaultdict(dict)  # by consumer group, by code
+        listed = [topic for topic in catalogue.topics() if not topic.internal]
+        async for topic in paced(self.clock, sorted(listed, key=lambda topic: topic.name)):
             outages = [self._outage(group, silent) for group in topic.groups if group not in partitions]
             if "no_quorum" in outages and self._metadata.lacks_quorum():
                 outages.append(NO_MAJORITY)
@@ -240,28 +263,71 @@ class ClusterOverview(BrokerService):
             if counted := sum_traffic(reports):
                 traffic[topic.name] = counted
             shared = catalogue.subscriptions.of_topic(topic.topic_id)
-            replicas, reading = len(self._nodes(topic.groups[0])), readers.get(topic.topic_id, ())
+            replicas = len(self._nodes(topic.groups[0]))
+            readers = survey.readers.get(topic.topic_id, ())
             purpose = purposes.get(topic.name, "")
             row = build_destination(
-                topic, replicas, reports, outages, shared, reading, complete, time_ms, purpose, self._acks
+                topic,
+                replicas,
+                reports,
+                outages,
+                shared,
+                readers,
+                survey.is_complete,
+                time_ms,
+                purpose,
+                self._acks,
             )
             destinations.append(row)
             for subscription in row.subscriptions:
                 if subscription.kind in ("group", "stream"):
-                    reasons[subscription.name] |= {each.code: each for each in subscription.stuck}
-            for group in reading:
+                    reasons[subscription.name] |= {reason.code: reason for reason in subscription.stuck}
+            for group in readers:
                 positions[group.name] += group_offsets(topic, reports, group)
-        self._acks.end_overview(
-            is_complete=complete and not any(row.unavailable_partitions for row in destinations)
-        )
-        return Overview(
-            time_ms,
-            destinations,
-            [_group(each, positions[each.name], reasons[each.name]) for each in groups],
-            sorted(catalogue.hosts_by_node().keys() - ({self._node_id, *up} - silent)),
-            complete,
-            traffic,
-        )
+        has_all_partitions = not any(row.unavailable_partitions for row in destinations)
+        self._acks.end_overview(is_complete=survey.is_complete and has_all_partitions)
+        groups = [_group(group, positions[group.name], reasons[group.name]) for group in survey.groups]
+        responding = {self._node_id, *up} - silent
+        missing_nodes = sorted(catalogue.hosts_by_node().keys() - responding)
+        return Overview(time_ms, destinations, groups, missing_nodes, survey.is_complete, traffic)
+
+    async def _survey_groups(self) -> _GroupSurvey:
+        catalogue = self._catalogue
+        asked = self._coordinator_peers()
+        responses = await self._ask(asked, "groups", None, dict[int, list[GroupReport]])
+        by_coordinator: dict[int, list[GroupReport]] = {}
+        for response in responses.values():
+            by_coordinator.update(response)
+        coordinators = catalogue.topic(COORDINATOR_TOPIC)
+        is_complete = coordinators is None or all(group in by_coordinator for group in coordinators.groups)
+        groups = [group for reports in by_coordinator.values() for group in reports]
+        groups.sort(key=lambda group: group.name)
+        readers: defaultdict[int, list[GroupReport]] = defaultdict(list)
+        offsets: Offsets = defaultdict(set)
+        async for group in paced(self.clock, groups):
+            for topic_id, committed in group.offsets.items():
+                topic = catalogue.topic_by_id(topic_id)
+                if topic is None or topic.kind != "topic":
+                    continue
+                readers[topic_id].append(group)
+                for number, raft_group in enumerate(topic.groups):
+                    offsets[raft_group].add(committed.get(number, 0))
+        return _GroupSurvey(groups, is_complete, readers, offsets, set(asked).difference(responses))
+
+    async def _survey_partitions(
+        self, survey: _GroupSurvey, up: list[int]
+    ) -> tuple[dict[int, PartitionReport], set[int]]:
+        """Return the leaders' reports by Raft group, and the nodes that are up but have not responded."""
+        responsive = [node for node in up if node not in survey.unresponsive_nodes]
+        arguments = await self._offsets_by_node(survey.offsets, responsive)
+        partition_count = sum(len(topic.groups) for topic in self._catalogue.topics())
+        extra_ms = partition_count * CACHE_NS_PER_PARTITION // 1_000_000
+        responses = await self._ask_each(arguments, "partitions", dict[int, PartitionReport], extra_ms)
+        reports: dict[int, PartitionReport] = {}
+        for response in responses.values():
+            reports.update(response)
+        silent = survey.unresponsive_nodes.union(arguments).difference(responses)
+        return reports, silent
 
     def _outage(self, group: int, silent: set[int]) -> str:
         """Return why a partition has no report, or "" if a `silent` node, which is up, may be its leader."""
@@ -272,23 +338,25 @@ class ClusterOverview(BrokerService):
     def _holders(self, group: int) -> list[int]:
         """Return the nodes that may lead a Raft group."""
         assignment = self._catalogue.assignment(group)
-        return [each.node for each in (*assignment.target, *assignment.leaving)] if assignment else []
+        return [replica.node for replica in (*assignment.target, *assignment.leaving)] if assignment else []
 
     def _coordinator_peers(self) -> list[int]:
         topic = self._catalogue.topic(COORDINATOR_TOPIC)
-        holders = {node for group in (topic.groups if topic else ()) for node in self._holders(group)}
+        if topic is None:
+            return []
+        holders = {node for group in topic.groups for node in self._holders(group)}
         return [node for node in self._peers.nodes_up() if node in holders]
 
     async def _offsets_by_node(self, offsets: Offsets, peers: list[int]) -> dict[int, Offsets]:
-        """Give this node, and each peer that has a partition, the offsets in its own."""
+        """Split the offsets by the nodes that hold their partitions. Peers without any partition are left out."""
         replicas_on = self._catalogue.assignments.replicas_on
         holders = [node for node in peers if replicas_on(node) > 1]  # every node has the catalogue
-        found: dict[int, Offsets] = {node: {} for node in (self._node_id, *holders)}
+        by_node: dict[int, Offsets] = {node: {} for node in (self._node_id, *holders)}
         async for group, wanted in paced(self.clock, offsets.items()):
             for node in self._holders(group):
-                if node in found:
-                    found[node][group] = wanted
-        return found
+                if node in by_node:
+                    by_node[node][group] = wanted
+        return by_node
 
     async def _ask(self, peers: Iterable[int], request: Query, argument: Any, result: type[T]) -> dict[int, T]:
         """Return the response of this node and of each of `peers` that gives one."""
@@ -311,7 +379,8 @@ class ClusterOverview(BrokerService):
         responses = {self._node_id: await self._handle(request, arguments[self._node_id])}
         for node, call in calls.items():
             try:
-                responses[node] = msgpack.decode((await call.wait())[1], type=result)
+                _, payload = await call.wait()
+                responses[node] = msgpack.decode(payload, type=result)
             except PlaitError:
                 continue
         return responses
@@ -337,15 +406,19 @@ class ClusterOverview(BrokerService):
         raise BadRequest(f"unknown request {request!r:.60} on channel {CHANNEL}")
 
     async def _local_connections(self) -> list[ConnectionInfo]:
-        listed = (each for gateway in self.gateways.values() for each in gateway.list_connections(self._node_id))
-        return [each async for each in paced(self.clock, listed)]
+        listed = (
+            connection
+            for gateway in self.gateways.values()
+            for connection in gateway.list_connections(self._node_id)
+        )
+        return [connection async for connection in paced(self.clock, listed)]
 
     async def _local_details(self, protocol: str) -> list[ConnectionDetails]:
         gateway = self.gateways.get(protocol)
         if gateway is None:
             return []
         listed = paced(self.clock, gateway.list_connections(self._node_id))
-        return [ConnectionDetails(each, gateway.details_of(each.id)) async for each in listed]
+        return [ConnectionDetails(connection, gateway.details_of(connection.id)) async for connection in listed]
 
     async def _close(self, request: CloseConnection) -> bool:
         if request.node == self._node_id and request.protocol in self.gateways:
@@ -354,17 +427,23 @@ class ClusterOverview(BrokerService):
 
     @spawned("overview report")
     async def _serve(self, node: int, head: list[Any], payload: memoryview) -> Response:
+        """Answer a peer. While older nodes are in the cluster, reports are cut to the fields that those know."""
         query = AskOverview.from_head(head).query
         result = await self._handle(query, msgpack.decode(payload))
         if query == "partitions" and self._catalogue.features < LEVEL_8:
             known = LEVEL_6_FIELDS if self._catalogue.features < LEVEL_7 else LEVEL_7_FIELDS
             result = {group: report[:known] for group, report in result.items()}
         if query == "groups" and self._catalogue.features < LEVEL_7:
-            result = {group: [each[:LEVEL_6_GROUP_FIELDS] for each in found] for group, found in result.items()}
+            result = {
+                group: [report[:LEVEL_6_GROUP_FIELDS] for report in reports] for group, reports in result.items()
+            }
         return [], [msgpack.encode(result)]
 
 
 def _group(report: GroupReport, offsets: list[GroupOffset], reasons: dict[str, Stuck]) -> Group:
-    topics, lag = list(dict.fromkeys(each.topic for each in offsets)), total(each.lag for each in offsets)
-    stuck = [each for code, each in reasons.items() if code != "no_members" or "no_consumers" not in reasons]
+    topics = list(dict.fromkeys(offset.topic for offset in offsets))
+    lag = total(offset.lag for offset in offsets)
+    stuck = list(reasons.values())
+    if "no_consumers" in reasons:  # "no_members" would only repeat it
+        stuck = [reason for reason in stuck if reason.code != "no_members"]
     return Group(report.name, report.protocol, report.state, report.members, topics, lag, offsets, stuck)

@@ -1,4 +1,7 @@
-"""Changes quotas, and collects their use from all nodes (`Broker.quotas`)."""
+"""Changes quotas, and collects their use from all nodes (`Broker.quotas`).
+
+A quota's *holder* is the namespace or user that it limits.
+"""
 
 from __future__ import annotations
 
@@ -74,23 +77,32 @@ class QuotaAdmin(BrokerService):
         if not table.limits:
             return []
         await self._usage.measure()
-        used: defaultdict[Holder, Counter[str]] = defaultdict(Counter)
-        for kind, name, quota, value in await self._ask_all(AskUse()):
-            used[Holder(kind, name)] |= Counter({quota: value})
-        async for topic in paced(self._clock, list(self._catalogue.topics())):
-            for holder in () if topic.internal else table.holders_of(topic.name):
-                used[holder][QUEUES] += 1
+        used = await self._collect_use()
         holders = set(table.limits)
         if DEFAULT_USER in holders:
             holders.update(Holder(USER, user.name) for user in self._catalogue.definitions.users.all())
-        found = []
+        infos = []
         async for holder in paced(self._clock, sorted(holders)):
             used[holder][STORED_BYTES] = self._usage.stored_bytes[holder]
             limits = table.limits_of(holder)
             inherited = [quota for quota in limits if quota not in table.limits.get(holder, ())]
             figures = {quota: used[holder][quota] for quota in QUOTAS}
-            found.append(QuotaInfo(*holder, limits, inherited, figures, self._usage.archived_bytes[holder]))
-        return found
+            infos.append(
+                QuotaInfo(holder.kind, holder.name, limits, inherited, figures, self._usage.archived_bytes[holder])
+            )
+        return infos
+
+    async def _collect_use(self) -> defaultdict[Holder, Counter[str]]:
+        """Return each holder's use by quota: its queues, and its rates and connections on the busiest node."""
+        used: defaultdict[Holder, Counter[str]] = defaultdict(Counter)
+        for kind, name, quota, value in await self._ask_all(AskUse()):
+            by_quota = used[Holder(kind, name)]
+            by_quota[quota] = max(by_quota[quota], value)
+        async for topic in paced(self._clock, list(self._catalogue.topics())):
+            if not topic.internal:
+                for holder in self._table.holders_of(topic.name):
+                    used[holder][QUEUES] += 1
+        return used
 
     async def reached(self, key: str) -> list[str]:
         """Return the quotas that a queue or topic has reached, as codes of node/broker/overview/stuck.py."""
@@ -109,22 +121,27 @@ class QuotaAdmin(BrokerService):
         head = request.to_head()
         others = [node for node in self._peers.nodes_up() if node != self._metadata.node_id]
         calls = [self._peers.call(node, CHANNEL, head, timeout_ms=PEER_TIMEOUT_MS) for node in others]
-        found = self._local(head)
+        rows = self._local(head)
         for call in calls:
             with suppress(PlaitError):
-                found += msgpack.decode((await call.wait())[1])
-        return found
+                _, payload = await call.wait()
+                rows += msgpack.decode(payload)
+        return rows
 
     def _local(self, head: list[Any]) -> list[Any]:
-        usage, now_ns = self._usage, self._clock.monotonic_ns()
+        usage = self._usage
+        now_ns = self._clock.monotonic_ns()
         match parse(head, AskUse, AskReached):
             case AskReached(key):
                 return usage.reached(key)
             case AskUse():
                 rates = [
-                    (*holder, quota, rate.bytes_per_s(now_ns)) for (holder, quota), rate in usage.rates.items()
+                    (holder.kind, holder.name, quota, rate.bytes_per_s(now_ns))
+                    for (holder, quota), rate in usage.rates.items()
                 ]
-                return rates + [(*holder, CONNECTIONS, count) for holder, count in usage.connections.items()]
+                return rates + [
+                    (holder.kind, holder.name, CONNECTIONS, count) for holder, count in usage.connections.items()
+                ]
         raise BadRequest(f"unknown request {head!r:.60} on channel {CHANNEL}")
 
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:

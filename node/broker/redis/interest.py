@@ -1,9 +1,11 @@
 """Lets a PUBLISH skip the nodes that have no subscriber for it.
 
-A node that has no use for a message responds with its *interest*: a bitmap of the hashes of its channels. The
-publisher's node skips it while that lacks the channel. Before a node confirms a subscription that sets a new bit,
-it makes those nodes forget its interest. They also forget it with the connection on which it arrived. So a publish
-that begins after a subscription was confirmed reaches it.
+A node that gets a message for which it has no subscriber responds with its *interest*: a bitmap with the hash of
+each subscribed channel. The publisher's node then skips that node for every channel whose bit is clear.
+
+Before a node confirms a subscription that sets a new bit, it makes its peers forget their copies. A peer also
+forgets a copy when the connection on which it arrived is lost. So a publish that begins after a subscription was
+confirmed reaches the subscriber.
 """
 
 from __future__ import annotations
@@ -31,7 +33,7 @@ class ForgetInterest(Message):
 
 
 def bit_of(namespace: str, channel: bytes | None) -> int:
-    """None stands for all patterns of the namespace."""
+    """Return a channel's position in the bitmap. The channel None stands for all patterns of the namespace."""
     return crc32(channel or b"", crc32(namespace.encode())) % BITS
 
 
@@ -40,32 +42,33 @@ class Interest:
 
     def __init__(self, peers: Peers) -> None:
         self._peers = peers
-        self._names: Counter[int] = Counter()  # subscribed, by bit
+        self._names: Counter[int] = Counter()  # the number of subscribed names, by bit
         self._bitmap = bytearray(BITS // 8)
         self._informed: set[int] = set()  # the peers that may have a copy
-        self._revoking: dict[Promise[None], None] = {}
+        self._revoking: dict[Promise[None], None] = {}  # the ForgetInterest requests in flight
         self._known: dict[int, tuple[int, bytes]] = {}  # by peer: the connection's number, and the bitmap
         peers.serve(CHANNEL, self._serve)
 
     def add(self, bit: int) -> None:
+        """Count a newly subscribed name. If its bit is new, make the peers forget their copies."""
         self._names[bit] += 1
         if self._names[bit] > 1:
             return
-        self._bitmap[bit // 8] |= 1 << bit % 8
+        self._bitmap[bit // 8] |= 1 << (bit % 8)
         for node in sorted(self._informed):
             revoked = spawn(self._peers.environment.tasks, "pubsub interest", self._revoke(node))
             self._revoking[revoked] = None
-            revoked.then(self._revoking.__delitem__)
+            revoked.then(self._revoking.pop)
         self._informed.clear()
 
     def remove(self, bit: int) -> None:
         self._names[bit] -= 1
         if not self._names[bit]:
             del self._names[bit]
-            self._bitmap[bit // 8] &= ~(1 << bit % 8)
+            self._bitmap[bit // 8] &= ~(1 << (bit % 8))
 
     def when_known(self) -> Promise[None] | None:
-        """Resolve once no peer skips what was added so far. Return None if none does."""
+        """Return a promise that resolves once no peer has an outdated copy, or None if that is already so."""
         return all_of(self._revoking) if self._revoking else None
 
     def has_any(self, *bits: int) -> bool:
@@ -80,13 +83,16 @@ class Interest:
 
     def peers_for(self, channel_bit: int, pattern_bit: int) -> list[int]:
         """Return the peers that may have a subscriber."""
-        found = []
+        interested = []
         for node in self._peers.nodes_up():
-            connection, bitmap = self._known.get(node, (-1, b""))
+            if node not in self._known:
+                interested.append(node)
+                continue
+            connection, bitmap = self._known[node]
             is_current = connection == self._peers.link(node).bulk_connections
             if not is_current or _is_set(bitmap, channel_bit) or _is_set(bitmap, pattern_bit):
-                found.append(node)
-        return found
+                interested.append(node)
+        return interested
 
     async def _revoke(self, node: int) -> None:
         """Retry until the peer confirms, or its connection is lost, and the copy with it."""
@@ -106,4 +112,4 @@ class Interest:
 
 
 def _is_set(bitmap: bytes, bit: int) -> bool:
-    return bool(bitmap[bit // 8] & 1 << bit % 8)
+    return bool(bitmap[bit // 8] & (1 << (bit % 8)))

@@ -79,6 +79,7 @@ class PubSub(BrokerService):
     def __init__(self, context: BrokerContext) -> None:
         super().__init__(context)
         self._subscribers: dict[tuple[str, SubscriptionKind], dict[bytes, dict[Deliver, None]]] = {}
+        """By (namespace, kind), then by channel or pattern: the subscribers, as an ordered set."""
         self._patterns: dict[tuple[str, bytes], re.Pattern[bytes]] = {}
         self.interest = Interest(context.peers)
         context.peers.serve(CHANNEL, self._serve)
@@ -145,7 +146,10 @@ class PubSub(BrokerService):
         return [self._peers.call(node, CHANNEL, request.to_head(), [payload], PEER_TIMEOUT_MS) for node in nodes]
 
     def _on_published(self, node: int, response: Promise[ReceivedResponse]) -> None:
-        if response.error is None and (bitmap := response.result()[1]):
+        if response.error is not None:
+            return
+        _, bitmap = response.result()
+        if bitmap:
             self.interest.remember(node, bytes(bitmap))
 
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
@@ -163,16 +167,23 @@ class PubSub(BrokerService):
 
     def _deliver(self, namespace: str, kind: SubscriptionKind, channel: bytes, message: bytes) -> int:
         # Collected first, because a delivery can close a slow client and so end its subscriptions.
-        targets = [(kind, channel, each) for each in self._subscribers.get((namespace, kind), {}).get(channel, ())]
+        targets = [
+            (kind, channel, deliver) for deliver in self._subscribers.get((namespace, kind), {}).get(channel, ())
+        ]
         if kind is SubscriptionKind.CHANNEL:
             for pattern, subscribers in self._subscribers.get((namespace, SubscriptionKind.PATTERN), {}).items():
                 if self._patterns[namespace, pattern].fullmatch(channel):
-                    targets += [(SubscriptionKind.PATTERN, pattern, each) for each in subscribers]
-        return sum(deliver(matched, name, channel, message) for matched, name, deliver in targets)
+                    targets += [(SubscriptionKind.PATTERN, pattern, deliver) for deliver in subscribers]
+        taken = 0
+        for matched, name, deliver in targets:
+            if deliver(matched, name, channel, message):
+                taken += 1
+        return taken
 
     def _count(self, namespace: str, kind: SubscriptionKind, names: Sequence[bytes] | None) -> dict[bytes, int]:
         by_name = self._subscribers.get((namespace, kind), {})
-        return {name: len(by_name[name]) for name in (by_name if names is None else names) if name in by_name}
+        wanted = by_name.keys() if names is None else names
+        return {name: len(by_name[name]) for name in wanted if name in by_name}
 
 
 def _bit(namespace: str, kind: SubscriptionKind, name: bytes) -> int:
