@@ -17,9 +17,9 @@ from node.clock.cluster_clock import STEP_MS, ClusterClock
 from node.clock.time_file import read_time, write_time
 from plait.wire.errors import BadRequest, PlaitError
 from replication.peers.channels import Response
-from replication.peers.messages import Message, parse
 from replication.peers.peers import Peers
 from replication.runtime.environment import NS_PER_MS, Environment
+from replication.runtime.peer_messages import Message, parse
 from replication.runtime.promise import Promise, resolved
 
 CHANNEL = "clock"

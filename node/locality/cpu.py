@@ -6,9 +6,9 @@ from typing import Any
 
 from plait.wire.errors import PlaitError
 from replication.peers.channels import Response
-from replication.peers.messages import Message
 from replication.peers.peers import Peers
 from replication.runtime.environment import Environment
+from replication.runtime.peer_messages import Message
 from replication.runtime.promise import Promise, resolved
 
 CHANNEL = "cpu-use"

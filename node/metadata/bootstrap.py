@@ -18,9 +18,9 @@ import structlog
 from node.metadata.identity import NodeIdentity
 from plait.wire.errors import AlreadyExists, BadRequest, PlaitError
 from replication.peers.channels import Response
-from replication.peers.messages import Message
 from replication.peers.peers import Peers
 from replication.runtime.environment import Clock
+from replication.runtime.peer_messages import Message
 from replication.runtime.promise import Promise, resolved
 
 _logger = structlog.get_logger("plait.node")

@@ -18,9 +18,9 @@ from plait.wire.errors import PlaitError
 from replication.machine.interface import RestoreCallback, Steps
 from replication.machine.time_slice import TimeSlice
 from replication.peers.channels import Response
-from replication.peers.messages import Message
 from replication.peers.peers import Peers
 from replication.runtime.environment import Environment
+from replication.runtime.peer_messages import Message
 from replication.runtime.promise import Promise, resolved
 
 CHANNEL = "catalogue-copy"

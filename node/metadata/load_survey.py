@@ -20,9 +20,9 @@ from node.locality.traffic import Activity
 from node.raft_groups.registry import split_log_id
 from plait.wire.errors import PlaitError
 from replication.peers.channels import Response
-from replication.peers.messages import Message, parse
 from replication.peers.peers import Peers
 from replication.runtime.pacing import Pacer, paced
+from replication.runtime.peer_messages import Message, parse
 from replication.runtime.promise import Promise, spawn
 from replication.storage.store import Store
 

@@ -15,8 +15,8 @@ from node.metadata.quorum import Quorum
 from plait.wire.errors import BadRequest, PlaitError, from_wire
 from replication.group.witness import Witness
 from replication.peers.channels import Response
-from replication.peers.messages import Message, parse
 from replication.peers.peers import Peers
+from replication.runtime.peer_messages import Message, parse
 from replication.runtime.promise import Promise
 
 CHANNEL = "catalogue"

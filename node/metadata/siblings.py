@@ -12,8 +12,8 @@ from cluster.catalogue.machine import Catalogue
 from node.metadata.host import Shard
 from plait.wire.errors import PlaitError, Unavailable
 from replication.peers.channels import Response
-from replication.peers.messages import Message
 from replication.peers.peers import Peers
+from replication.runtime.peer_messages import Message
 from replication.runtime.promise import Promise, resolved
 
 CHANNEL = "shard"

@@ -19,9 +19,9 @@ from cluster.model.definition_commands import Bind, DeclareExchange, Definition
 from cluster.model.features import LEVEL_6
 from plait.wire.errors import BadRequest, PlaitError
 from replication.peers.channels import Response
-from replication.peers.messages import Message, acknowledged, parse
 from replication.peers.peers import Peers
 from replication.runtime.environment import NS_PER_MS
+from replication.runtime.peer_messages import Message, acknowledged, parse
 from replication.runtime.promise import Promise
 
 CHANNEL = "catalogue-version"

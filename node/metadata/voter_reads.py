@@ -13,8 +13,8 @@ from node.raft_groups.command_replica import CommandReplica
 from replication.group.driver import Group
 from replication.group.witness import Witness, is_confirmed_by, witness_of
 from replication.peers.channels import ReceivedResponse, Response
-from replication.peers.messages import Message, acknowledged
 from replication.peers.peers import Peers
+from replication.runtime.peer_messages import Message, acknowledged
 from replication.runtime.promise import Promise, all_of, resolved
 
 CHANNEL = "catalogue-term"

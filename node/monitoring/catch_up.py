@@ -17,11 +17,11 @@ from plait.wire.errors import PlaitError
 from replication.group.driver import Group
 from replication.machine.interface import Role
 from replication.peers.channels import Response
-from replication.peers.messages import Message
 from replication.peers.peers import Peers
 from replication.raft.follower_lag import CAUGHT_UP_MS
 from replication.runtime.environment import NS_PER_MS, Clock
 from replication.runtime.pacing import paced
+from replication.runtime.peer_messages import Message
 from replication.runtime.promise import Promise, resolved
 
 CHANNEL = "catch-up"

@@ -30,10 +30,10 @@ from plait.version import __version__
 from plait.wire.errors import BadRequest, PlaitError
 from replication.group.driver import Group
 from replication.peers.channels import Response
-from replication.peers.messages import Message, parse
 from replication.peers.peers import Peers
 from replication.runtime.environment import NS_PER_MS, Environment
 from replication.runtime.pacing import paced
+from replication.runtime.peer_messages import Message, parse
 from replication.runtime.promise import Promise
 from replication.storage.store import Store
 

@@ -21,9 +21,9 @@ from plait.wire.addresses import is_dns_name
 from plait.wire.errors import BadRequest
 from replication.group.driver import Group
 from replication.peers.channels import ReceivedResponse, Response
-from replication.peers.messages import Message, acknowledged, parse
 from replication.peers.peers import Peers
 from replication.runtime.actor import Actor, Host
+from replication.runtime.peer_messages import Message, acknowledged, parse
 from replication.runtime.promise import Promise
 
 CHANNEL = "announce"

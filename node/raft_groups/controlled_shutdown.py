@@ -20,10 +20,10 @@ from plait.wire.errors import PlaitError
 from replication.group.driver import Group
 from replication.machine.interface import Role
 from replication.peers.channels import Response
-from replication.peers.messages import Message, acknowledged
 from replication.peers.peers import Peers
 from replication.raft.follower_lag import FollowerStatus
 from replication.runtime.environment import NS_PER_MS, Clock
+from replication.runtime.peer_messages import Message, acknowledged
 from replication.runtime.promise import Promise
 
 CHANNEL = "ending"

@@ -18,9 +18,9 @@ from cluster.admission.limits import NodePressure, Storage
 from plait.wire.errors import BadRequest
 from replication.group.driver import Group
 from replication.peers.channels import ReceivedResponse, Response
-from replication.peers.messages import Message, acknowledged, parse
 from replication.peers.peers import Peers
 from replication.runtime.environment import NS_PER_MS
+from replication.runtime.peer_messages import Message, acknowledged, parse
 from replication.runtime.promise import Promise
 
 CHANNEL = "space"

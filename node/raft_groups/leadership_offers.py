@@ -23,9 +23,9 @@ from node.slow_hosts.judgement import WELL_MS
 from plait.wire.addresses import STALE_ADDRESS_MS
 from plait.wire.errors import BadRequest
 from replication.peers.channels import ReceivedResponse, Response
-from replication.peers.messages import Message, parse
 from replication.peers.peers import Peers
 from replication.runtime.environment import NS_PER_MS, Clock
+from replication.runtime.peer_messages import Message, parse
 from replication.runtime.promise import Promise, resolved
 
 CHANNEL = "lead"

@@ -16,10 +16,10 @@ import structlog
 from cluster.catalogue.machine import METADATA_GROUP, Catalogue
 from cluster.model.features import LEVEL_7, LEVEL_8
 from replication.peers.channels import ReceivedResponse, Response
-from replication.peers.messages import Message
 from replication.peers.peers import Peers
 from replication.runtime.actor import Actor, Host
 from replication.runtime.environment import NS_PER_MS
+from replication.runtime.peer_messages import Message
 from replication.runtime.promise import Promise, resolved
 
 _logger = structlog.get_logger("plait.node")

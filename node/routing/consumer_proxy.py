@@ -47,9 +47,9 @@ from node.structures.reorder_buffer import ReorderBuffer
 from plait.wire.batch import RecordRun
 from plait.wire.errors import BadRequest, NotFound, NotLeader, PlaitError, Unavailable, from_wire
 from replication.peers.channels import ReceivedResponse, Response
-from replication.peers.messages import Message
 from replication.peers.peers import Peers
 from replication.runtime.environment import NS_PER_MS, Clock, Tasks
+from replication.runtime.peer_messages import Message
 from replication.runtime.promise import Promise, rejected, resolved
 
 REATTACH_MS = 20_000

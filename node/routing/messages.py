@@ -10,7 +10,7 @@ from typing import Any
 
 from msgspec import field
 
-from replication.peers.messages import Message
+from replication.runtime.peer_messages import Message
 
 # The channel "partition", served by rpc_server.py. Its other tags are the numbers of the RPCs in node/rpc/.
 

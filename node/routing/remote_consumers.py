@@ -34,10 +34,10 @@ from node.routing.messages import (
 from node.rpc.base import post
 from plait.wire.errors import BadRequest, NotLeader, PlaitError, Unavailable
 from replication.peers.channels import ReceivedResponse, Response
-from replication.peers.messages import acknowledged, parse
 from replication.peers.peers import Peers
 from replication.runtime.actor import Actor, Host
 from replication.runtime.environment import Buffer
+from replication.runtime.peer_messages import acknowledged, parse
 from replication.runtime.promise import Promise, rejected
 
 CHANNEL = "consumers"

@@ -30,8 +30,8 @@ from node.structures.reorder_buffer import ReorderBuffer, StreamNumber
 from plait.wire.batch import read_header
 from plait.wire.errors import BadRequest, NotFound, NotLeader, OutcomeUnknown, PlaitError, Unavailable
 from replication.peers.channels import Response
-from replication.peers.messages import acknowledged, parse
 from replication.peers.peers import Peers
+from replication.runtime.peer_messages import acknowledged, parse
 from replication.runtime.promise import Promise, rejected
 
 CHANNEL = "partition"

@@ -31,9 +31,9 @@ from node.slow_hosts.judgement import (
 )
 from plait.wire.errors import BadRequest
 from replication.peers.channels import ReceivedResponse, Response
-from replication.peers.messages import Message
 from replication.peers.peers import Peers
 from replication.runtime.environment import NS_PER_MS
+from replication.runtime.peer_messages import Message
 from replication.runtime.promise import Promise, resolved
 
 CHANNEL = "delays"

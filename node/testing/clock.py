@@ -15,8 +15,8 @@ from node.partition.mailbox import Alarm
 from node.testing.event_log import EventLog
 from plait.wire.errors import BadRequest, PlaitError, TimedOut
 from replication.peers.channels import Response
-from replication.peers.messages import Message
 from replication.runtime.environment import NS_PER_MS, Clock
+from replication.runtime.peer_messages import Message
 from replication.runtime.promise import Promise, resolved
 
 CHANNEL = "testing-clock"

@@ -40,7 +40,7 @@ from plait.restore import child as restore_child
 from plait.wire import Buffer
 from plait.wire.errors import InUse, PlaitError, Unavailable
 from replication.peers.channels import Response
-from replication.peers.messages import Message, parse
+from replication.runtime.peer_messages import Message, parse
 from replication.runtime.promise import Promise, resolved
 
 CHANNEL = "archiver"

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from replication.peers.messages import Message
+from replication.runtime.peer_messages import Message
 
 
 class FetchState(Message):

@@ -19,9 +19,9 @@ from msgspec import Struct
 
 from plait.wire.errors import OutcomeUnknown, Overloaded, PlaitError, Unavailable
 from replication.machine.interface import Entry, PrepareRestore
-from replication.peers.messages import Message, parse
 from replication.raft.messages import SnapshotOffer
 from replication.runtime.environment import Buffer, Environment
+from replication.runtime.peer_messages import Message, parse
 from replication.runtime.promise import Promise
 from replication.snapshots.messages import EntriesChunk, FetchEntries, FetchState, Hurry, SnapshotMoved, Wait
 from replication.snapshots.protocol import (

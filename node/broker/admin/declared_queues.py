@@ -19,7 +19,7 @@ from node.state.commands import usage
 from plait.wire.errors import InUse, NotFound, PlaitError, Unavailable
 from replication.group.witness import witness_of
 from replication.peers.channels import Response
-from replication.peers.messages import Message
+from replication.runtime.peer_messages import Message
 from replication.runtime.promise import Promise, resolved
 
 CHANNEL = "exclusive-owner"

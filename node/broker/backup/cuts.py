@@ -41,9 +41,9 @@ from plait.wire import Buffer
 from plait.wire.errors import BadRequest, InUse, PlaitError
 from plait.wire.native.requests.backup import MARKER_PREFIX
 from replication.peers.channels import ReceivedResponse, Response
-from replication.peers.messages import Message, parse
 from replication.runtime.environment import NS_PER_MS
 from replication.runtime.pacing import paced
+from replication.runtime.peer_messages import Message, parse
 from replication.runtime.promise import Promise, all_of, resolved
 
 CHANNEL = "cut"

@@ -11,8 +11,8 @@ from cluster.model.features import LEVEL_9, check_features
 from node.broker.service import BrokerContext, BrokerService
 from plait.backup_protocol.restores import RestoreJob, RestoreRequest, RestoreSource
 from plait.wire.errors import AlreadyExists, BadRequest, NotFound, PlaitError
-from replication.peers.messages import Message
 from replication.peers.peers import Handler
+from replication.runtime.peer_messages import Message
 
 CHANNEL = "restores"
 """Peer channel. Only a node with an archive serves it (plait/server/archive.py)."""

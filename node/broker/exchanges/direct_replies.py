@@ -12,8 +12,8 @@ from typing import Any
 
 from plait.wire.errors import BadRequest
 from replication.peers.channels import ReceivedResponse, Response
-from replication.peers.messages import Message, parse
 from replication.peers.peers import Peers
+from replication.runtime.peer_messages import Message, parse
 from replication.runtime.promise import Promise, resolved
 
 CHANNEL = "replies"

@@ -26,8 +26,8 @@ from node.partition.consuming.orphaned_leases import SILENT_MS
 from plait.wire.errors import OutcomeUnknown, Unavailable
 from plait.wire.headers.delivery import ONCE, TTL
 from replication.peers.channels import Response
-from replication.peers.messages import Message, acknowledged
 from replication.runtime.environment import NS_PER_MS
+from replication.runtime.peer_messages import Message, acknowledged
 from replication.runtime.promise import Promise, resolved
 
 CHANNEL = "temporary-queues"

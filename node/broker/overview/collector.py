@@ -42,8 +42,8 @@ from node.broker.results import Stuck
 from node.broker.service import BrokerContext, BrokerService, spawned
 from plait.wire.errors import BadRequest, NotFound, PlaitError, Unavailable
 from replication.peers.channels import Response
-from replication.peers.messages import Message
 from replication.runtime.pacing import paced
+from replication.runtime.peer_messages import Message
 from replication.runtime.promise import Promise, resolved
 
 T = TypeVar("T")

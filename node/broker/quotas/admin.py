@@ -20,8 +20,8 @@ from node.metadata.visibility import CatalogueVisibility
 from plait.wire.errors import BadRequest, PlaitError
 from plait.wire.quotas import CONNECTIONS, QUEUES, QUOTAS, STORED_BYTES, USER
 from replication.peers.channels import Response
-from replication.peers.messages import Message, parse
 from replication.runtime.pacing import paced
+from replication.runtime.peer_messages import Message, parse
 from replication.runtime.promise import Promise, resolved
 
 CHANNEL = "quotas"

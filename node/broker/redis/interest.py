@@ -17,8 +17,8 @@ from zlib import crc32
 
 from plait.wire.errors import PlaitError
 from replication.peers.channels import Response
-from replication.peers.messages import Message, acknowledged
 from replication.peers.peers import Peers
+from replication.runtime.peer_messages import Message, acknowledged
 from replication.runtime.promise import Promise, all_of, spawn
 
 CHANNEL = "pubsub-interest"

@@ -21,7 +21,7 @@ from node.broker.redis.interest import Interest, bit_of
 from node.broker.service import BrokerContext, BrokerService
 from plait.wire.errors import BadRequest, LimitReached, OutcomeUnknown, PlaitError, Unavailable, cause_of
 from replication.peers.channels import ReceivedResponse, Response
-from replication.peers.messages import Message, parse
+from replication.runtime.peer_messages import Message, parse
 from replication.runtime.promise import Promise, resolved
 
 CHANNEL = "pubsub"

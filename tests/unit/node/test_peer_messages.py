@@ -24,7 +24,7 @@ from node.slow_hosts import monitor as slow_hosts
 from node.testing import clock
 from plait.server import archive
 from plait.wire.native.frames import encode_plain
-from replication.peers.messages import Message, parse
+from replication.runtime.peer_messages import Message, parse
 from replication.snapshots import messages as snapshots
 
 NODE_ROW = [1, "one", 1, 1700000001216, "one:4150", "one:4151", "", 1723458723770115917, 9, "active", False]

@@ -16,14 +16,17 @@ partition or coordinator are declared in node/rpc/ instead, which adds routing a
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import cache
 from typing import Any, ClassVar, Literal, Self, TypeVar, get_args, get_origin
 
 from msgspec import Struct, structs
 
-from replication.peers.channels import Response
 from replication.runtime.environment import Buffer
 from replication.runtime.promise import Promise, resolved
+
+Response = tuple[list[Any], Sequence[Buffer]]
+"""The head and the payload that a request's handler returns."""
 
 
 class Message(Struct):
