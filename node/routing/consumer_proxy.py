@@ -356,12 +356,13 @@ class _Session:
         position = 0
         runs: dict[int, list[LeasedRun]] = {}  # by consumer number
         for row in rows:
-            if len(row) == TIMED_OUT_ROW_LENGTH:
+            length = len(row)
+            if length == TIMED_OUT_ROW_LENGTH:
                 number = LeaseTimedOut.from_head(row).consumer
                 self._deliver(number, runs.pop(number, []))
                 if number in self.consumers:
                     self.consumers[number].deliver([])
-            elif len(row) == DETACHED_ROW_LENGTH:
+            elif length == DETACHED_ROW_LENGTH:
                 detached = ConsumerDetached.from_head(row)
                 number = detached.consumer
                 self._deliver(number, runs.pop(number, []))
@@ -369,8 +370,9 @@ class _Session:
                     self.consumers[number].on_detached(from_wire(detached.error_code, detached.error_message, {}))
             else:
                 sent = DeliveredRun(*row)  # `from_head` without its Python call
-                body = raw[position : position + sent.size_bytes]
-                position += sent.size_bytes
+                end = position + sent.size_bytes
+                body = raw[position:end]
+                position = end
                 run = RecordRun(
                     sent.base_offset, sent.base_timestamp_ms, sent.append_time, sent.first_delta, sent.count, body
                 )

@@ -1,7 +1,7 @@
 """The messages with which a node forwards publishes to a partition's leader, and consumes from it.
 
-Publishes and deliveries are encoded with `astuple` and decoded with the constructor. Both run in C, whereas
-`to_head` and `from_head` would add Python calls to every message.
+Publishes and deliveries are encoded and decoded in place, because `to_head` and `from_head` would add Python calls
+to every message.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from replication.runtime.peer_messages import Message
 # The channel "partition", served by rpc_server.py. Its other tags are the numbers of the RPCs in node/rpc/.
 
 
-class ForwardPublish(Message):
+class ForwardPublish(Message, gc=False):
     """The payload is a record batch. The response is PublishStored.
 
     Trailing fields that have their default are not sent, because older nodes do not know them.
@@ -48,7 +48,7 @@ PUBLISH_HEAD_LENGTH_MAX = 1 + len(ForwardPublish.__struct_fields__)  # with the 
 PUBLISH_HEAD_LENGTH_MIN = PUBLISH_HEAD_LENGTH_MAX - len(ForwardPublish.__struct_defaults__)
 
 
-class PublishStored(Message):
+class PublishStored(Message, gc=False):
     """The leading fields of `Published`, into which the receiver decodes it directly."""
 
     partition: int
@@ -150,7 +150,7 @@ class DeliveryFrame(Message):
     """Heads of DeliveredRun, LeaseTimedOut and ConsumerDetached. Only their lengths tell them apart."""
 
 
-class DeliveredRun(Message):
+class DeliveredRun(Message, gc=False):
     """Consecutive records under one lease. `LeasedRun` and `RecordRun` describe the fields."""
 
     consumer: int

@@ -363,8 +363,12 @@ class PublishQueue(Actor):
             pending.producers,
         )
         head = [ForwardPublish.TAG, *astuple(request)]  # `to_head` without its Python call
-        while not head[-1] and len(head) > PUBLISH_HEAD_LENGTH_MIN:
-            head.pop()  # an unused optional field, which older nodes do not know
+        # Leave out the unused optional fields, which older nodes do not know.
+        if after or kind or pending.producers:
+            while not head[-1]:
+                head.pop()
+        else:
+            del head[PUBLISH_HEAD_LENGTH_MIN:]
         left_ms = PUBLISH_TIMEOUT_MS - (now_ns - pending.arrived_ns) // NS_PER_MS
         window = forwarder.window(self._target)
         window.sent(pending.size_bytes)

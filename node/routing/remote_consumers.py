@@ -8,7 +8,7 @@ response returns flow-control credit. Leases are partition state and outlive the
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from functools import partial
 from typing import Any
 
@@ -23,7 +23,6 @@ from node.routing.messages import (
     AttachConsumer,
     ConsumerAttached,
     ConsumerDetached,
-    DeliveredRun,
     DeliveryFrame,
     LeaseTimedOut,
     OpenSession,
@@ -204,8 +203,8 @@ class Session(Actor):
     # Sending
 
     def _send(self) -> None:
-        """Send one delivery frame. `astuple` does the work of `to_head` without a Python call."""
-        rows: list[Sequence[Any]] = []
+        """Send one delivery frame. For speed, the head of each DeliveredRun is built directly as a list."""
+        rows: list[list[Any]] = []
         bodies: list[Buffer] = []
         size_bytes = 0
         for number, item in self._dequeue_frame():
@@ -215,7 +214,8 @@ class Session(Actor):
                 rows.append(ConsumerDetached(number, item.code, item.message[:MESSAGE_CHARACTERS]).to_head())
             else:
                 run = item.run
-                delivered = DeliveredRun(
+                run_bytes = len(run.body)
+                row = [
                     number,
                     item.lease_id,
                     item.deliveries,
@@ -224,16 +224,16 @@ class Session(Actor):
                     run.append_time,
                     run.first_delta,
                     run.count,
-                    len(run.body),
-                    item.isolation_ms,
-                )
-                row = astuple(delivered)
-                rows.append(row if item.isolation_ms else row[:-1])  # older nodes do not know `isolation_ms`
+                    run_bytes,
+                ]
+                if item.isolation_ms:  # older nodes do not know the field
+                    row.append(item.isolation_ms)
+                rows.append(row)
                 bodies.append(run.body)
-                size_bytes += len(run.body)
+                size_bytes += run_bytes
         self._waiting_bytes -= size_bytes
         self._in_flight_bytes += size_bytes
-        head = list(astuple(DeliveryFrame(self.number, self._sequence, rows)))
+        head = [*astuple(DeliveryFrame(self.number, self._sequence, rows))]  # `to_head` without its Python call
         self._sequence += 1
         pending = self._peers.call(self._node, DELIVERIES, head, bodies, DELIVERY_TIMEOUT_MS)
         pending.then(partial(self._on_acknowledged, size_bytes))

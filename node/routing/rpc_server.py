@@ -176,7 +176,7 @@ class RpcServer:
             stored = PublishStored(
                 result.partition, result.base_offset, result.timestamp_ms, result.throttle_ms, result.duplicate
             )
-            response.resolve((list(astuple(stored)), ()))  # `to_response` without its Python calls
+            response.resolve(([*astuple(stored)], ()))  # `to_response` without its Python calls
             return
         if isinstance(error, NotLeader | Unavailable | OutcomeUnknown) and forwarded.stream == stream.number:
             for dropped in stream.abort():  # the sender will retry, and later publishes must not overtake
