@@ -211,8 +211,8 @@ async def open_existing(client: Client, kind: Kind, name: str) -> Queue | Topic:
 
 
 def _is_replicated(description: Description) -> bool:
-    # `replicas` is a text such as "1,2,3".
-    return any(len(partition["replicas"]) > 1 for partition in _partitions(description))
+    partitions = description.details.get("partitions_detail", [])
+    return any(len(partition.get("replicas") or ()) > 1 for partition in partitions)
 
 
 async def _add_consumers(client: Client, queues: Sequence[Description]) -> None:
@@ -232,9 +232,8 @@ def _row(description: Description) -> dict[str, Any]:
     row = {"name": description.name, "partitions": description.partitions}
     if any(partition["failure"] for partition in details):
         return row | {"records": warnings.DAMAGED, "backlog": warnings.DAMAGED}
-    if not all(
-        partition["replicas"] for partition in details
-    ):  # the connected node lacks a replica, and reports zeros
+    if not all(partition["replicas"] for partition in details):
+        # The connected node lacks a replica, and reports zeros.
         return row | {"records": "unknown", "backlog": "unknown"}
     return row | {
         "records": sum(partition["end"] - partition["start"] for partition in details),
