@@ -160,7 +160,7 @@ class Flusher:
             self.idle.set()
 
     async def flush(self) -> None:
-        """Flush all queued WAL files. Raises OSError, which leaves an uncommitted flush without effect."""
+        """Flush all queued WAL files. Raises OSError if that had no effect, or else StorageFailed."""
         through = self.full[-1]
         captured = await self._capture(through)
         await self._finish_states(captured, through)
@@ -177,8 +177,13 @@ class Flusher:
                 await self._environment.tasks.offload(THREAD_QUEUE, partial(self._remove_segments, written))
                 self._installs.flush_failed()
             raise
-        await self._install(captured, rows, old, through)
-        await self._remove_wal_files(through)
+        assert through not in old, "a flush never deletes its own snapshot file"
+        try:
+            await self._install(captured, rows, old, through)
+            await self._remove_wal_files(through)
+        except OSError as error:
+            # A committed flush must not run again, even if the disk is only full. A restart completes it.
+            raise self._wal.fail(error)
         self.flushes += 1
         self._installs.on_flushed(through)
 

@@ -6,6 +6,7 @@ import errno
 import os
 import weakref
 from dataclasses import replace
+from itertools import count
 from pathlib import Path
 from random import Random
 
@@ -626,3 +627,37 @@ async def test_a_read_from_the_page_cache_leaves_damage_to_the_thread(tmp_path, 
     with pytest.raises(StorageDamaged):
         await log.read_from_offset(offset, 1_000)
     await store.close()
+
+
+@pytest.mark.parametrize("folder", ["wal", "segments", "snapshots"])
+@pytest.mark.parametrize("syncs_before", range(4))
+async def test_a_folder_sync_that_finds_the_disk_full_loses_nothing(
+    folder, syncs_before, monkeypatch, autojump_clock
+):
+    disk = new_disk()
+    sync_folder = disk.sync_folder
+    syncs = count()
+
+    def fail_once(name):
+        if name == folder and next(syncs) == syncs_before:
+            raise OSError(errno.ENOSPC, "no space")
+        sync_folder(name)
+
+    synced = []
+    try:
+        async with opened(disk) as store:
+            monkeypatch.setattr(disk, "sync_folder", fail_once)
+            for group in range(1, 6):
+                log = store.create(group)
+                await append(log, batches(1, 3))
+                synced.append(group)
+                await fill_file(store, log)
+                await trio.sleep(3)
+    except* StorageFailed:
+        pass  # the node may stop
+    monkeypatch.undo()
+    assert next(syncs) > syncs_before
+    async with opened(killed(disk)) as store:
+        for group in synced:
+            assert not store.log(group).damages
+            assert (await replayed(store.log(group)))[:3] == plain(batches(1, 3))
