@@ -26,6 +26,7 @@ from plait.wire.errors import AuthenticationFailed, Closed, PermissionDenied, Pl
 RETRY_S = 1.0
 RETRY_S_MAX = 60.0
 REPORT_S = 10
+"""The timeout of a report to the cluster."""
 SINGLE_ATTEMPTS = 5
 
 
@@ -61,7 +62,7 @@ class Archiver:
             try:
                 await self.write()
                 retry_s = RETRY_S
-            except Fenced:
+            except Fenced:  # another archiver has written to the archive, so this one stops
                 raise
             except PlaitError as error:
                 await self._report(error.message)
@@ -89,6 +90,7 @@ class Archiver:
         writer = self._opened.writer
         upkeep = self._opened.upkeep
         try:
+            # Now and then, the checkpoint also merges the small objects of topics with tiered storage.
             checkpoint = await writer.write(merges_tiers=upkeep.is_merge_due)
         except (Damaged, WrongHistory):
             self._opened = None  # the writer is now unusable, so the next call opens a new one

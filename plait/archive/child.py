@@ -57,7 +57,8 @@ class _Broker:
 async def run_child(work: Callable[[Cluster, Pipe, bytearray], Awaitable[None]]) -> None:
     """Run `work` with the arguments in the broker's first frame.
 
-    The last frame that the child sends is always marked as an error. Its text is empty if `work` succeeded.
+    In a frame from the child, `is_error` means "I have ended", even after a success. That frame's payload is the
+    error message, or empty if `work` succeeded.
     """
     pipe = Pipe(trio.SocketStream(trio.socket.from_stdlib_socket(socket.socket(fileno=0))))
     with suppress(trio.BrokenResourceError):

@@ -35,7 +35,7 @@ def digest_of(data: bytes) -> bytes:
 
 
 def checksum_of(data: bytes | memoryview) -> bytes:
-    """A faster digest, for data that is never looked up by its content."""
+    """Return a fast, non-cryptographic hash. It detects damage, but must not be used to deduplicate data."""
     return xxh3_128_digest(data)
 
 
@@ -73,13 +73,13 @@ class Codec:
         return data + digest_of(data)
 
     def decode_checkpoint(self, url: str, number: int, stored: bytes) -> Checkpoint:
-        """Raises BackupInvalid for a wrong key or a newer format."""
+        """Verify and decode a stored checkpoint. Raises BackupInvalid for a wrong key or a newer format."""
         data = stored[:-DIGEST_BYTES]
         if stored[-DIGEST_BYTES:] != digest_of(data):
             raise ValueError("wrong digest")
         if len(data) <= _BODY_AT or not data.startswith(MAGIC):
             raise ValueError("not a checkpoint")
-        if data[_FORMAT_AT] not in (LEVEL_8_FORMAT, FORMAT):
+        if data[_FORMAT_AT] not in (LEVEL_8_FORMAT, FORMAT):  # the previous format and the current one
             raise BackupInvalid(
                 f"{url} has backup format {data[_FORMAT_AT]}, and this version reads up to {FORMAT}; upgrade Plait"
             )
@@ -89,7 +89,7 @@ class Codec:
         except DecodeError as error:
             raise ValueError("not a checkpoint") from error
         if checkpoint.number != number:
-            raise ValueError("renamed")
+            raise ValueError("renamed")  # it is stored under another checkpoint's number
         return checkpoint
 
     def _check_key(self, url: str, key_id: bytes) -> None:

@@ -7,6 +7,9 @@ again.
 A *cut* is a consistent snapshot of the whole cluster, with one *part* per Raft group. A *pack* is a stored object
 that holds many compressed *blobs*. An *extent* is a blob with the messages of one range of offsets. A checkpoint's
 *index* says which blobs hold each Raft group.
+
+A *checkpoint* is one numbered, incremental backup. A partition's *tier* is the old records that its nodes have
+offloaded to the archive. Only a topic with tiered storage has one, and only its parts have a `local_retention`.
 """
 
 from __future__ import annotations
@@ -38,7 +41,7 @@ OffsetRange = tuple[int, int]
 
 
 class Copier:
-    """After a failure, the next `copy` reuses what was uploaded."""
+    """Keeps `index` in step with the cluster. After a failure, the next `copy` reuses what was uploaded."""
 
     def __init__(self, cluster: Cluster, packs: PackWriter, findings: Findings) -> None:
         self._cluster = cluster
@@ -81,6 +84,7 @@ class Copier:
         """
         parts = cut.parts
         if not serves_nodes:
+            # This archive stores a tiered topic like any other topic.
             parts = [replace(part, local_retention=None) for part in parts]
         changed = [part for part in parts if self._has_changed(part, serves_nodes)]
         await for_each(changed, lambda part: self._copy_part(cut, part, serves_nodes), PARTS_IN_FLIGHT)
@@ -96,6 +100,7 @@ class Copier:
         if saved is None or part.group in self._incomplete:
             return True
         needs_tier_copy = not serves_nodes
+        # The nodes may have started or stopped using this archive since the part was saved.
         if saved.tier.spans and saved.has_tier_copy != needs_tier_copy:
             return True
         return not part.has_same_state(saved.part) or part.local_retention != saved.part.local_retention
@@ -111,7 +116,8 @@ class Copier:
                 blob = await self._packs.add(chunk.data)
             state.append(blob)
 
-        # There is at least one chunk, and each has the offsets and the tier of the whole partition.
+        # The loop always runs, so `chunk` is now the last one. Like every chunk, it also has the offsets and the
+        # tier of the whole partition.
         start = chunk.start
         if serves_nodes:
             start = max(start, chunk.tier.end)
@@ -127,7 +133,8 @@ class Copier:
             extents.sort(key=lambda extent: extent.first)
             self.index[part.group] = replace(before, state=state, extents=extents)
 
-        # Keep a pending offer to offload records for as long as the partition can accept it.
+        # An offer tells the partition which records it may drop, because they are archived. It is valid for one
+        # version of the tier, and stays in the index for as long as that version is current.
         offer = before.offer
         if offer is not None and offer.version != chunk.tier.version:
             offer = None  # the partition has accepted it, or can no longer do so
@@ -145,6 +152,7 @@ class Copier:
             extents = [extent for extent in extents if is_tier_pack(extent.blob.pack)]
         small = small_tail(extents)
         if len(small) >= SMALL_EXTENTS_MAX:
+            # Forget the small extents, so that their offsets are copied again in full pages.
             kept_count = len(extents) - len(worth_merging(small))
             extents = extents[:kept_count]
         live_counts = await self._count_live(cut, part, chunk, [(extent.first, extent.end) for extent in extents])

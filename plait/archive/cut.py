@@ -28,6 +28,7 @@ KEEP_S = CUT_IDLE_MS / 1_000 / 4
 """The interval of the heartbeats that keep a cut: a quarter of its idle timeout."""
 RELEASE_S = 2
 OFFSETS_TOPIC = "plait.subscriptions"
+"""The internal topic that stores the consumer groups' committed offsets."""
 
 
 @asynccontextmanager
@@ -56,7 +57,7 @@ async def open_cut(cluster: Cluster, skip_unavailable: bool, known_version: int 
 
 
 def check_omitted(omitted: list[Omitted], skip_unavailable: bool) -> None:
-    """Raise Unavailable unless a backup may lack these partitions."""
+    """Raise Unavailable unless a backup may lack the `omitted` partitions, which the cut could not reach."""
     if any(partition.name == OFFSETS_TOPIC for partition in omitted):
         advice = "because committed offsets cannot be skipped"
     elif omitted and not skip_unavailable:
@@ -78,6 +79,7 @@ async def state_chunks(cluster: Cluster, cut: Cut, part: Part) -> AsyncIterator[
 
 
 async def batch_pages(cluster: Cluster, cut: Cut, part: Part, first: int, end: int) -> AsyncIterator[Batches]:
+    """Yield a part's message batches from offset `first` to before `end`, one response at a time."""
     while first < end:
         batches = await cluster.run(ReadBatches(cut.id, part, first, end))
         first = batches.end

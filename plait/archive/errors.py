@@ -21,6 +21,7 @@ class Damaged(BackupInvalid):
     def __init__(self, finding: str, advice: str = "") -> None:
         super().__init__(f"{finding}; {advice}" if advice else finding)
         self.finding = finding
+        """What is wrong, without the advice."""
 
 
 class DamagedObject(Damaged):
@@ -50,7 +51,7 @@ class Fenced(PlaitError):
 
 
 class WrongHistory(PlaitError):
-    """An archive does not end with this cluster's last checkpoint."""
+    """An archive does not end with the last checkpoint (incremental backup) that this cluster wrote."""
 
     code = "archive_history"
 

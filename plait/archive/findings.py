@@ -2,6 +2,8 @@
 
 The background checks (`upkeep`) add to it, and the writer of the next checkpoint acts on it. A *pack* is a stored
 object with many blobs of data. A *tier pack* holds records of topics with tiered storage.
+
+A *checkpoint* is one numbered, incremental backup. A *round* is one pass of the upkeep over the whole archive.
 """
 
 from __future__ import annotations
@@ -19,7 +21,7 @@ class Findings(Struct):
     sparse_tier_packs: set[str] = set()
     """Tier packs that several partitions share, and of which less than half is still needed."""
     scrubbed: str = ""
-    """The last object whose contents were checked."""
+    """The last object whose contents were checked for corruption. The check continues after it."""
     oldest_kept: int = 0
     """Checkpoints with lower numbers have expired."""
     deletion_failure: str = ""

@@ -4,6 +4,9 @@ A *checkpoint* is one numbered, incremental backup in an archive. A *pack* is a 
 compressed *blobs*. An *extent* is a blob with the messages of one range of offsets. A partition's *tier* is its
 old records, which only the archive has. It is divided into *spans*, and each span has a stored *list* of its
 extents. An *offer* proposes new or replacement spans to a partition.
+
+A cluster's *feature level* rises once all its nodes run a release that supports the new level. Plait 0.3 has level
+8, and 0.4 has level 9.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Lets a writer continue an archive only if that has the cluster's own history, up to its last checkpoint.
+"""Lets a writer continue an archive only if the archive ends with this cluster's own last checkpoint.
 
 A copy of a cluster's disks has the same cluster id and the same offsets, and soon other records. A URL can lead
 to an empty mount point, or to an old copy of the archive. So each checkpoint gets a random id, which the writer
@@ -11,6 +11,10 @@ history in the archive.
 A *cut* is a consistent snapshot of the whole cluster, with one *part* per Raft group. The *catalogue* is the
 cluster's replicated metadata. A partition's *tier* is its old records, which only the archive has. It is divided
 into *spans*, and each span has a stored *list* of its extents.
+
+A *checkpoint* is one numbered, incremental backup. Ids and claims need feature level 9 (`cut.has_histories`),
+which Plait 0.4 introduced. Below that level, the only evidence is the number and time of the last checkpoint that
+an archiver *reported* to the catalogue.
 """
 
 from __future__ import annotations
@@ -46,7 +50,10 @@ AFTER_ANY_STATE = 1 << 40
 
 
 class History:
-    """Methods raise WrongHistory or Fenced, after which the writer is unusable."""
+    """Checks and extends one archive's chain of checkpoints.
+
+    Its methods raise WrongHistory or Fenced, after which the writer is unusable.
+    """
 
     def __init__(
         self,
@@ -64,6 +71,7 @@ class History:
         self._last_number = last_number
         self._takes_over = settings.takes_over
         self._is_admitted = False
+        """Whether `admit` has succeeded at least once. Some checks run only the first time."""
         self.last = last
         """The last readable checkpoint."""
         self.claim: Claim | None = None
@@ -96,7 +104,10 @@ class History:
         return (parent.number, parent.time_ms) in reported
 
     async def admit(self, cut: Cut, index: Index) -> None:
-        """Check that the cut may become the next checkpoint, and claim an id for that. `index` is the parent's."""
+        """Check that the cut may become the next checkpoint, and claim an id for that checkpoint.
+
+        `index` is the parent's table of contents.
+        """
         try:
             await self._admit(cut, index)
         except WrongHistory as error:
@@ -106,6 +117,8 @@ class History:
 
     async def _admit(self, cut: Cut, index: Index) -> None:
         is_first = not self._is_admitted
+        # `is_node` marks the archiver that a node runs for its own --archive. Any other archiver must test whether
+        # its URL leads to the same place as the nodes'.
         if is_first and not self._settings.is_node:
             self.serves_nodes = await self._probe(ask_node=bool(cut.archive_url))
         if not self._takes_over:
@@ -124,7 +137,10 @@ class History:
         self._is_admitted = True
 
     async def check_place(self) -> None:
-        """Check that the URL still leads to the parent. A mount can vanish, and another writer can expire it."""
+        """Check that the URL still leads to the parent.
+
+        A mount may have vanished, or another writer may have deleted the parent as expired.
+        """
         if not self._last_number:
             return
         data = await self._archive.store.read(self._archive.path_of(numbered(self._last_number)))
@@ -138,7 +154,10 @@ class History:
     async def append(self, checkpoint: Checkpoint, encoded: bytes, damaged_objects: int) -> None:
         """Store the next checkpoint, and make it the last one of the history. Safe to repeat."""
         assert checkpoint.number == self._last_number + 1
-        if self.claim is not None:  # renew the claim, because copying can take hours
+        assert self._is_admitted, "only the cluster that owns an archive may add to it"
+        if self.claim is not None:
+            assert self.claim.checkpoint_id == checkpoint.id, "the catalogue must know the stored id"
+            # Renew the claim, because copying can take hours.
             await self._ask(ClaimCheckpoint(replace(self.claim, earlier_claim=self.claim.checkpoint_id)))
         await self.check_place()
         if not await self._archive.store.create(self._archive.path_of(numbered(checkpoint.number)), encoded):
@@ -180,6 +199,7 @@ class History:
         if self.last.id:
             is_older = not cut.has_histories  # only a rollback takes a cluster back to before it had ids
         else:
+            # Both are the cluster's count of reported checkpoints: now, and at the last checkpoint.
             is_older = cut.checkpoints < self.last.reported
         for part in cut.parts:
             saved = index.get(part.group)
@@ -198,7 +218,10 @@ class History:
         return ""
 
     async def _check_tiers(self, cut: Cut) -> None:
-        """Before the nodes change to another archive or history, check that it has their latest tiered records."""
+        """Check that this archive has the nodes' latest tiered records, unless they are known to use it already.
+
+        In a take-over, missing records cause only a warning.
+        """
         if not self._takes_over and self._is_known_to_serve_nodes(cut):
             return
         problem = await self._tier_problem(cut)
@@ -225,9 +248,10 @@ class History:
         return f"{self._settings.url} lacks the tiered records of {topics[blob]!r}: {error.finding}"
 
     async def _hold_tiers(self, cut: Cut) -> None:
-        """Store a hold, so that the cluster that owns the archive does not delete this one's tiered records.
+        """Store a *hold*: an object that forbids the archive's owner to delete this cluster's tiered records.
 
-        A list is written after the objects that it names, so a hold up to the newest list covers them all.
+        Objects are numbered by the checkpoint that wrote them, and a list is written after the objects that it
+        names. So a hold on all numbers up to that of the newest list covers them all.
         """
         with suppress(PlaitError):  # the refusal matters more, and the next attempt repeats this
             numbers = [number_of(blob.pack) for blob in await self._newest_lists(cut)]
@@ -245,6 +269,7 @@ class History:
             state = await self._cluster.run(ReadState(cut.id, part, AFTER_ANY_STATE))
             own = [span.blob for span in state.tier.spans if span.cluster_id == self._archive.cluster_id]
             if own:
+                # The name of the object (`pack`) begins with its number, so the highest is the newest.
                 topics[max(own, key=lambda blob: blob.pack)] = part.name
         return topics
 
@@ -287,7 +312,8 @@ class History:
                 largest_bytes=0,
                 last_id=b"",
             )
-            return not await self._cluster.run(FindUnreadable(span, on_all_nodes=False))
+            read_error = await self._cluster.run(FindUnreadable(span, on_all_nodes=False))
+            return not read_error
         finally:
             with suppress(StoreFailed):  # the upkeep deletes a leftover probe later
                 await archive.store.delete(archive.path_of(name))
@@ -310,6 +336,10 @@ class History:
         return WrongHistory(problem)
 
     def _names_another_history(self, problem: str) -> bool:
+        """Return whether an error message says that another cluster wrote the last checkpoint.
+
+        The catalogue builds its refusal with the same function, so the texts can be compared.
+        """
         return problem == written_by_another(self._settings.url, self._last_number)
 
     def _fenced(self) -> Fenced:

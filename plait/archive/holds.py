@@ -4,6 +4,8 @@ If a cluster's disks are copied, two clusters use one archive. The first to writ
 is refused. The owner may be the copy, which would in time delete the objects (*tier packs*) with the real
 cluster's offloaded records. So a refused archiver stores a hold at each attempt. A hold lasts as long as the
 checkpoint that it names is kept.
+
+A *checkpoint* is one numbered, incremental backup. Each pack has the number of the checkpoint that wrote it.
 """
 
 from __future__ import annotations
@@ -49,6 +51,7 @@ async def _list_holds(archive: Archive) -> list[Hold]:
         names = await archive.store.page(archive.holds, cursor)
         for name in names:
             checkpoint, _, packs_up_to = name.partition("-")
+            # Both halves of a hold's name are zero-padded numbers, like the name of a checkpoint.
             if is_checkpoint_name(checkpoint) and is_checkpoint_name(packs_up_to):
                 holds.append(Hold(int(checkpoint), int(packs_up_to)))
         if len(names) < PAGE_NAMES:

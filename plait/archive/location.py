@@ -20,7 +20,10 @@ ONE_WORD_VARIABLES = {
     "s3": r"AWS_(ACCESS_KEY_ID|SECRET_ACCESS_KEY|SESSION_TOKEN|(DEFAULT_)?REGION|ENDPOINT(_URL(_S3)?)?)",
     "az": r"AZURE_STORAGE_(ACCOUNT_NAME|ACCOUNT_KEY|ENDPOINT)",
 }
-"""By scheme, the variables that cannot contain white space. A secret from a file often ends in a newline."""
+"""By URL scheme, a pattern for the environment variables that must not contain white space.
+
+They are checked because a secret that was read from a file often ends in a newline.
+"""
 
 
 def is_url(text: str) -> bool:

@@ -2,6 +2,9 @@
 
 A *pack* is one stored object, and a *blob* is a compressed piece of it. An *extent* is a blob with the messages of
 one range of offsets. It is *tiered* if its topic uses tiered storage, so that the nodes will drop their copy.
+
+A *checkpoint* is one numbered, incremental backup. A pack's name begins with the number of the checkpoint for
+which it is written.
 """
 
 from __future__ import annotations
@@ -23,9 +26,10 @@ UPLOADS_IN_FLIGHT = 8
 
 
 class PackKind(Struct, frozen=True):
-    """Blobs share a pack only with those of their kind, which are needed for about as long."""
+    """A class of blobs that are needed for about equally long. Only blobs of one kind share a pack."""
 
     contents: str
+    """A description, which also tells apart the kinds that have the same suffix."""
     name_suffix: str
 
 

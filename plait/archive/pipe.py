@@ -19,6 +19,7 @@ class Frame(NamedTuple):
     number: int
     """The same in a request and its response."""
     is_error: bool
+    """From the broker: the request failed. From the child: it has ended, with any error text as the payload."""
     payload: bytearray
 
 

@@ -29,14 +29,18 @@ RUN_BYTES = 4 << 20
 GAP_BYTES = 256 << 10
 """Downloading this many bytes between two blobs is cheaper than a second request."""
 LOOKUP_PAGES = 8
+"""The default limit on listing requests in `pack_sizes`."""
 SEARCH_GROWTH = 16
-"""How much further each request looks for the last checkpoint, until one has passed it."""
+"""The factor by which each jump grows in the search for the last checkpoint."""
 
 ReadOutcome = bytes | DamagedObject
 
 
 class Archive:
-    """Methods raise StoreFailed, or BackupInvalid with the name of the object."""
+    """One cluster's folder in a store.
+
+    Its methods raise StoreFailed, or BackupInvalid with the name of the object.
+    """
 
     def __init__(self, store: Store, folder: str, key: bytes) -> None:
         """`folder` is the cluster's id, or empty if the store's URL ends with it."""
@@ -123,6 +127,7 @@ class Archive:
                 after = max(highest_seen, (highest_seen + upper_bound - PAGE_NAMES) // 2)
 
     async def has_expired(self, number: int) -> bool:
+        """Return whether a checkpoint is absent from the store, which normally means that it has expired."""
         return await self.store.size(self.path_of(numbered(number))) is None
 
     async def checkpoint(self, number: int) -> Checkpoint:
@@ -136,7 +141,10 @@ class Archive:
             raise self.damaged(name, "was changed or truncated") from None
 
     async def choose(self, time_ms: int | None = None) -> Checkpoint:
-        """Return the last checkpoint, or the last that is not after a time. A damaged one is never skipped."""
+        """Return the last checkpoint, or the last that is not after `time_ms`.
+
+        If that one is damaged, this raises an error instead of choosing an older one.
+        """
         last = await self.last_number()
         if not last:
             raise BackupInvalid(f"{self.url} has no checkpoint")
@@ -154,7 +162,10 @@ class Archive:
     # Blobs
 
     async def extents(self, span: Span, start: int) -> list[Extent]:
-        """Return the blobs of a range of tiered records, as far as they end after the offset `start`."""
+        """Return those extents of a span that end after the offset `start`.
+
+        A span is a range of records in tiered storage. Its own blob lists the extents: the blobs with the records.
+        """
         listed = decode_extents(await self.of_cluster(span.cluster_id).read(span.blob))
         return [extent for extent in listed if extent.end > start]
 
@@ -240,6 +251,7 @@ class Archive:
             page = await self.store.page(self.packs, max(cursor, just_before_next))
             pages += 1
             is_last_page = len(page) != PAGE_NAMES
+            # This page settles every wanted name up to the cursor. The last page settles all that are left.
             cursor = wanted[-1] if is_last_page else max(page)
             while wanted and wanted[0] <= cursor:
                 pack = wanted.popleft()

@@ -30,19 +30,21 @@ class Copied(Struct):
 
 
 async def check_destination(source: Archive, destination: Archive) -> None:
-    """Raise BackupInvalid unless the destination is empty, or has the same history."""
+    """Raise BackupInvalid unless the destination is empty, or has a copy of the same chain of checkpoints."""
     destination_last = await destination.last_number()
     if not destination_last:
         return
     source_last = await source.last_number()
     common = min(source_last, destination_last)
     if await source.has_expired(common) or await destination.has_expired(common):
+        # One side lacks checkpoint `common`, so only the ids of the two archives can be compared.
         newest = await source.checkpoint(source_last)
         is_same = newest.archive_id == (await destination.checkpoint(destination_last)).archive_id
     else:
         original = await source.checkpoint(common)
         copy = await destination.checkpoint(common)
         is_same = original == copy
+        # With the same parent, the two places agreed until an archiver added a checkpoint to each.
         if not is_same and copy.parent_id and copy.parent_id == original.parent_id:
             raise BackupInvalid(
                 f"each place has its own checkpoint {common}; nothing was copied: if `plait cluster status` shows "
@@ -59,7 +61,8 @@ async def copy_archive(source: Archive, destination: Archive) -> Copied:
     """Copy the objects that the destination lacks. Archivers may be running in either place."""
     copied = Copied(source.cluster_id, await source.last_number())
     last = numbered(copied.checkpoint)
-    # A destination that has caught up may have expired its earlier checkpoints, which must not come back.
+    # `first` and `last` are the names of the oldest and the newest checkpoint to copy. A destination that has
+    # caught up may have expired its earlier checkpoints, which must not come back.
     first = numbered(await destination.first_number())
     if await destination.last_number() < copied.checkpoint:
         first = ""  # it is still behind, so copy them all

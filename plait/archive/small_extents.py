@@ -2,6 +2,8 @@
 
 An *extent* is a stored blob with the messages of one range of offsets, up to the size of a *page*. A slow
 partition adds a small one at every backup, so without merging their number would grow with time.
+
+A page is the most that one request to the cluster carries: PAGE_BYTES, in up to PAGE_BATCHES message batches.
 """
 
 from __future__ import annotations
@@ -32,8 +34,8 @@ def is_small(extent: Extent) -> bool:
 def worth_merging(run: Sequence[Extent]) -> Sequence[Extent]:
     """Return the end of a run of small extents that should be merged now, which may be empty.
 
-    An extent waits until as many bytes have followed it as it has. Each merge then doubles its size, so that a
-    byte is rewritten only a few times.
+    The merge begins at the first extent that is no larger than all later ones together. It thus at least doubles
+    that extent, so that a byte is rewritten only a few times.
     """
     later_bytes = sum(extent.blob.size_bytes for extent in run)
     for position, extent in enumerate(run):

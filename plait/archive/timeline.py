@@ -14,7 +14,7 @@ from plait.archive.errors import BackupInvalid, Damaged
 from plait.archive.format import Checkpoint, format_time
 
 NEAR_INTERVALS = 2
-"""A checkpoint is near a time if it is at most this many intervals older."""
+"""A checkpoint is near a time if it is older by at most this many backup intervals."""
 
 
 class Checkpoints(Protocol):
@@ -29,7 +29,10 @@ class Checkpoints(Protocol):
 async def last_matching(
     archive: Checkpoints, first: int, last: int, matches: Callable[[Checkpoint], bool]
 ) -> Checkpoint | None:
-    """Return the last readable checkpoint in a range that `matches`. Those that match must come first."""
+    """Bisect for the last readable checkpoint from `first` to `last` that `matches`.
+
+    All matching checkpoints in that range must precede all others.
+    """
     last_match = None
     while first <= last:
         middle = (first + last) // 2
@@ -78,6 +81,7 @@ async def checkpoint_at(archive: Checkpoints, last: int, time_ms: int) -> Checkp
 
 
 def _check_unambiguous(candidates: list[Checkpoint], time_ms: int) -> None:
+    """Raise BackupInvalid if checkpoints from both before and after a rewind are near the time."""
     near = [
         checkpoint.number
         for checkpoint in candidates

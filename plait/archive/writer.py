@@ -6,6 +6,9 @@ is a full copy and the checkpoints that build on it.
 
 A *cut* is a consistent snapshot of the whole cluster, with one *part* per Raft group. A *pack* is a stored object
 that holds many compressed *blobs*. A checkpoint's *index* says which blobs hold each Raft group.
+
+The index is stored as a list of *deltas*: a whole index, and then its changes. `History.serves_nodes` says that
+the nodes use this archive for tiered storage. An `interval_ms` of 0 means a one-off backup.
 """
 
 from __future__ import annotations
@@ -38,14 +41,17 @@ DELTAS_MAX = 100
 PAUSE_INTERVALS_MAX = 5
 """The most intervals of an archiver's downtime that count toward the age of checkpoints.
 
-// Otherwise an archiver that was stopped for longer than `keep_ms` would delete all history on its return.
+Otherwise an archiver that was stopped for longer than `keep_ms` would delete all history on its return.
 """
 SAVED_DAMAGE_MAX = 100
 """How many damaged objects a checkpoint names, so that a restart does not end their alert."""
 
 
 class _Prepared(Struct):
-    """A checkpoint whose packs are stored. A retry must send the same bytes, in case they have arrived."""
+    """A checkpoint whose packs are stored.
+
+    A retry must send the same bytes, because the attempt that seemed to fail may have stored them.
+    """
 
     checkpoint: Checkpoint
     encoded: bytes
@@ -54,7 +60,7 @@ class _Prepared(Struct):
 
 
 class Writer:
-    """After a failure, the next `write` reuses what was uploaded."""
+    """Writes the checkpoints of one archive. After a failure, the next `write` reuses what was uploaded."""
 
     def __init__(
         self, cluster: Cluster, archive: Archive, settings: ArchiveSettings, history: History, packs: PackWriter
@@ -106,6 +112,7 @@ class Writer:
             if not is_tier_pack(pack.name):
                 self.findings.pack_bytes[pack.name] = pack.size_bytes
         if self._history.serves_nodes:
+            assert self._history.last is checkpoint, "nodes drop records only for a confirmed checkpoint"
             await self._offers.commit(self.index)
         if self._offers.problem:
             self.warnings.append(self._offers.problem)
@@ -118,7 +125,8 @@ class Writer:
             self._begin_series(f"checkpoint {number} in {self._archive.url} is damaged")
             return
         self.findings.scrubbed = parent.scrubbed
-        # Only a continuous archiver rechecks damage. One-off backups alone would pass it on for ever.
+        # Inherit the list of damaged objects only if this archiver or the last runs continuously. One-off backups
+        # never recheck that list, so they would report a repaired object for ever.
         if self._settings.interval_ms or parent.interval_ms:
             self.findings.damage = dict(parent.damage)
         try:
@@ -172,6 +180,7 @@ class Writer:
                     raise BackupInvalid(
                         f"the address now leads to cluster {cut.cluster_id}; start the backup again"
                     )
+                # Ask before `admit`, after which the answer is always yes. So the loop runs at most twice.
                 may_reuse = self._history.may_reuse_parent(cut)
                 await self._history.admit(cut, self.index)
                 if self._history.take_over_warning:
@@ -215,6 +224,7 @@ class Writer:
         index = self._copier.index
         number = self._packs.number
         last = self._history.last
+        # The ids that the cluster has registered for this checkpoint. None until all nodes run version 0.4.
         claim = self._history.claim
 
         # `rewinds` lists the checkpoints at which the clock went back, for searches by time.
@@ -242,7 +252,7 @@ class Writer:
             uploaded_bytes=sum(pack.size_bytes for pack in self._packs.uploaded),
             omitted=cut.omitted,
             deltas=deltas,
-            lent=last.lent if last and not claim else {},
+            lent=last.lent if last and not claim else {},  # only for a downgrade to version 0.3
             archive_id=claim.archive_id if claim else "",
             id=claim.checkpoint_id if claim else "",
             parent_id=last.id if last else "",
@@ -255,7 +265,11 @@ class Writer:
         )
 
     def _steady_ms(self, cut: Cut, cut_s: float) -> int:
-        """Return how much of the time since the last checkpoint may count toward expiry."""
+        """Return how much of the time since the last checkpoint may count toward expiry.
+
+        The wall clock may jump, so this uses the process's monotonic clock. Its first checkpoint relies on
+        `cut.steady_ms`: how long the node's clock has run without a jump.
+        """
         if self._last_cut_s is not None:
             return round((cut_s - self._last_cut_s) * 1_000)
         if self._settings.interval_ms:

@@ -54,6 +54,7 @@ async def create_backup(cluster: Cluster, directory: Path, *, skip_unavailable: 
                     manifest = await _copy_cut(cluster, cut, directory)
                 break
             except NotFound as error:
+                # `interrupted` means that the cut was lost, as when a node fails.
                 if not error.interrupted or attempt == ATTEMPTS:
                     raise
         complete(directory, manifest)
@@ -85,6 +86,7 @@ async def _copy_cut(cluster: Cluster, cut: Cut, directory: Path) -> Manifest:
                 counts["offsets"] += len(entry.offsets)
     with (directory / DEFINITIONS).open("wb") as file:
         file.write(definitions_part.state)
+        # Redis string keys follow the definitions in the same file.
         for part in _parts(cut, "strings"):
             contents = await _read(cluster, cut, part)
             async for string in string_entries(contents.state, contents.batches):
@@ -111,6 +113,7 @@ def _parts(cut: Cut, kind: str) -> list[Part]:
 async def _copy_partition(cluster: Cluster, cut: Cut, part: Part, is_queue: bool, file: BinaryIO) -> StateChunk:
     """Write a partition's pages to the file. Return the chunk that has its message count and offsets."""
     contents = await _read(cluster, cut, part)
+    # A partition is stored as pages of batches, followed by its snapshot. `pages` fills in this empty one.
     first = Page(
         format=PAGE_FORMAT,
         export_id=token_hex(16),

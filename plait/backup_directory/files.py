@@ -36,7 +36,7 @@ _CHECKSUM_LINE = r"(?m)^([0-9a-f]{64}) [ *](?:\./)?(.+)$"
 
 
 class Section(msgspec.Struct, frozen=True):
-    """One partition's pages in MESSAGES."""
+    """Where MESSAGES has one partition's pages: the encoded pieces of its messages and its snapshot."""
 
     name: str
     partition: int
@@ -102,7 +102,8 @@ def verify(directory: Path) -> Manifest:
     if not (directory / MANIFEST).is_file():
         raise BackupInvalid(_why_no_backup(directory))
     text = (directory / MANIFEST).read_bytes()
-    with suppress(ValueError, msgspec.DecodeError):  # the checksum reports damage
+    # Check the format first, because a newer one may have other files.
+    with suppress(ValueError, msgspec.DecodeError):  # a damaged manifest is reported below
         stored_format = msgspec.json.decode(text, type=_Versioned).format
         if stored_format != FORMAT:
             raise BackupInvalid(

@@ -11,6 +11,7 @@ from plait.backup_protocol.pages import PAGE_BATCHES, PAGE_BYTES, Page, PageBatc
 
 _decode_batches = msgpack.Decoder(list[PageBatch]).decode
 _decode_strings = msgpack.Decoder(list[list[tuple[str, bytes | int, int | None]]]).decode
+"""Decodes buckets of Redis strings, each as (name, value or offset, expiry time)."""
 
 
 def offset_entries(
@@ -22,6 +23,7 @@ def offset_entries(
     skips what is published after the restore.
     """
     names = {topic.id: name for name, topic in topics.items()}
+    # `native` and `kafka` say which kinds of client have committed for the group.
     for group, topic_id, rows, native, kafka in msgpack.decode(state):
         name = names.get(topic_id)
         if name is None:
@@ -54,9 +56,11 @@ async def string_entries(state: bytes, batches: AsyncIterator[bytes]) -> AsyncIt
 
 
 async def pages(page: Page, batches: AsyncIterator[bytes], snapshot: bytes) -> AsyncIterator[bytes]:
-    """Yield a partition's encoded pages, beginning with `page`, and leave out batches before its `previous_end`.
+    """Yield a partition's encoded pages: first its message batches, and then its snapshot in chunks.
 
-    The snapshot begins in the last page of batches, so that a small partition needs only one.
+    `page` is the empty first page, and is reused for the later ones. Batches below its `previous_end` are left
+    out, because the receiver has them. The snapshot begins in the last page of batches, so that a small partition
+    needs only one page.
     """
     assert not page.batches
 

@@ -2,6 +2,8 @@
 
 They are part of the backup format (docs/reference/backup-format.md), so a new field needs a default. They refer to
 each other by name, because ids differ between clusters.
+
+A `host` is an AMQP virtual host, an *issuer* signs login tokens, and a *string* is a Redis string key.
 """
 
 from __future__ import annotations
@@ -95,7 +97,10 @@ class TopicEntry(_Entry, tag="topic"):
 
 class QueueEntry(TopicEntry, tag="queue"):
     policy_dead_letter: dict[str, str | None] | msgspec.UnsetType = msgspec.UNSET
-    """The dead-letter settings in effect, if a policy determines one. They only order the copying of queues."""
+    """The dead-letter settings in effect, if a policy determines one of them.
+
+    A restore does not apply them. A backup uses them to decide in which order it copies the queues.
+    """
 
 
 class PolicyEntry(_Entry, tag="policy"):
@@ -105,7 +110,7 @@ class PolicyEntry(_Entry, tag="policy"):
     apply_to: str
     priority: int
     definition: dict[str, Any]
-    operator: bool
+    operator: bool  # whether it is an operator policy, as in RabbitMQ
 
 
 class QuotaEntry(_Entry, tag="quota"):
@@ -139,7 +144,7 @@ class ExchangeEntry(_Entry, tag="exchange"):
 class BindingEntry(_Entry, tag="binding"):
     host: str
     source: str
-    to: str
+    to: str  # the kind of the destination: "queue" or "exchange"
     destination: str
     routing_key: str
     arguments: dict[str, Any]
@@ -181,7 +186,7 @@ class OffsetsEntry(_Entry, tag="offsets"):
     """(partition, offset, Kafka leader epoch, Kafka metadata)."""
     native: bool
     """Whether a native client has committed for the group, so that its offsets never expire."""
-    kafka: bool
+    kafka: bool  # whether a Kafka client has committed for the group
 
 
 Entry = (

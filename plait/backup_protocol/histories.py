@@ -32,8 +32,9 @@ class Claim(Struct, array_like=True, frozen=True):
     node_url: Url
     """The `--archive` of the node that took the snapshot, if it has one."""
     serves_nodes: bool
-    """Whether `node_url` leads to the same place as `url`."""
+    """Whether `node_url` leads to the same place as `url`. Two different URLs can, as through two mounts."""
     takes_over: bool
+    """`--take-over`: begin a new history, even if the archive's last checkpoint is not this cluster's."""
 
 
 class ReportedCheckpoint(Struct, frozen=True):
@@ -46,10 +47,11 @@ class KnownArchives(Struct, frozen=True):
     """What a node's copy of the catalogue knows. It may lack the latest checkpoint."""
 
     has_histories: bool
-    """Whether the cluster has feature level 9, and so takes claims."""
+    """Whether the cluster takes claims, which needs feature level 9 (version 0.4 on every node)."""
     nodes_archive_id: str
     """The archive that the nodes last used as their own, or ""."""
     reports: list[ReportedCheckpoint]
+    """The last checkpoint that an archiver has reported for each URL."""
 
 
 def written_by_another(url: str, number: int) -> str:

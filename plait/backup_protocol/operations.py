@@ -6,6 +6,10 @@ between nodes.
 A *cut* is a consistent snapshot of the whole cluster, with one *part* per Raft group. A *checkpoint* is one
 numbered, incremental backup in an archive. A partition's *import* receives its message batches, and then its
 snapshot. A *standby* is a cluster that keeps loading another cluster's archive until it is promoted.
+
+A queue or topic is *loading*, and refuses publishes, until it is restored. Its *source* is an id for the backup
+and the saved topic that it is loaded from. A *marker* is an empty topic that shows which backup a whole cluster is
+being restored from. A *span* is a range of records in tiered storage, and a *string* is a Redis string key.
 """
 
 from __future__ import annotations
@@ -109,13 +113,15 @@ class TakeCut(Operation[Cut]):
 
 
 class KeepCut(Operation[None]):
+    """Renew or release a cut, whose data the nodes keep only while it is renewed."""
+
     cut: Id
     keeps: bool
     """False releases the cut."""
 
 
 class PartRead(Operation[T]):
-    """Fails with `cut_lost` if the part's node has failed."""
+    """The base of the operations that read a part. They fail with `cut_lost` if the part's node has failed."""
 
     cut: Id
     part: Part
@@ -177,7 +183,10 @@ class AcceptOffer(Operation[None]):
 
 
 class ClaimCheckpoint(Operation[None]):
-    """Fails with InUse if the claim does not continue the archive's history."""
+    """Register the id of the next checkpoint before it is stored.
+
+    Fails with InUse unless it continues the archive's *history*: the chain of checkpoints that this cluster wrote.
+    """
 
     claim: Claim
 
@@ -195,9 +204,10 @@ class ReportArchive(Operation[None]):
 
     url: Url
     role: Literal["archive", "standby", "forgotten"]
+    """"forgotten" removes the URL from the status."""
     interval_ms: Count = 0
     checkpoint: Count = 0
-    """0 keeps the last number and time."""
+    """The latest checkpoint. With 0, the previously reported number and time stay."""
     time_ms: Count = 0
     error: Annotated[str, Meta(max_length=ERROR_CHARACTERS_MAX)] = ""
 
@@ -220,7 +230,7 @@ class Target(Struct):
     time_ms: int = 0
     """The node's clock. Version 0.3 leaves it out."""
     knows_origins: bool = False
-    """Whether all nodes know `Origin`, `DescribeImports`, `TrimImport` and `MoveRestored`."""
+    """Whether all nodes know `Origin`, `DescribeImports`, `TrimImport` and `MoveRestored`, from version 0.4."""
 
 
 class DescribeTarget(Operation[Target]):
@@ -243,7 +253,9 @@ class PutTopic(Operation[None]):
     entry: bytes
     source: Id
     deadline_ms: Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]
+    """When it expires as a Redis key, or 0."""
     scope: Literal["cluster", "standby", "single"]
+    """What is being restored: a whole cluster, a standby, or single queues and topics by name."""
 
 
 class DropTopic(Operation[None]):
@@ -269,7 +281,11 @@ class Origin(Struct, array_like=True, frozen=True):
         return (self.archive_id, self.number, self.time_ms) == (other.archive_id, other.number, other.time_ms)
 
     def leads_to(self, other: Origin, *, is_final: bool) -> bool:
-        """Return whether an import can continue with `other`. It is final once its snapshot has begun."""
+        """Return whether an import from this origin can continue with the checkpoint `other`.
+
+        It can move on to a later checkpoint of the same archive, unless it `is_final`: its snapshot has begun to
+        arrive.
+        """
         if is_final or other.number <= self.number:
             return self.is_same(other)
         return self.archive_id in ("", other.archive_id)
@@ -277,13 +293,14 @@ class Origin(Struct, array_like=True, frozen=True):
 
 class ImportStatus(Struct):
     export_id: str
-    """Empty if no import has begun."""
+    """Identifies the saved partition that is imported. Empty if no import has begun."""
     origin: Origin | None
     start: int
-    """It has no batches below this offset, because they were unneeded or stayed in the archive."""
+    """The import has no batches below this offset, because they were unneeded or stayed in the archive."""
     end: int
     """The offset after the imported batches, or 0 for a complete import without an origin."""
     is_final: bool
+    """Whether the snapshot has begun to arrive."""
     has_new_messages: bool
     """Whether messages are known to have been published after the import."""
     messages: int
@@ -329,7 +346,10 @@ class MoveStatus(Struct):
 
 
 class MoveRestored(Operation[MoveStatus]):
-    """Describe the redrive of a restored queue into a live one. With `starts`, first start or continue it."""
+    """Describe the move of a restored queue's messages into a live queue.
+
+    With `starts`, first start or continue that move.
+    """
 
     name: str
     into: str
@@ -346,7 +366,8 @@ class PutPage(Operation[bool]):
 
 class AdvanceRestore(Operation[None]):
     step: Literal["loaded", "resumed", "unmarked"]
-    """Opens queues and topics for publishes, resumes their expiry, or deletes the markers of backups."""
+    """"loaded" opens queues and topics for publishes, "resumed" resumes their expiry, "unmarked" deletes markers.
+    """
     names: Annotated[list[str], Meta(max_length=RANGES_MAX)]
 
 

@@ -1,4 +1,8 @@
-"""The restores that a node runs from its own archive, as its child process and its peers see them."""
+"""The requests and the progress of the restores that the HTTP API starts.
+
+A node runs each in a child process, from a *checkpoint* (a numbered, incremental backup) of its own archive. These
+records travel between that process, the node and the other nodes.
+"""
 
 from __future__ import annotations
 

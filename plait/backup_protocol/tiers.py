@@ -2,6 +2,9 @@
 
 From small to large: a `Blob` is a piece of a stored object (a *pack*), an `Extent` is a blob of message batches, a
 `Span` lists consecutive extents, and a `Tier` has all spans that a partition has offloaded.
+
+The archiver changes a tier by sending the partition an `Offer`. Each accepted offer raises the tier's `version`. A
+*checkpoint* is one incremental backup, and feature level 9 means that all nodes run version 0.4 or later.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
 """Decides whether a name may be mirrored, before anything is changed. A dry run makes the same checks.
 
 A name is a queue, topic or stream. Reasons and errors are printed after the name, so they call it "it".
+
+`task.item` describes the name at the source, and `task.previous` is Plait's record of an earlier mirror of it. The
+direction "from" (inbound) copies into Plait, and "to" copies back. A name is "finished" after its cutover.
 """
 
 from __future__ import annotations
@@ -48,6 +51,7 @@ def check(context: Context, task: Task) -> None:
         raise MirrorError(
             f"it has {local.partitions} partitions in Plait, not {item.partitions}; delete it in Plait"
         )
+    # Records beyond `copied_end` were published by clients of Plait, at offsets that the copy would need.
     if any(partition.end != partition.copied_end for partition in context.plait.run(Inspect(task.key))):
         raise used_error("it")
 
@@ -61,7 +65,8 @@ def _check_previous(context: Context, task: Task) -> None:
     if previous.stage != "finished" and route.direction != context.job.direction:
         raise MirrorError(f"it is still mirrored {route.direction} {route.url}; run `plait mirror finish` first")
     if task.item.is_queue:
-        # Each attempt counts as a delivery at the source, so a restart loop could reach its delivery limit.
+        # Do not retry a failed queue unasked. Each attempt counts as a delivery at the source, so a restart loop
+        # could push messages over their delivery limit.
         if previous.problem and not context.job.force:
             raise MirrorError(
                 f"an earlier mirror stopped: {previous.problem}. Fix that, and start it with --force"

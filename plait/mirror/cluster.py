@@ -83,11 +83,12 @@ class PlaitCluster:
         By default, this is the connected node's listener, with this connection's login and TLS files.
         """
         if given is None:
-            port = self.run(DescribeSite("")).ports.get(protocol)
+            port = self.run(DescribeSite(user="")).ports.get(protocol)
             if port is None:
                 raise BadRequest(f"Plait does not serve {protocol}; start it with --{protocol} or --all-protocols")
             given = Endpoint(protocol, [(self._connection.host, port)], self._has_tls)
         login = self._connection.login
+        # SQS takes an access key, so the password is of no use there.
         if isinstance(login, Login) and not given.user and protocol != "sqs":
             given = replace(given, user=login.user, password=login.password)
         return replace(given, **self._tls_files) if given.has_tls else given

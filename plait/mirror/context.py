@@ -53,8 +53,9 @@ class Context:
         self.notice = notice
         """Tells the operator something once."""
         self.is_inbound = job.direction == "from"
+        """Whether it copies into Plait."""
         self.run = secrets.token_hex(8)
-        """A random ID of this connection, under which it claims names."""
+        """A random ID of this connection. Plait records it with each mirrored name, to fence other mirrors."""
         self.resources = ExitStack()
         self.waits_for = ""
         """What holds up the copy at the moment."""
@@ -67,12 +68,15 @@ class Context:
         gateway = plait.gateway(job.other.protocol, job.gateway)
         self.gateway = replace(gateway, path=gateway.path or job.other.path)
         self.site = plait.run(DescribeSite(gateway.user))
+        """Plait's ports, limits and virtual hosts."""
         if plait.namespace and gateway.protocol == "amqp":
+            # AMQP selects a namespace by its virtual host, which is the path of the URL.
             hosts = {namespace: name for name, namespace in self.site.virtual_hosts.items()}
             self.gateway = replace(gateway, path=hosts.get(plait.namespace, plait.namespace))
         self.source = job.other if self.is_inbound else self.gateway
         self.target = self.gateway if self.is_inbound else job.other
-        self.refuse_itself(not set(job.other.hosts).isdisjoint(gateway.hosts))
+        shares_address = not set(job.other.hosts).isdisjoint(gateway.hosts)
+        self.refuse_itself(shares_address)
         self.refresh()
 
     def refresh(self) -> None:
@@ -104,10 +108,12 @@ class Context:
         return self.site.user_namespace
 
     def key_of(self, name: str) -> str:
+        """Return a name's key: NAMESPACE.NAME, or the bare name in the default namespace."""
         if self._namespace:
             return f"{self._namespace}.{name}"
         if collides(name, lambda namespace: namespace in self._registered):
-            return ESCAPE + name  # or it would look like a key in that namespace
+            # If the namespace "shop" exists, the bare name "shop.orders" needs a prefix to stay out of it.
+            return ESCAPE + name
         return name
 
     def wants(self, name: str, label: str = "") -> bool:
@@ -138,6 +144,7 @@ class Context:
         return name in self.local and self.local[name].created_by == self.gateway.protocol
 
     def refuse_itself(self, is_itself: bool) -> None:
+        """Raise BadRequest if the caller has found that the other broker is this Plait cluster."""
         if is_itself:
             raise BadRequest(f"{self.job.other.url} is this Plait cluster; give the other broker's address")
 

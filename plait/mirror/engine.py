@@ -4,6 +4,9 @@ It keeps no state that matters. After a transient error it connects again, and c
 
 A name is a queue, topic or stream. The mirror claims it by writing its run (the ID of this connection) to the
 catalogue, Plait's replicated metadata, which fences other mirrors. Finishing is the cutover that ends the copy.
+
+A `Link` does the work of one protocol, and a `Task` is the work on one name. `task.run` is empty until the name is
+claimed. `link.guard(task)` catches a permanent error and stores it in `task.problem`, which stops only that task.
 """
 
 from __future__ import annotations
@@ -88,10 +91,11 @@ class _Run:
         self._job = link.context.job
         self._tasks = reporter.tasks
         self._goals = goals
-        """For --once: the source's ends when they were first measured."""
+        """For --once: each task's end positions at the source when first measured. It must copy up to there."""
         self._started: dict[Task, None] = {}
         """The tasks that the link is copying, as an ordered set."""
         self._version = -1
+        """The version of the catalogue's list of mirrors that was read last."""
         self._finisher = Finisher(link, self._tasks, self._discover)
 
     def serve(self, items: list[Item]) -> None:
@@ -115,6 +119,7 @@ class _Run:
             for chore in chores:
                 chore.run_if_due()
         if self._job.once:
+            # Warn of messages that the lag does not include, such as another consumer's unacknowledged ones.
             for task, cause in self._link.find_hidden(list(self._tasks.values())).items():
                 self._context.notice(f"{task.name}: {cause}; run the mirror again when it has stopped")
 
@@ -158,7 +163,7 @@ class _Run:
         if not task.is_active:
             return
         if task.run and item.identity != task.item.identity:
-            with self._link.guard(task):
+            with self._link.guard(task):  # stores the error as the task's problem
                 raise admission.recreated_error(self._context, task)
         elif item.partitions > task.item.partitions:
             if task in self._started:
@@ -182,7 +187,7 @@ class _Run:
             )
         task.key = context.key_of(task.name)
         claim = ClaimName(Claim(task.key, self._job.route, context.run, task.item.identity, replaces=task.run))
-        task.attempted_run = context.run
+        task.attempted_run = context.run  # the claim may succeed even if its response is lost
         claimed = context.plait.run(claim)
         task.run = context.run
         task.epoch = claimed.epoch
@@ -196,6 +201,7 @@ class _Run:
         for task, level in self._link.measure(self._active(), with_readers=False).items():
             task.lag = level.lag
             task.copied_when_measured = task.copied
+            # A `lag_cause` says why the remaining messages cannot be copied yet, as when they are delayed.
             if level.lag_cause and self._job.once and self._goals.get(task) == level.ends:
                 self._context.notice(f"{task.name}: waiting for messages {level.lag_cause}")
             goal = self._goals.setdefault(task, level.ends)
@@ -210,7 +216,7 @@ class _Run:
             self._finisher.finish([task for task in complete if task.is_active])
 
     def _sync(self) -> None:
-        self._follow_catalogue()  # a fenced mirror must not change groups
+        self._follow_catalogue()  # first, because a fenced mirror must not change consumer groups
         self._link.sync(self._active(), is_last=False)
 
     def _answer_requests(self) -> None:
@@ -219,10 +225,10 @@ class _Run:
 
     def _follow_catalogue(self) -> None:
         listing = self._context.plait.run(ListMirrors(self._version))
-        if listing.names is None:
+        if listing.names is None:  # nothing has changed
             return
         self._version = listing.version
-        self._context.mirrored = {each.name: each for each in listing.names}
+        self._context.mirrored = {record.name: record for record in listing.names}
         for task in self._tasks.values():
             if task.run and not task.is_finished:
                 self._follow(task)

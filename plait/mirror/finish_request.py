@@ -46,18 +46,23 @@ def select(plait: PlaitCluster, names: list[Mirrored], patterns: list[str]) -> l
 def finish(
     plait: PlaitCluster, patterns: list[str], quiet_ms: int, force: bool, warn: Callable[[str], None]
 ) -> list[str]:
-    """Return the names that were finished. Raises MirrorError if a mirror refuses."""
+    """Cut over the matching names, once their source has not changed for `quiet_ms`.
+
+    Return the names that were finished. Raises MirrorError if a mirror refuses.
+    """
     before = plait.mirrored()
     chosen = select(plait, list(before.values()), patterns)
     if not chosen:
         raise NotFound("nothing is mirrored; start with `plait mirror from URL`")
+    # Complete any finish that was decided earlier, and then interrupted.
     _open(plait, [mirrored for mirrored in chosen if mirrored.stage == "opening"])
     names = [mirrored.name for mirrored in chosen if mirrored.stage == "following"]
+    # A pattern that is not an exact name goes into the request, to cover names that the mirrors find later.
     wildcards = tuple(pattern for pattern in _qualified(plait, patterns) if pattern not in before)
     if len(wildcards) > PATTERNS_MAX:
         raise BadRequest(f"give at most {PATTERNS_MAX} patterns at a time")
     request = FinishRequest(secrets.token_hex(8), len(names), quiet_ms, force, wildcards)
-    plait.on_interrupt = partial(_ask, names=names, request=None)
+    plait.on_interrupt = partial(_ask, names=names, request=None)  # Ctrl-C withdraws the request
     _ask(plait, names, request)
     unanswered, reason = _wait(plait, patterns, request)
     if unanswered and force:

@@ -2,7 +2,10 @@
 
 The mirror measures the source, waits for a quiet period, copies the consumer groups one last time, and measures
 again. Unless it is forced, the request succeeds only if nothing is left to copy and the source has not changed
-between the two measurements. It succeeds for all of this mirror's queues and topics in it, or for none.
+between the two measurements. Of the requested queues and topics, a mirror finishes all of its own, or none.
+
+A `Task` is the work on one queue or topic, and a `Level` is a measurement of it. `task.run` is the ID under which
+this mirror has claimed it in Plait, or empty. A request arrives in Plait's record of each (`context.mirrored`).
 """
 
 from __future__ import annotations
@@ -43,6 +46,7 @@ class Finisher:
         self._watch: _Watch | None = None
 
     def finish(self, tasks: list[Task]) -> None:
+        """Stop copying the tasks, and have Plait mark them as finished, which opens topics to publishers."""
         tasks = [task for task in tasks if not task.is_finished]
         for task in tasks:
             if task.is_active:
@@ -78,13 +82,14 @@ class Finisher:
         return requests
 
     def _begin(self, request: FinishRequest, tasks: list[Task]) -> _Watch | None:
+        """Start the quiet period of a request. Return None if the request is incomplete, or is refused at once."""
         names_asked = sum(1 for record in self._context.mirrored.values() if record.request == request)
         if names_asked < request.names:
             return None  # a large request arrives in parts, and some are still missing
         self._discover()  # topics and partitions that were added just now
         for task in self._tasks.values():
             is_covered = any(matches(task.key, pattern) for pattern in request.patterns)
-            is_unclaimed = not task.run
+            is_unclaimed = not task.run  # a task that failed before its claim must block the request too
             if is_covered and (task.is_active or is_unclaimed):
                 tasks.append(task)
         tasks = list(dict.fromkeys(tasks))
@@ -98,6 +103,7 @@ class Finisher:
         return self._link.measure([task for task in tasks if task.is_active], with_readers=True)
 
     def _decide(self, watch: _Watch) -> None:
+        """At the end of a quiet period, finish the tasks, wait for another period, or refuse the request."""
         self._link.sync([task for task in watch.tasks if task.is_active], is_last=True)
         after = self._measure(watch.tasks)
         reasons = []
@@ -109,6 +115,7 @@ class Finisher:
                 reasons.append(f"{task.name}: {reason}")
         is_quiet = not reasons
         if is_quiet and not watch.request.force:
+            # A slow, last check for messages that the lag omits, such as other consumers' unacknowledged ones.
             reasons = [f"{task.name}: {cause}" for task, cause in self._link.find_hidden(watch.tasks).items()]
         if not reasons or watch.request.force:
             for reason in reasons:
@@ -129,7 +136,7 @@ class Finisher:
 
 def _objection(before: Level, after: Level) -> str:
     """Return why the measurements around a quiet period forbid finishing, or "" if they allow it."""
-    if after.readers:
+    if after.readers:  # a text that describes the source's remaining consumers
         return after.readers
     if after.ends != before.ends:
         return "the source is still written to"

@@ -1,4 +1,8 @@
-"""The commands that change nothing: the dry run, and the comparison of both brokers."""
+"""The commands that change nothing: the dry run, and the comparison of both brokers.
+
+A "name" is a queue, topic or stream, and `task.previous` is Plait's record of its last mirror. `link.guard(task)`
+catches a permanent error and stores it in `task.problem`, which stops only that task.
+"""
 
 from __future__ import annotations
 
@@ -95,6 +99,7 @@ def _compare_all(link: Link) -> dict[str, list[str]]:
             problem = task.problem or task.previous.problem
             if problem:
                 differences[item.name] = [problem]
+    # Add the messages that a comparison cannot see, such as other consumers' unacknowledged ones.
     for task, cause in link.find_hidden(compared).items():
         differences[task.name].append(cause)
     return differences

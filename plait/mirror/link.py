@@ -79,7 +79,7 @@ class Task:
     key: str
     """The full name in Plait, with its namespace."""
     previous: Mirrored | None = None
-    """The catalogue's record before this process claimed the name."""
+    """Plait's record of an earlier mirror of the name, as it was before this process claimed it."""
     run: str = ""
     """The ID of the connection that has claimed the name. Empty until the first claim."""
     attempted_run: str = ""
@@ -88,8 +88,10 @@ class Task:
     """The claim's fencing token."""
     copied: int = 0
     lag: int | None = None
+    """The messages left to copy at the last measurement, or None before the first."""
     copied_when_measured: int = 0
     problem: str = ""
+    """The permanent error that has stopped this task, or ""."""
     is_finished: bool = False
 
     @property
@@ -104,8 +106,8 @@ class Task:
     def has_begun(self) -> bool:
         """Whether this mirror or an earlier one has already measured the name.
 
-        A first copy begins wherever the source does. After that, a gap means lost messages, even if the copy is
-        empty.
+        A first copy begins at the source's oldest message, wherever that is. Once it has begun, messages that the
+        source deletes before they are copied count as lost, even if the copy is still empty.
         """
         previous = self.previous
         return self.lag is not None or (previous is not None and previous.lag is not None)
@@ -169,7 +171,10 @@ class Link(ABC):
 
     @abstractmethod
     def sync(self, tasks: list[Task], is_last: bool) -> None:
-        """Copy all that is not a message: settings, deletions and consumers' positions."""
+        """Copy all that is not a message: settings, deletions and consumers' positions.
+
+        `is_last` is set just before a cutover.
+        """
 
     def find_hidden(self, tasks: list[Task]) -> dict[Task, str]:
         """Describe messages of the source that `measure` cannot see. This may take seconds."""

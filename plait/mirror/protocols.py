@@ -1,4 +1,7 @@
-"""Opens a protocol's link. Only that protocol's client library must be installed."""
+"""Opens a protocol's link: the mirror's connections to both brokers.
+
+Each link is imported on demand, so that only its own client library must be installed.
+"""
 
 from __future__ import annotations
 

@@ -30,6 +30,7 @@ class Reporter:
         """The task of each queue or topic, by name. The engine adds them."""
         self.context: Context | None = None
         self.outage = ""
+        """Why the mirror is reconnecting or has stopped, or "" while it is connected."""
         self._plait = plait
         self._noticed: set[str] = set()
         self._reported: dict[Task, Progress] = {}
@@ -38,6 +39,7 @@ class Reporter:
         self._line = ""
         self._line_due_s = 0.0
         self._erase = _ERASE_LINE if sys.stderr.isatty() else ""
+        """The code that erases the progress line on a terminal. Empty for any other output."""
 
     @contextmanager
     def running(self) -> Iterator[None]:
@@ -90,7 +92,7 @@ class Reporter:
         if delay := self._delay():
             self.notice(delay)
             line += ", waiting"
-        if self._erase:
+        if self._erase:  # a terminal
             self._write(self._erase + line)
         elif line != self._line and time.monotonic() >= self._line_due_s:
             self._line = line
@@ -115,7 +117,9 @@ class Reporter:
             progress = [current[task] for task in changed if task.run == run]
             parts = list(in_parts(progress)) if progress else [[]]  # an empty report is the heartbeat
             for part in parts:
-                self._plait.run(Update(Report(run, problem[:TEXT_CHARACTERS_MAX], part, not self.outage)))
+                self._plait.run(
+                    Update(Report(run, problem[:TEXT_CHARACTERS_MAX], part, is_connected=not self.outage))
+                )
         self._reported = current
         self._reported_problem = problem
         self._heartbeat_due_s = time.monotonic() + HEARTBEAT_INTERVAL_S

@@ -1,6 +1,8 @@
 """Sends records and messages to Plait, within the limits of a request.
 
 A topic's records go in pages. A page covers a range of one partition's offsets, and holds batches.
+
+A `Task` is the work on one queue or topic. Setting its `problem` stops it.
 """
 
 from __future__ import annotations
@@ -21,7 +23,7 @@ from plait.wire.errors import Overloaded, PlaitError, RecordTooLarge
 REQUEST_BYTES = 4 << 20
 PAIR_BYTES = 19
 """The most bytes that a pair of integers takes in a request: a run of offsets, or a Redis entry ID."""
-PAGE_BYTES = 400
+PAGE_OVERHEAD_BYTES = 400
 """The most bytes that a page takes in a request, apart from its batches."""
 RETRY_S = 0.2
 RETRIES_MAX = 50
@@ -44,7 +46,7 @@ def store_pages(context: Context, pages: Sequence[tuple[Task, Page]]) -> None:
                 continue
             head, rest = _split(page, room_bytes, at_least=0 if request else 1)
             request.append((task, head))
-            room_bytes -= PAGE_BYTES + sum(map(_size_bytes, head.batches))
+            room_bytes -= PAGE_OVERHEAD_BYTES + sum(map(_size_bytes, head.batches))
             if rest is not None:
                 waiting.appendleft((task, rest))
                 break
@@ -89,7 +91,11 @@ def _send(context: Context, request: list[tuple[Task, Page]]) -> None:
 
 
 def fail(task: Task, failure: Failure) -> None:
-    """Raise a transient error, and stop the task for any other."""
+    """Stop the task for a permanent error.
+
+    If the error is transient or the outcome is unknown, raise Overloaded instead. Like any retriable error, that
+    makes the mirror reconnect, and continue from what Plait has stored.
+    """
     error = failure.error()
     if error.retriable or error.unknown:
         raise Overloaded(error.message)

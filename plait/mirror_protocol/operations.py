@@ -70,6 +70,7 @@ class Site(Struct):
     virtual_hosts: dict[str, str]
     """The namespace of each AMQP virtual host."""
     user_namespace: str
+    """The namespace of the user that `DescribeSite` names."""
 
 
 class DescribeSite(Operation[Site]):
@@ -127,7 +128,10 @@ class Claimed(Struct):
 
 
 class ClaimName(Operation[Claimed]):
-    """Fence any other mirror, and lock a topic that is copied to. Repeat it after adding partitions."""
+    """Fence any other mirror of a queue or topic. A topic that is copied into Plait also refuses publishes.
+
+    The mirror repeats the claim after adding partitions.
+    """
 
     claim: Claim
 
@@ -144,9 +148,9 @@ class Finish(Operation[None]):
 
 class CopiedBatch(Struct, array_like=True):
     data: bytes
-    """An ordinary batch, without gaps."""
+    """An ordinary batch, whose records are numbered consecutively."""
     runs: Annotated[list[tuple[Count, Count]], Meta(min_length=1, max_length=RECORDS_MAX)]
-    """The offsets of its records, as (first, the offset after the last)."""
+    """The records' real offsets, which may have gaps, as ranges of (first, the offset after the last)."""
     stream_ids: Annotated[list[tuple[Unsigned, Unsigned]], Meta(max_length=RECORDS_MAX)] = []
     """For a Redis stream: each entry's milliseconds and sequence number."""
 

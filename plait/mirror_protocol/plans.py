@@ -21,9 +21,9 @@ _TARGET = itemgetter(1)
 
 
 def extended(plan: ReturnPlan | None, step: ReturnPlan) -> ReturnPlan:
-    """Return the plan after an update.
+    """Return the plan after an update. `step` is the new plan, but with only its new anchors.
 
-    The step's anchors replace all from its first source or target offset on.
+    An old anchor is kept only if both its offsets are below those of the first new anchor.
     """
     if plan is None:
         return step
@@ -41,13 +41,14 @@ def to_target(plan: ReturnPlan, offset: int) -> int:
     If that record's anchor is forgotten, the result is lower, so a consumer repeats records but skips none.
     """
     following = bisect_right(plan.anchors, offset, key=_SOURCE)
-    if not following:
+    if not following:  # it is before the first anchor; up to `same_until`, both brokers have the same offsets
         return min(offset, plan.same_until)
     source, target = plan.anchors[following - 1]
     if following < len(plan.anchors):
         _, run_end = plan.anchors[following]
     else:
         run_end = plan.planned_end
+    # An offset in a gap, or beyond what was sent, maps to the target's offset after this run of records.
     return min(target + offset - source, run_end)
 
 

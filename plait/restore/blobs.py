@@ -42,6 +42,8 @@ async def verify_blobs(archive: Archive, blobs: Iterable[Blob], progress: Progre
 
 
 class _NeededSpan(Struct):
+    """The offsets that a partition, named as TOPIC/NUMBER, needs of a span."""
+
     partition: str
     start: int
     end: int
@@ -78,7 +80,7 @@ async def _find_span_damage(archive: Archive, spans: dict[Blob, list[_NeededSpan
         for span in spans[blob]:
             if isinstance(outcome, Damaged):
                 damage[blob.pack] = outcome
-                need(blob, span.partition, span.end)
+                need(blob, span.partition, span.end)  # without its list, the whole span is unreadable
                 continue
             for extent in decode_extents(outcome):
                 if extent.end > span.start:

@@ -19,7 +19,7 @@ REPORT_S = 0.25
 
 
 async def _restore(cluster: Cluster, pipe: Pipe, arguments: bytearray) -> None:
-    # The broker imports this module to start it, and does not need the engine.
+    # Imported here, because the broker also imports this module, for its name, and never runs a restore itself.
     from plait.restore.run import restore_for_node
 
     settings, job = msgpack.decode(arguments, type=tuple[ArchiveSettings, RestoreJob])

@@ -33,7 +33,10 @@ class When(Struct, frozen=True, kw_only=True):
     number: int | None = None
     time_ms: int | None = None
     local_time_ms: int | None = None
-    """Set if the time had no zone. `time_ms` then reads it as UTC, and this as the operator's local time."""
+    """Set only if the operator gave a time without a zone: that time read as local time.
+
+    `time_ms` is then the same time read as UTC.
+    """
     age_ms: int | None = None
 
     @property
@@ -43,7 +46,7 @@ class When(Struct, frozen=True, kw_only=True):
 
     @property
     def label(self) -> str:
-        """Stored with an import, so that a later run recognizes a repetition of the command."""
+        """A text that is stored with the restored data, so that a later run recognizes the same command."""
         if self.is_fixed:
             return "fixed"
         return "latest" if self.age_ms is None else f"age {self.age_ms}"
@@ -55,8 +58,9 @@ LATEST = When()
 async def choose_archive(archives: list[Archive], target: Target | None, *, prefers_own: bool) -> Archive:
     """Choose among the archives of several clusters in one store. Raises BackupInvalid if that is ambiguous.
 
-    An archive whose restore has begun comes first. Next is the target cluster's own if `prefers_own`, and
-    otherwise another cluster's: a new cluster may already have added its own, empty checkpoints.
+    An archive whose restore has begun comes first. Next, with `prefers_own`, comes the target cluster's own
+    archive. Without it, the other clusters' come next, because the target is a new cluster whose own archive is
+    still empty.
     """
     if target is None or len(archives) == 1:
         return only_one(archives)
@@ -76,7 +80,7 @@ async def choose_archive(archives: list[Archive], target: Target | None, *, pref
 
 async def cluster_id_of(archive: Archive) -> str:
     """Return the id in the checkpoints, because a copy's folder can have any name."""
-    with suppress(BackupInvalid):  # another cluster may have another key
+    with suppress(BackupInvalid):  # another cluster may have another encryption key
         return (await _last_readable(archive)).cluster_id
     return archive.cluster_id
 
@@ -108,7 +112,7 @@ async def choose_checkpoint(archive: Archive, when: When, now_ms: int, warnings:
                 f"{gap}, so archiving had stopped, or a clock is wrong; nothing was written: "
                 f"to use it anyway, pass --checkpoint {checkpoint.number}"
             )
-        warnings.append(gap)  # single checkpoints have no schedule to compare with
+        warnings.append(gap)  # a one-off backup has no interval, so a gap is normal
     return checkpoint
 
 
@@ -117,7 +121,10 @@ def is_long_before(checkpoint: Checkpoint, time_ms: int) -> bool:
 
 
 async def newest_first(archive: Archive, after: int = 0, *, sparse: bool = False) -> AsyncIterator[int]:
-    """Yield up to FALLBACKS_MAX checkpoint numbers above `after`. With `sparse`, their distance doubles."""
+    """Yield up to FALLBACKS_MAX checkpoint numbers above `after`, the newest first.
+
+    With `sparse`, it skips ever more of them: each step back is twice as long as the one before.
+    """
     number = await archive.last_number(after)
     distance = 1
     for _ in range(FALLBACKS_MAX):
@@ -136,7 +143,7 @@ async def _last_between(archive: Archive, known: int, limit: int) -> int:
     """Bisect for the highest checkpoint number up to `limit`. Checkpoint `known` exists, and is the fallback."""
     probe = limit - 1  # gaps are rare, so try the limit itself first
     while known < limit:
-        next_number = await archive.first_number(probe)
+        next_number = await archive.first_number(after=probe)  # 0 if there is none
         if 0 < next_number <= limit:
             known = next_number
         else:

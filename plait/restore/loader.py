@@ -5,6 +5,9 @@ The loader deletes only queues and topics that are still loading, and never duri
 A queue or topic is *loading*, and refuses publishes, until it is restored. A partition's *import* receives its
 message batches, and then its snapshot. A *standby* is a cluster that keeps loading another cluster's archive until
 it is promoted.
+
+A *checkpoint* is one incremental backup in an archive. An *entry* is a saved definition, Redis string or set of
+committed offsets, and a *section* is a saved partition.
 """
 
 from __future__ import annotations
@@ -55,7 +58,11 @@ SMALL_PARTITIONS_IN_FLIGHT = 32
 
 
 class Loader:
-    """Writes parts of a backup to a cluster. In the scope "standby", partitions get no snapshot."""
+    """Writes parts of a backup to a cluster.
+
+    The scope is "cluster" for a whole restore, and "single" for a restore by name. In the scope "standby",
+    partitions get no snapshot, so that later checkpoints can add batches.
+    """
 
     def __init__(
         self,
@@ -125,7 +132,7 @@ class Loader:
             return
         try:
             await self._cluster.run(operation)
-        except StaleGeneration:
+        except StaleGeneration:  # a group with members refuses commits from outside
             assert isinstance(entry, OffsetsEntry)
             raise InUse(
                 f"group {entry.group!r} has active consumers; stop them, and run the restore again"
@@ -159,7 +166,11 @@ class Loader:
             await for_each_section(sections, lambda section: self._put_partition(section, progress))
 
     async def finish(self, pause_expiry: bool) -> list[str]:
-        """End the loading of the queues and topics. Return those whose expiry stays paused."""
+        """End the loading of the queues and topics. Return those whose expiry stays paused.
+
+        Their expiry has been paused since they were created. With `pause_expiry`, it stays so if they have
+        messages.
+        """
         assert self._scope != "standby"
         paused = set()
         if pause_expiry:
@@ -177,16 +188,18 @@ class Loader:
                 if entry.topic not in self._names:
                     return None
                 return PutEntry(encode_entry(replace(entry, topic=self._names[entry.topic])))
-            case AuthenticationEntry() | DeadlineEntry():  # a deadline goes with its topic
+            case AuthenticationEntry() | DeadlineEntry():
+                # The first is only informative. The second, a Redis key's expiry time, is sent in PutTopic.
                 return None
         return PutEntry(encode_entry(entry))
 
     async def _put_partition(self, section: Section, progress: Progress) -> None:
+        """Begin or continue a partition's import, and send the pages that it lacks."""
         plan = self._backup.plan(section)
         plan.name = self._names[section.name]
         if self._scope == "standby":
             plan.snapshot_bytes = 0
-        offset = await self._cluster.run(plan)
+        offset = await self._cluster.run(plan)  # where an earlier run has stopped
         is_complete = offset == IMPORT_COMPLETE
         sent_bytes = 0
         if not is_complete:

@@ -38,7 +38,10 @@ def is_standby(marker: str) -> bool:
 
 
 def checkpoint_numbers(markers: Iterable[str], cluster_id: str) -> set[int]:
-    """Return the checkpoint numbers in those ids that belong to a cluster. Text after an id is ignored."""
+    """Return the checkpoint numbers in those ids that belong to a cluster, without the two reserved numbers.
+
+    Only the first 16 characters count, so callers may also pass longer texts that begin with an id.
+    """
     return {_number(marker) for marker in markers if is_of_cluster(marker, cluster_id) and not is_standby(marker)}
 
 

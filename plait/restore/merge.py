@@ -2,6 +2,9 @@
 
 They are restored into a *staging queue*, from which a redrive moves each exactly once. The empty staging queue
 stays for a while, so that a repeated command finds it and adds nothing.
+
+A *redrive* is the broker's own job that moves messages between queues. The staging queue is first *loading*
+(`target.loading`). Its expiry is then *paused* (`target.paused`) until all its messages have moved.
 """
 
 from __future__ import annotations
@@ -41,7 +44,8 @@ class Merge:
         self._restore = restore
         self._name = name
         self._into = _live_queue(restore, into)
-        full_name = meanings(name, restore.existing)[0]  # the likeliest reading of a virtual host's prefix
+        # The name may begin with a virtual host in place of its namespace. Take the likeliest stored name.
+        full_name = meanings(name, restore.existing)[0]
         self.staging = _staging_name(full_name, self._into)
 
     async def run(self, backup: Backup) -> str:

@@ -19,12 +19,14 @@ def namespace_of(name: str) -> str:
 def meanings(name: str, definitions: Iterable[Entry]) -> list[str]:
     """Return the stored names that an operator's `name` may mean, the likeliest first.
 
-    A stored name is NAMESPACE.NAME. The operator may write VIRTUAL_HOST.NAME instead, because a deleted host's
-    namespace cannot be looked up. The longest matching host comes first, and the unchanged name last.
+    A stored name is NAMESPACE.NAME. The operator may write VIRTUAL_HOST.NAME instead, because the operator
+    cannot look up the namespace of an AMQP virtual host that was deleted. The longest matching host comes first,
+    and the unchanged name last.
     """
     namespaces = {}  # by virtual host
     for entry in definitions:
         if isinstance(entry, NamespaceEntry) and entry.name:
+            # `given_name` is the name by which AMQP clients know the virtual host.
             host = (entry.fields or {}).get("given_name", entry.host)
             if name.startswith(f"{host}."):
                 namespaces[host] = entry.name

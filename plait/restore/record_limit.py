@@ -1,4 +1,8 @@
-"""The `--max-record-bytes` that a cluster needs to accept a backup."""
+"""The `--max-record-bytes` that a cluster needs to accept a backup.
+
+That flag also raises the broker's batch limit. A restore sends a partition (a *section* of the backup) in *pages*,
+one per request, and never splits a batch.
+"""
 
 from __future__ import annotations
 
@@ -33,6 +37,7 @@ class RecordLimit:
 async def needed_limits(backup: Backup, names: Container[str] | None = None) -> list[RecordLimit]:
     """Return the limits that the backup needs, or its named queues and topics, largest first."""
     needed = []
+    # Redis strings come only with a whole backup, and matter only if they exceed the default limit.
     string_bytes = MAX_RECORD_BYTES
     if names is None:
         names = backup.topics
@@ -55,7 +60,10 @@ async def needed_limits(backup: Backup, names: Container[str] | None = None) -> 
 
 
 def first_unmet(needed: list[RecordLimit], limits: Mapping[str, Any] | None = None) -> RecordLimit | None:
-    """Return the first of `needed` that exceeds a broker's `limits`, by default those of the native protocol."""
+    """Return the first of `needed` that exceeds a broker's `limits`.
+
+    The default is the limits of a broker that serves only Plait's own protocol.
+    """
     limits = limits or {"max_record_bytes": MAX_RECORD_BYTES, "max_batch_bytes": MAX_BATCH_BYTES}
     return next((limit for limit in needed if not limit.is_met(limits)), None)
 

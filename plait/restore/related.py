@@ -57,6 +57,7 @@ def routing_for(saved: list[Entry], existing: list[Entry], names: Mapping[str, s
     needed = set()  # exchanges, as (host, name)
     for entry in saved:
         if isinstance(entry, BindingEntry):
+            # A binding to a queue returns with that queue, and one to an exchange with its deleted host.
             is_needed = entry.destination in unrenamed if entry.to == "queue" else entry.host in hosts
             if is_needed:
                 bindings.append(entry)

@@ -5,6 +5,9 @@ A restore never overwrites live data, and checks all that it can before its firs
 A *marker* is an empty topic that shows which backup a whole cluster is being restored from. A queue or topic is
 *loading*, and refuses publishes, until it is restored. A *standby* is a cluster that keeps loading another
 cluster's archive until it is promoted.
+
+A *checkpoint* is one incremental backup in an archive. `target` describes the cluster as it was before this run.
+`backup.share_tiers` decides whether records in tiered storage can stay in the archive, and writes nothing.
 """
 
 from __future__ import annotations
@@ -65,7 +68,7 @@ class Restore:
         self.check_is_free(backup, backup.manifest.id)
         await backup.share_tiers(self.cluster)
         await self.check_settings(backup)
-        if not self.target.markers:
+        if not self.target.markers:  # otherwise the run that wrote the marker has verified it
             await backup.verify()
         await self.load(backup)
 
@@ -90,8 +93,9 @@ class Restore:
 
     async def check_settings(self, backup: Backup) -> None:
         """Check that the nodes' logins and limits suit a whole backup."""
+        # An AuthenticationEntry is present if that cluster requires logins.
         loses_logins = AuthenticationEntry() in backup.definitions and AuthenticationEntry() not in self.existing
-        is_accepted = self._allow_anonymous or backup.manifest.id in self.target.markers
+        is_accepted = self._allow_anonymous or backup.manifest.id in self.target.markers  # by an earlier run
         if loses_logins and not is_accepted:
             raise BadRequest(
                 "the backup is of a cluster that required logins, and this cluster does not; nothing was "
@@ -102,8 +106,8 @@ class Restore:
     async def load(self, backup: Backup, misfits: Collection[str] = ()) -> None:
         """Load a whole backup, after the checks.
 
-        `misfits` are the queues and topics that an earlier run loaded from a checkpoint that does not lead to this
-        one. They are deleted and loaded again.
+        `misfits` are the queues and topics that an earlier run loaded from another checkpoint, and that cannot be
+        continued with this one. They are deleted and loaded again.
         """
         loader = Loader(self.cluster, backup, "cluster")
         marker = backup.manifest.id
@@ -125,7 +129,7 @@ class Restore:
         await loader.put_entries("offsets", await backup.offsets())
         await loader.put_entries("settings", [entry for entry in entries if _could_throttle(entry)])
         self.paused = await loader.finish(self._pause_expiry)
-        await advance(self.cluster, "unmarked", [*other_markers, marker])
+        await advance(self.cluster, "unmarked", [*other_markers, marker])  # deletes the markers
 
         self.warnings += backup.warnings(self.target.cluster_id, backup.topics)
         if abandoned:
@@ -162,7 +166,8 @@ class Restore:
                 await loader.put_entry(entry)
             except InUse:
                 self.warnings.append(f"left out the offsets of group {entry.group!r}, which has active consumers")
-        await loader.put_entries("bindings", routing)  # last, or publishes to their exchanges would have to wait
+        # Bindings come last, because a publish that an exchange routes to a loading queue would have to wait.
+        await loader.put_entries("bindings", routing)
         self.paused = await loader.finish(self._pause_expiry)
 
         self.warnings += backup.warnings(self.target.cluster_id, names)
@@ -249,7 +254,7 @@ class Restore:
 
 
 def _could_throttle(entry: Entry) -> bool:
-    """Return whether an entry must wait until the messages are imported."""
+    """Return whether an entry is a quota or a setting that could hinder the import, and so is written after it."""
     if isinstance(entry, SettingEntry):
         return entry.name != DEFAULT_REPLICAS
     return isinstance(entry, QuotaEntry)

@@ -3,6 +3,9 @@
 A *checkpoint* is one numbered, incremental backup in an archive. A *marker* is an empty topic that shows which
 backup a whole cluster is being restored from. A queue or topic is *loading*, and refuses publishes, until it is
 restored.
+
+`restore.target` describes the cluster that is written to. A restored partition's *origin* records the checkpoint
+that it was loaded from.
 """
 
 from __future__ import annotations
@@ -46,8 +49,11 @@ class Selection(Struct, frozen=True):
     """What to restore. The default is the whole cluster."""
 
     only: tuple[str, ...] = ()
+    """--only: the names or patterns of the queues and topics."""
     new_name: str | None = None
+    """--as: the name for the restored copy."""
     into: str | None = None
+    """--into: a live queue that gets the messages, by way of a temporary staging queue."""
 
 
 class _Interrupted(Struct, frozen=True):
@@ -109,8 +115,8 @@ async def _choose(restore: Restore, archive: Archive, when: When) -> Checkpoint:
     now_ms = restore.target.time_ms or local_ms
     checkpoint = await choose_checkpoint(archive, when, now_ms, restore.warnings)
     if when == LATEST:
-        is_running = checkpoint.cluster_id == restore.target.cluster_id
-        if is_running and checkpoint.interval_ms and is_long_before(checkpoint, now_ms):
+        is_own_archive = checkpoint.cluster_id == restore.target.cluster_id
+        if is_own_archive and checkpoint.interval_ms and is_long_before(checkpoint, now_ms):
             restore.warnings.append(
                 f"archiving has stopped: the last checkpoint is of {format_time(checkpoint.time_ms)}"
             )
@@ -170,6 +176,7 @@ def _unfinished(restore: Restore, selection: Selection) -> list[str]:
     target = restore.target
     if selection.into:
         staging = Merge(restore, selection.only[0], selection.into).staging
+        # The staging queue's expiry stays paused until all its messages have moved.
         return [staging] if staging in target.loading or staging in target.paused else []
     if selection.new_name:
         return matching(target.loading, [selection.new_name], restore.existing)
@@ -184,7 +191,7 @@ async def _find_interrupted(restore: Restore, archive: Archive, selection: Selec
         ids = target.markers
     elif target.markers:  # `Restore.only` refuses such a cluster
         ids = []
-    else:
+    else:  # a loading topic's source id begins with the checkpoint's id, as a marker does
         ids = [target.loading[name] for name in names if name in target.loading]
     numbers = checkpoint_numbers(ids, await cluster_id_of(archive)) if ids else set()
     origin = None
@@ -226,9 +233,13 @@ async def _choose_again(
 
 
 async def _continue_cluster(restore: Restore, archive: Archive, backup: ArchivedBackup, when: When) -> None:
-    """Finish the restore of a whole cluster, with the same checkpoint or another."""
+    """Finish the restore of a whole cluster, with the same checkpoint or another.
+
+    The survey finds what the cluster already has (`held`), and which queues and topics cannot be continued with
+    this checkpoint, and are loaded again (`misfits`).
+    """
     survey = await take_survey(restore.cluster, restore.target, archive, backup, restore.existing_topics)
-    if when.number is None:
+    if when.number is None:  # only an explicit number may replace what came from another archive
         survey.check_history(archive, backup.checkpoint.number)
     await backup.share_tiers(restore.cluster)
     await restore.check_settings(backup)

@@ -4,6 +4,9 @@ A *checkpoint* is one numbered, incremental backup in an archive. An *extent* is
 range of offsets. A partition's *tier* is its old records, which only the archive has. It is divided into *spans*,
 and each span has a stored *list* of its extents. A partition's *import* receives its message batches, and then its
 snapshot.
+
+A *part* is one saved Raft group, and a *section* is a partition's entry in the backup's manifest. A *page* is what
+one request of an import carries.
 """
 
 from __future__ import annotations
@@ -74,7 +77,8 @@ class DirectoryBackup:
                 yield entry
 
     async def offsets(self) -> list[OffsetsEntry]:
-        # An omitted partition starts again at offset 0, so an old offset, or none, could skip new records.
+        # A partition that was unavailable during the backup starts again at offset 0, and so must its groups. With
+        # their old offset, or with no offset at all, they could skip new records.
         restarting = {(omitted.name, omitted.partition) for omitted in self.manifest.omitted}
         entries = [entry for entry in read_entries(self._directory, OFFSETS) if isinstance(entry, OffsetsEntry)]
         for entry in entries:
@@ -131,9 +135,10 @@ class ArchivedBackup:
         return cls(archive, checkpoint, index, decode_entries(b"".join(chunks)), request)
 
     async def share_tiers(self, cluster: Cluster, *, needs_proof: bool = False) -> None:
-        """Leave the tiered records in the archive if the cluster's nodes can read them there.
+        """Decide whether the tiered records stay in the archive: they do if the nodes can read them there.
 
-        If all spans are damaged, that cannot be tested. The records then stay, unless `needs_proof` is set.
+        The nodes are asked to read an intact span. If there is none, the records stay, unless `needs_proof` is
+        set.
         """
         spans = [span for saved in self._parts for span in saved.spans]
         samples: dict[str, Span] = {}  # one intact span from each cluster's folder
@@ -193,7 +198,10 @@ class ArchivedBackup:
                 await verify_blobs(self._archive.of_cluster(span.cluster_id), tiered, progress)
 
     async def check_arrived(self, held: Held, before: ArchivedBackup | None) -> None:
-        """Look for missing and truncated objects without downloading them. `before` has passed this check."""
+        """Raise Damaged for a missing or truncated object, going by the store's listing.
+
+        `before` is an earlier checkpoint that has passed this check, so its blobs are skipped.
+        """
         starts = [(saved, _start_of(saved, held)) for saved in self._parts]
         known = {blob for saved in before._parts for blob in saved.blobs()} if before else set()
         blobs = []
@@ -228,6 +236,7 @@ class ArchivedBackup:
         return max(sizes)
 
     def export_id(self, saved: SavedPart) -> str:
+        """Return the id of a partition's import. It stays the same for checkpoints that build on one full copy."""
         return f"{self.series}-{saved.part.group}"
 
     def plan(self, section: Section) -> PrepareImport:

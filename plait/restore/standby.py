@@ -8,6 +8,12 @@ deleted and loaded again.
 
 A *checkpoint* is one numbered, incremental backup in an archive. A *marker* is an empty topic that shows which
 backup a whole cluster is being restored from.
+
+The `Follower` is the process that does the loading. A standby has exactly one marker, and a promotion adds
+another. Until the promotion ends, the queues and topics are *loading*, and refuse publishes.
+
+The rule for deleting: unless the operator names a checkpoint, the standby keeps what it has loaded from another
+archive, or from a checkpoint beyond this archive's last.
 """
 
 from __future__ import annotations
@@ -38,7 +44,7 @@ from plait.wire.errors import InUse, PlaitError
 POLL_S_MIN = 0.25
 POLL_S_MAX = 5.0
 POLL_S_DEFAULT = 1.0
-"""For an archive of single checkpoints, which has no interval."""
+"""For an archive of one-off backups, which has no interval."""
 POLLS_PER_INTERVAL = 4
 
 
@@ -90,6 +96,7 @@ class Follower:
             await restore.check_settings(backup)
         if not restore.target.markers:
             await put_marker(self._cluster, self._marker)
+        # Other settings wait for the promotion, but this one applies when the queues and topics are created.
         for entry in restore.without_own(backup.definitions):
             if isinstance(entry, SettingEntry) and entry.name == DEFAULT_REPLICAS:
                 await Loader(self._cluster, backup, "standby").put_entry(entry)
@@ -126,7 +133,8 @@ class Follower:
     async def _load_earlier(self, incomplete: int) -> None:
         """Load a checkpoint before the `incomplete` one.
 
-        In a replicated bucket, the newest may never be complete.
+        Waiting may not help: if a bucket's replication lags, whichever checkpoint is the newest may always lack
+        objects.
         """
         async for number in newest_first(self._archive, self._number, sparse=True):
             if number >= incomplete:
@@ -143,7 +151,7 @@ class Follower:
         if not is_of_cluster(self._marker, backup.checkpoint.cluster_id):
             raise BackupInvalid(f"{self._archive.url} now holds another cluster; pass the standby's own archive")
         loader = Loader(self._cluster, backup, "standby")
-        continued = loader.continued(target.loading)
+        continued = loader.continued(target.loading)  # the names that the standby has begun to load
         before = self._loaded
         if before and await is_same_history(self._archive, backup.origin, before.origin):
             # This process loaded the previous checkpoint, so it need not ask the cluster what it holds.
@@ -160,13 +168,14 @@ class Follower:
             if is_fallback and would_go_back:
                 return  # waiting for the newest is cheaper than going back
             survey.check_not_beyond(self._archive, last=number, number=number)
+        # Records in tiered storage stay in the archive if the nodes can read them there.
         await backup.share_tiers(self._cluster, needs_proof=self._first is None)
         await check_limits(backup, target.limits, backup.topics)
         await backup.check_arrived(survey.held, before)
 
         topics = list(backup.topics.values())
         sections = loader.sections
-        if before:
+        if before:  # send only what is new or has changed
             topics = [
                 topic for topic in topics if topic.name not in continued or topic != before.topics.get(topic.name)
             ]
@@ -179,7 +188,7 @@ class Follower:
         await loader.drop_others(target.loading, survey.misfits)
         await loader.put_entries("definitions", topics)
         await loader.put_messages(sections)
-        if target.knows_origins:
+        if target.knows_origins:  # all nodes run version 0.4 or later, which can trim
             await for_each_section(sections, partial(self._trim, backup))
 
         self._loaded = backup
@@ -233,7 +242,7 @@ async def promote(restore: Restore, archive: Archive, number: int | None = None)
     cluster_id = await cluster_id_of(archive)
     if not markers or not all(is_of_cluster(marker, cluster_id) for marker in markers):
         raise InUse(f"the cluster is not a standby of {archive.url}, or is already promoted; nothing was written")
-    begun = checkpoint_numbers(markers, cluster_id)
+    begun = checkpoint_numbers(markers, cluster_id)  # the checkpoints that interrupted promotions have chosen
     skipped: dict[int, Damaged] = {}
 
     async def choose() -> tuple[ArchivedBackup, Survey]:
@@ -262,7 +271,10 @@ async def promote(restore: Restore, archive: Archive, number: int | None = None)
 async def _find_complete(
     restore: Restore, archive: Archive, begun: set[int], skipped: dict[int, Damaged]
 ) -> tuple[ArchivedBackup, Survey]:
-    """Try the checkpoint that has begun, and then the newest first. Add the incomplete ones to `skipped`."""
+    """Try the checkpoint of an interrupted promotion (`begun`), and then the others, the newest first.
+
+    The incomplete ones are added to `skipped`.
+    """
     if len(begun) == 1:
         (number,) = begun
         try:
@@ -312,7 +324,10 @@ def _has_changed(section: Section, before: ArchivedBackup, backup: ArchivedBacku
 
 
 def _has_dead_offsets(saved: SavedPart) -> bool:
-    """Return whether the archived range includes offsets that were consumed, compacted or deleted."""
+    """Return whether the archived range includes offsets that were consumed, compacted or deleted.
+
+    That range begins in tiered storage (`spans`) if there is any, and otherwise at the first blob of messages.
+    """
     if saved.spans:
         return saved.count < saved.end - saved.tier.start
     if saved.extents:

@@ -6,6 +6,9 @@ partition that cannot reach the checkpoint is a *misfit*: the restore deletes it
 A *checkpoint* is one numbered, incremental backup, and a *history* is one cluster's unbroken chain of them. A
 partition's *import* receives its message batches, and then its snapshot. Its *origin* is the latest checkpoint
 that has changed it.
+
+A *standby* is a cluster that keeps loading another's checkpoints. A queue or topic is *loading* until it is
+restored, and `target.markers` name the checkpoints whose restore has begun.
 """
 
 from __future__ import annotations
@@ -28,11 +31,11 @@ from plait.wire.errors import InUse, NotFound, Unavailable
 class Survey(Struct):
     misfits: set[str] = set()
     held: dict[tuple[str, int], int] = {}
-    """For each partition that continues, the offset below which it has the batches."""
+    """By name and partition, except for misfits: the offset below which the cluster has the batches."""
     tiered: set[str] = set()
-    """The topics that continue, and have left records in the archive."""
+    """The topics, except for misfits, whose old records an earlier run has left in the archive."""
     reached: int = 0
-    """The cluster holds parts of this checkpoint, or of a later one."""
+    """The highest checkpoint number that the cluster's data is known to have reached."""
     is_other_history: bool = False
 
     def check_history(self, archive: Archive, number: int) -> None:
@@ -44,7 +47,10 @@ class Survey(Struct):
             )
 
     def check_not_beyond(self, archive: Archive, last: int, number: int) -> None:
-        """Raise InUse if the cluster has more than checkpoint `last`, as when the archive is an old copy."""
+        """Raise InUse if the cluster has more than checkpoint `last`, as when the archive is an old copy.
+
+        `number` is the checkpoint that the error suggests.
+        """
         if self.reached > last:
             raise InUse(
                 f"the cluster has loaded parts of checkpoint {self.reached}, which {archive.url} lacks; "
@@ -63,13 +69,14 @@ async def take_survey(
     begun = checkpoint_numbers(target.markers, checkpoint.cluster_id)
     is_resumed = begun == {checkpoint.number}
     is_newest = not await archive.last_number(after=checkpoint.number)
-    # A loading topic's source id names the full copy that its checkpoints build on.
+    # `loading` maps each name to an id with the number of the full backup that its checkpoints build on.
     full_copies = checkpoint_numbers(target.loading.values(), checkpoint.cluster_id)
     survey = Survey(reached=max(full_copies, default=0))
     if not target.knows_origins:  # some node runs version 0.3, and cannot describe its imports
         if begun and not is_resumed:
             raise Unavailable("changing the checkpoint of a restore needs version 0.4 on every node; upgrade them")
         if not is_resumed and not is_newest:
+            # They may have been loaded from a later checkpoint, and there is no way to tell.
             survey.misfits = set(target.loading)
         return survey
 
@@ -82,7 +89,7 @@ async def take_survey(
         survey.reached = max(survey.reached, latest.number)
         survey.is_other_history = not await is_same_history(archive, backup.origin, latest)
 
-    continued = Loader(cluster, backup, "cluster").continued(target.loading)
+    continued = Loader(cluster, backup, "cluster").continued(target.loading)  # loading from the same saved topic
     for name, statuses in imports.items():
         if name in target.loading:
             fits = name in continued and len(statuses) <= backup.topics[name].settings["partitions"]

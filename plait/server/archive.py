@@ -2,6 +2,8 @@
 
 One node per archive is *responsible* for archiving: of the reachable nodes that are able to, the one with the
 lowest id. The children read and write the cluster's data through a pipe to this node.
+
+A *checkpoint* is one incremental backup in the archive.
 """
 
 from __future__ import annotations
@@ -44,7 +46,7 @@ from replication.runtime.peer_messages import Message, parse
 from replication.runtime.promise import Promise, resolved
 
 CHANNEL = "archiver"
-"""Peer channel that returns the node's archive URL. A node without one does not serve it."""
+"""The peer channel on which nodes ask each other for their archive's URL. Only nodes with --archive serve it."""
 POLL_S = 1
 ASK_MS = 5_000
 RESTART_S_MAX = 30
@@ -134,6 +136,11 @@ class ArchiverSupervisor:
         return resolved(ArchiverOffer(url).to_response())
 
     def _is_able(self) -> bool:
+        """Return whether this node can archive now.
+
+        All nodes must support archives (feature level 8), and the cluster must have a quorum and not be in a
+        restore.
+        """
         metadata = self._node.metadata
         is_blocked = metadata.lacks_quorum() or metadata.catalogue.is_restoring
         return metadata.catalogue.features >= LEVEL_8 and not is_blocked
@@ -141,7 +148,9 @@ class ArchiverSupervisor:
     async def _is_responsible(self) -> bool:
         peers = self._node.peers
         earlier = [peer for peer in peers.nodes_up() if peer < self._node.node_id]
-        if peers.hosts.first_shard in earlier:  # ask it first: it is local, and nearly always able
+        # With --shards, a host runs several nodes. Ask its first one before the others: it is local, and nearly
+        # always able. If it is not, asking it again later in the list does no harm.
+        if peers.hosts.first_shard in earlier:
             earlier.insert(0, peers.hosts.first_shard)
         for other in earlier:
             with suppress(PlaitError):
@@ -188,6 +197,10 @@ class _Restores:
         self._is_listing = False
 
     def serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
+        """Start a restore, or describe the archive and the recent restores.
+
+        A description has the last known time of the oldest checkpoint, which is refreshed in the background.
+        """
         if self._node.health.stage == STOPPING:
             raise Unavailable(f"node {self._node.node_id} is stopping; try again")
         tag = head[0]
@@ -237,6 +250,7 @@ class _Restores:
         except PlaitError as error:
             source.oldest_ms = None
             source.error = error.message
+        # `_is_listing` stays set during this pause, which limits the rate of searches.
         await trio.sleep(LISTING_S if source.oldest_ms else POLL_S)
         self._is_listing = False
 
@@ -287,7 +301,7 @@ class _Child:
             with suppress(trio.BrokenResourceError):
                 await pipe.send(NO_REQUEST, is_error=False, payload=msgpack.encode(arguments))
                 frame = await pipe.receive()
-                while not frame.is_error:
+                while not frame.is_error:  # the child sets this flag on its last frame, even after a success
                     if frame.number == NO_REQUEST:
                         self._on_report(frame.payload)
                     else:

@@ -2,6 +2,9 @@
 
 The server's core is deterministic, so it may not read files or the system's randomness. This module passes in the
 console's static files and its secrets.
+
+`ConsolePolicy` decides who may use either. The console takes passwords from other machines only with TLS or
+--insecure.
 """
 
 from __future__ import annotations
@@ -76,7 +79,10 @@ def warn_if_open(settings: Settings, listening: dict[str, str], login_required: 
 def _console_policy(settings: Settings, host: str, tls: bool = False) -> ConsolePolicy:
     mode = "on" if settings.testing else settings.console
     return ConsolePolicy(
-        mode, is_loopback(host, resolve_host), tls or settings.insecure, http_hosts(settings, host)
+        mode,
+        is_loopback(host, resolve_host),
+        passwords_allowed=tls or settings.insecure,
+        hosts=http_hosts(settings, host),
     )
 
 

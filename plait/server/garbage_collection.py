@@ -11,7 +11,10 @@ import sys
 from collections.abc import Awaitable, Callable
 
 YOUNG_THRESHOLD_OBJECTS = 50_000
-"""Net allocations between garbage collections. Closed connections and deleted queues are cycles."""
+"""Net allocations between collections of the youngest generation.
+
+The collector cannot stay off, because closed connections and deleted queues leave reference cycles.
+"""
 SMALL_HEAP_BLOCKS = 700_000
 """The heap counts as small until it has grown by this many blocks since startup."""
 NEVER = (1 << 31) - 1
@@ -30,12 +33,13 @@ def enable() -> None:
     small_blocks = sys.getallocatedblocks() + SMALL_HEAP_BLOCKS
 
     def pace(phase: str, _: object) -> None:
-        if phase == "stop":
+        if phase == "stop":  # a collection has just ended
             is_small = sys.getallocatedblocks() < small_blocks
+            # With 0, only the interpreter's own rule about heap growth limits the full collections.
             full_threshold = 0 if is_small else NEVER
             gc.set_threshold(YOUNG_THRESHOLD_OBJECTS, 1, full_threshold)
 
-    pace("stop", None)
+    pace("stop", None)  # sets the first thresholds
     gc.callbacks.append(pace)
     gc.enable()
 

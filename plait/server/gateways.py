@@ -37,7 +37,7 @@ class Gateways:
         self._plan = plan
         self._tls = tls
         self._broker = broker
-        self._sources = metrics.sources
+        self._metric_sources = metrics.sources
         self._limits = GatewayLimits(
             connections_max=_connection_limit(settings, plan.descriptors),
             refusals_max=plan.descriptors.transient,
@@ -75,16 +75,18 @@ class Gateways:
             listener.on_limit = broker.access.limits_reached.refused
             broker.overview.gateways[listener.protocol] = listener
             nursery.start_soon(listener.run, name=f"{listener.protocol} gateway")
-        self._sources.append(partial(client_metrics.put, listeners=listeners))
+        self._metric_sources.append(partial(client_metrics.put, listeners=listeners))
         nursery.start_soon(self._move_clients_while_slow, health)
         return listening
 
     async def send_consumers_away(self) -> None:
+        """Before a shutdown, ask native consumers to move to another host, and wait briefly until they have."""
         for listener in self.listeners:
             if isinstance(listener, NativeGateway):
                 await listener.send_consumers_away()
 
     async def _move_clients_while_slow(self, health: Health) -> None:
+        """While this node is slow enough to delay its clients, keep suggesting other hosts to them."""
         while True:
             await trio.sleep(SUGGEST_INTERVAL_S)
             if health.reasons_to_avoid():
@@ -93,7 +95,7 @@ class Gateways:
 
     def _native(self, environment: Environment, _: str, address: Address) -> Listener:
         gateway = NativeGateway(environment, self._broker, *address, self._limits)
-        self._sources.append(partial(native_metrics.put, counters=gateway.counters))
+        self._metric_sources.append(partial(native_metrics.put, counters=gateway.counters))
         return gateway
 
     def _amqp(self, environment: Environment, _: str, address: Address) -> Listener:
@@ -107,11 +109,11 @@ class Gateways:
 
         settings = self._settings
         _, advertised = self._plan.addresses.kafka[name]
-        creates = settings.kafka_auto_create_topics
+        auto_creates_topics = settings.kafka_auto_create_topics
         partitions = settings.kafka_default_partitions
-        options = KafkaOptions(name, *advertised, creates, partitions, os.path.abspath(settings.data))
+        options = KafkaOptions(name, *advertised, auto_creates_topics, partitions, os.path.abspath(settings.data))
         gateway = KafkaGateway(environment, self._broker, *address, self._limits, options)
-        self._sources.append(gateway.put_metrics)
+        self._metric_sources.append(gateway.put_metrics)
         return gateway
 
     def _sqs(self, environment: Environment, _: str, address: Address) -> Listener:
@@ -127,14 +129,14 @@ class Gateways:
             cooldowns=self._settings.sqs_cooldowns,
         )
         gateway.hosts = http_hosts(self._settings, address[0])
-        self._sources.append(gateway.put_metrics)
+        self._metric_sources.append(gateway.put_metrics)
         return gateway
 
     def _redis(self, environment: Environment, _: str, address: Address) -> Listener:
         from gateways.redis.server import RedisGateway
 
         gateway = RedisGateway(environment, self._broker, *address, self._limits)
-        self._sources.append(gateway.put_metrics)
+        self._metric_sources.append(gateway.put_metrics)
         return gateway
 
 

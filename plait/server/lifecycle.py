@@ -59,9 +59,9 @@ _logger = structlog.get_logger("plait.serve")
 
 
 async def serve_node(settings: Settings, plan: StartupPlan, link: SupervisorLink | None) -> None:
-    """Serve until a signal arrives or the node is removed. Raises AlreadyExists if it was replaced."""
+    """Serve until a signal arrives or the node is removed from its cluster."""
     health = Health(is_listening=False)
-    archive, objects = _set_up_archive(settings)
+    run_archive, objects = _set_up_archive(settings)
     if link is None:
         remove_ready_file(settings)
     stop_signals = [signal.SIGTERM] if link else [signal.SIGTERM, signal.SIGINT]  # a supervisor handles Ctrl-C
@@ -118,7 +118,7 @@ async def serve_node(settings: Settings, plan: StartupPlan, link: SupervisorLink
                 print_banner(settings, ready)
             else:
                 _join_host(link, ready, node, metrics, environment)
-            await _run_until_signal(signals, node.removed.wait, partial(archive, node, metrics))
+            await _run_until_signal(signals, node.removed.wait, partial(run_archive, node, metrics))
             nursery.start_soon(_force_exit_on_sigint, signals)
             await _shut_down(settings, node, routes, gateways, link)
             nursery.cancel_scope.cancel()
@@ -133,7 +133,11 @@ def _add_node_metrics(metrics: MetricsCollector, node: Node) -> None:
 
 
 def _report_departure(settings: Settings, node: Node) -> None:
-    """Raise AlreadyExists if the stopped node was replaced. Mark its data directory if it was removed."""
+    """Handle a node that has stopped because it is no longer a member.
+
+    Raise AlreadyExists if `plait recover` has replaced its cluster. If the node was removed, mark its data
+    directory as reusable.
+    """
     if node.replaced:
         raise AlreadyExists(node.replaced)
     if node.removed.is_set():
@@ -143,11 +147,12 @@ def _report_departure(settings: Settings, node: Node) -> None:
 async def _shut_down(
     settings: Settings, node: Node, routes: HttpRoutes, gateways: Gateways, link: SupervisorLink | None
 ) -> None:
+    """Stop gracefully. Leaderships move first, while this node can still serve its clients and its peers."""
     node.health.stage = STOPPING
     if link is None:
         remove_ready_file(settings)
     await node.hand_over()
-    if node.has_successor():
+    if node.has_successor():  # another host can serve the clients
         await gateways.send_consumers_away()
     routes.broker = None
     async with trio.open_nursery() as stopping:
@@ -190,7 +195,8 @@ def _join_host(
     if link.shard.number == 0:
         metrics.add_shards = monitor.add_shards
         node.health.of_shards = monitor.failures
-        # A removed shard fails to start. The supervisor must learn why first, or it would stop the whole host.
+        # A shard that the cluster has removed fails to start. Report the removal before `Started`, or the
+        # supervisor would stop the whole host for that failure.
         link.report_removed(node.metadata, link.shard.siblings)
         environment.tasks.spawn("removed shards", link.watch_removals, node.metadata)
     link.send(Started(ready))
@@ -212,6 +218,7 @@ async def _open_http(environment: Environment, settings: Settings, plan: Startup
     except OSError as error:
         endpoint = join_address(*address)
         if settings.http or not plan.addresses.standalone:
+            # `filename` carries the listener's name and `filename2` its address, for the error message.
             raise OSError(error.errno, error.strerror, HTTP, None, endpoint) from error
         _logger.warning(
             "no health, readiness or metrics pages", address=endpoint, why=error.strerror, setting="--http"
@@ -270,7 +277,9 @@ def node_settings(settings: Settings, plan: StartupPlan) -> NodeSettings:
         low, critical = space_thresholds(settings.storage.min_free_bytes)
         storage = replace(storage, low_space_bytes=low, critical_space_bytes=critical)
     dead_after_s = settings.dead_after_s
-    authentication = EnableAuthentication(plan.admin_hash, os.urandom(32), settings.reset_admin_password, 0)
+    authentication = EnableAuthentication(
+        plan.admin_hash, decoy_key=os.urandom(32), reset=settings.reset_admin_password, log_time_ms=0
+    )
     return NodeSettings(
         limits=BatchLimits(record_bytes, max(MAX_BATCH_BYTES, record_bytes + BATCH_MARGIN_BYTES)),
         storage=storage,

@@ -15,13 +15,20 @@ from plait.config.escaping import escape, escape_json
 
 LEVELS = {"debug": logging.DEBUG, "info": logging.INFO, "warning": logging.WARNING, "error": logging.ERROR}
 REPEATS_MAX = 100
-"""Maximum repeats of a log message per `REPEAT_WINDOW_S`. Its next line counts the dropped ones in `left_out`."""
+"""Maximum repeats of a log message per `REPEAT_WINDOW_S`.
+
+Further ones are dropped. The next one that is written reports their number in the field `left_out`.
+"""
 REPEAT_WINDOW_S = 10
 EVENTS_MAX = 1_000
 """Maximum distinct log messages that the rate limiter tracks, which bounds its memory."""
 _AUDIT_LOGGER = "plait.audit"
 """This logger's lines are written whatever the configured level."""
 _NEVER_LIMITED = ("administrative request", "administrative outcome")
+"""Audit events.
+
+They bypass the rate limit, unless a `routine` field marks them as an application's ordinary work.
+"""
 
 Event = MutableMapping[str, Any]
 
@@ -94,6 +101,7 @@ def configure(log_format: str, level: str, shard: int | None = None) -> None:
         return event
 
     def bind(sink: _StreamLogger, **arguments: Any) -> Any:
+        """Create a logger that filters by level. structlog calls this in place of a wrapper class."""
         lowest = logging.INFO if sink.name == _AUDIT_LOGGER else LEVELS[level]
         return structlog.make_filtering_bound_logger(lowest)(sink, **arguments)  # type: ignore[call-arg]  # a protocol
 
@@ -116,7 +124,7 @@ def configure(log_format: str, level: str, shard: int | None = None) -> None:
         ]
     structlog.configure(
         processors=processors,
-        wrapper_class=cast(Any, bind),  # structlog only calls it
+        wrapper_class=cast(Any, bind),
         logger_factory=lambda *names: _StreamLogger(sys.stderr, str(names[0]) if names else "plait"),
         cache_logger_on_first_use=True,
     )

@@ -4,6 +4,10 @@
 
 Until the marker exists, the old files are untouched. While it exists, the broker refuses to start, and another run
 finishes the exchange.
+
+A recovery builds a one-node cluster from the directories of surviving nodes. It deletes none of the old files:
+here, `archive` is the directory before-recovery-N/ that keeps them. With --shards, a host runs several nodes, and
+all but the first have their directory under shards/.
 """
 
 from __future__ import annotations
@@ -33,6 +37,7 @@ if TYPE_CHECKING:
 STAGING = "recovery.tmp"
 ARCHIVE = "before-recovery-{}"
 EXCHANGED = (*IDENTITY_FILES, "manifest", "life", "wal", "snapshots", "segments", SHARDS)
+"""The files and folders of a data directory that a recovery replaces."""
 SPARE_BYTES = 64 << 20
 """Free space required in addition to the messages, for snapshots and the first WAL files."""
 
@@ -144,12 +149,14 @@ async def _recover(
         if outcome.needed and not dry_run:
             _check_stopped(report.running_nodes)
             _check_writable(disk, report.size_bytes + SPARE_BYTES)
+        # A dry run also calls `confirm`, so that the caller sees the plan.
         if outcome.needed and confirm(report) and not dry_run:
             shutil.rmtree(data / STAGING, ignore_errors=True)
             try:
                 with progress(report.size_bytes) as on_copied:
                     await recovery.write(real_environment(str(data / STAGING), nursery), on_copied)
-                if (data / SHARDS).exists():  # the new node holds all their data, so they move to the archive
+                if (data / SHARDS).exists():
+                    # The new node has the shards' data. An empty replacement makes `_exchange` move them away.
                     (data / STAGING / SHARDS).mkdir()
             except BaseException:
                 shutil.rmtree(data / STAGING, ignore_errors=True)
@@ -179,6 +186,7 @@ def _check_writable(disk: RealDisk, needed_bytes: int) -> None:
     owner = sample.stat().st_uid
     if os.geteuid() == 0 and owner != 0:
         raise RecoveryFailed(f"the broker could not open files that root creates; run this as user {owner}")
+    # An earlier attempt's staging files are deleted first, so they count as free space.
     left_over = sum(file.stat().st_size for file in (root / STAGING).rglob("*"))
     free_bytes = disk.free_bytes() + left_over
     if free_bytes < needed_bytes:

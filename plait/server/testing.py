@@ -1,6 +1,9 @@
 """Sets up `plait serve --testing`, whose HTTP controls move time, inject faults and restart the broker.
 
 The server's core is deterministic, so this module does the controls' file access and the restart itself.
+
+The controls can delete data, so they exist only with --testing, in a data directory that has its marker file. The
+*journal* is their record of the published messages, for tests to inspect.
 """
 
 from __future__ import annotations
@@ -51,6 +54,7 @@ class FileLog:
         return self._read_until(os.lseek(self._file, 0, os.SEEK_END))
 
     def append(self, *event: object) -> list[list[Any]]:
+        # The leading newline ends any partial line that a killed node has left.
         os.write(self._file, b"\n%b\n" % msgspec.json.encode(event))
         return self._read_until(os.lseek(self._file, 0, os.SEEK_CUR))
 
@@ -73,6 +77,7 @@ class FileLog:
 class Testing:
     def __init__(self, settings: Settings, environment: Environment, health: Health) -> None:
         """Create the controls. Raises SettingsError."""
+        assert settings.testing, "a real broker must never get the controls"
         self._settings = settings
         self._tasks = environment.tasks
         self._health = health
@@ -84,7 +89,8 @@ class Testing:
         journal = msgspec.msgpack.decode(kept, type=Journal) if kept else Journal()
         definitions = _read_definitions(settings.testing_definitions)
         self.controls = Controls(environment, definitions, journal, self._open_log, self._restart)
-        if self.controls.clock.offset_ms:  # or the node would take the moved time for a clock error
+        if self.controls.clock.offset_ms:
+            # A test has moved the time. Delete the node's saved time, or it would see that as a clock error.
             Path(settings.data, time_file.NAME).unlink(missing_ok=True)
 
     def _open_log(self, name: str) -> FileLog:
@@ -95,7 +101,9 @@ class Testing:
         return log
 
     def for_peers(self, environment: Environment) -> Environment:
-        network = self.controls.peer_network = IsolatingNetwork(environment.network)
+        """Return an environment in which the controls can cut this node off from the others."""
+        network = IsolatingNetwork(environment.network)
+        self.controls.peer_network = network
         return replace(environment, network=network)
 
     def serve(self, routes: HttpRoutes, listeners: list[Listener], ready: Ready) -> None:
@@ -115,6 +123,7 @@ class Testing:
         flags = [f"--{name.replace('_', '-')}={address}" for name, address in self._addresses.items() if address]
         if self._settings.native.endswith(":0") and not self._settings.peer:
             # The native port is now fixed, so the peer port would default to the next one, which may be taken.
+            # The original native address has port 0, so as the peer address it picks any free port.
             flags.append(f"--peer={self._settings.native}")
         self._marker.write_bytes(msgspec.msgpack.encode(self.controls.journal))
         os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:], *flags])

@@ -1,4 +1,8 @@
-"""TLS in the broker process: the network of each port, certificate reloading and metrics."""
+"""TLS in the broker process: the network of each port, certificate reloading and metrics.
+
+An `Environment` gives a component its network, clock and disk. Each listener gets a copy whose network adds TLS.
+With a peer certificate, other nodes may use plaintext only if --peer-tls-mode allows it.
+"""
 
 from __future__ import annotations
 
@@ -31,6 +35,7 @@ class BrokerTls:
         peer: Certificate | None,
         client_user: str | None,
     ) -> None:
+        """`client_user` is --tls-client-user: which part of a client's certificate names its user."""
         self._user_names = partial(user_names, client_user) if client_user else None
         self._environment = environment
         self._client = client
@@ -44,7 +49,12 @@ class BrokerTls:
         return self._with(TlsNetwork(self._environment.network, port_name, accept, user_names=self._user_names))
 
     def for_peers(self, mode: str) -> Environment:
-        """Return the environment for the node, which uses the network only to reach other nodes."""
+        """Return the environment for the node, which uses the network only to reach other nodes.
+
+        The modes are the steps by which a running cluster adopts TLS: "accept" takes TLS connections, "prefer"
+        also makes them, and "require" also refuses plaintext.
+        """
+        assert mode in ("accept", "prefer", "require"), "an unknown mode would allow plaintext"
         peer = self._peer
         accept = peer.accept_context if peer else None
         dial = peer.dial_context if peer and mode != "accept" else None
@@ -74,8 +84,9 @@ class BrokerTls:
             while True:
                 with trio.move_on_after(CHECK_INTERVAL_S) as interval:
                     await anext(signals)
+                got_sighup = not interval.cancelled_caught
                 for certificate in self._certificates:
-                    await self._reload(certificate, force=not interval.cancelled_caught)
+                    await self._reload(certificate, force=got_sighup)
 
     async def _reload(self, certificate: Certificate, force: bool) -> None:
         try:

@@ -21,7 +21,10 @@ REQUEST_S = 60
 """The deadline of one attempt at a request."""
 RETRIES = 3
 DELETES_PER_REQUEST = {"s3": 1_000, "az": 256, "gs": 10}
-"""Google has no bulk request, so obstore sends ten at a time."""
+"""How many objects one call of `delete_many` takes, by URL scheme.
+
+Google has no bulk deletion, so for it obstore sends ten single requests at once.
+"""
 ARCHIVAL_CODES = ("InvalidObjectState", "BlobArchived", "BlobBeingRehydrated")
 BAD_HEADER_CODES = ("InvalidArgument", "InvalidRequest")
 NO_BUCKET_CODES = ("NoSuchBucket", "ContainerNotFound")
@@ -54,6 +57,7 @@ class Bucket:
         self._sends_checksums = scheme == "s3"
 
     def create(self, name: str, data: bytes) -> None:
+        """Store an object on the condition that its name is free. Raises FileExistsError if it is taken."""
         try:
             self._put(name, data)
         except RequestFailed as error:
@@ -102,7 +106,7 @@ class Bucket:
                 response.bytes()  # frees the connection for the next request
                 return size_bytes
         except RequestFailed as error:
-            if error.is_past_the_end:
+            if error.is_past_the_end:  # an empty object has no first byte
                 return 0
             raise
 

@@ -79,7 +79,8 @@ def _make_folder(folder: Path) -> None:
     if folder.exists():
         return
     _make_folder(folder.parent)
-    # Another thread may create the folder first. The caller of `create` would take that for an existing object.
+    # Another thread may create the folder first. That error must not escape, because a FileExistsError from
+    # `create` means that the object exists.
     with suppress(FileExistsError):
         folder.mkdir(0o700)
     _sync_folder(folder.parent)

@@ -21,6 +21,7 @@ from plait.archive.tiers.span_lists import SpanLists
 from plait.backup_protocol.tiers import Extent, Span
 
 OFFER_SPANS_MAX = 64
+"""A call of `copy` moves on to the next partition once it has made this many spans."""
 
 
 class BorrowedSpans:
@@ -33,7 +34,7 @@ class BorrowedSpans:
         self._failure = ""
 
     async def copy(self, parts: list[SavedPart], until_s: float) -> dict[int, list[Span]]:
-        """Return copies of some borrowed spans, by Raft group."""
+        """Copy borrowed spans until the time `until_s`, and return the copies by Raft group."""
         self._failure = ""
         copies: dict[int, list[Span]] = {}
         for saved in parts:
@@ -64,13 +65,14 @@ class BorrowedSpans:
         return [span for span in saved.spans if span.cluster_id != self._archive.cluster_id]
 
     async def _copy_span(self, span: Span, start: int) -> list[Span]:
+        """Copy a span's extents from the offset `start` on, and return the spans that replace it."""
         source = self._archive.of_cluster(span.cluster_id)
         # If the extents that failed last time are still unreadable, fail now, before uploading the others again.
         await source.read_many([extent.blob for extent in self._failed_at.get(span, []) if extent.end > start])
         copies = []
         extents = await source.extents(span, start)
         for batch in split_by_weight(extents, lambda extent: extent.blob.size_bytes, PACK_BYTES):
-            self._failed_at[span] = batch
+            self._failed_at[span] = batch  # stays set only if the copy raises
             blobs = await source.read_many([extent.blob for extent in batch])
             for extent, data in zip(batch, blobs, strict=True):
                 kind = shared_packs(len(data), extent.batches)

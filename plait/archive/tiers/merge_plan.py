@@ -2,6 +2,9 @@
 
 A *pack* is a stored object that holds many compressed *blobs*. An *extent* is a blob with the messages of one
 range of offsets.
+
+An extent is *tiered* once the nodes have dropped their copy of its messages. A merged extent holds at most
+PAGE_BYTES.
 """
 
 from __future__ import annotations
@@ -18,7 +21,7 @@ T = TypeVar("T")
 SPAN_EXTENTS = 256
 """The most extents in a *span*, the unit in which a partition refers to its tiered records.
 
-// Larger spans slow down reads, because a node first downloads a span's list of extents. Smaller ones enlarge the
+Larger spans slow down reads, because a node first downloads a span's list of extents. Smaller ones enlarge the
 partition's state, by about 100 bytes each.
 """
 

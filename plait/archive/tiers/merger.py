@@ -7,6 +7,9 @@ that needs them has expired.
 A *pack* is a stored object that holds many compressed *blobs*. An *extent* is a blob with the messages of one
 range of offsets. A partition's *tier* is its old records, which only the archive has. It is divided into *spans*,
 and each span has a stored *list* of its extents.
+
+A *checkpoint* is one numbered, incremental backup. The merger runs while one is being written. A *rewrite* is a
+run of extents that become one new extent.
 """
 
 from __future__ import annotations
@@ -30,9 +33,10 @@ from plait.backup_protocol.tiers import Blob, Extent, Span
 SHORT_SPAN_EXTENTS = SPAN_EXTENTS // 2
 """Neighbouring spans with fewer extents are joined."""
 WINDOW_EXTENTS = 4 * SPAN_EXTENTS
+"""The most extents in a `_Window`."""
 BATCH_BYTES = 16 << 20
 BATCH_PACKS = 1_024
-"""With `BATCH_BYTES`, bounds the work between two looks at the deadline."""
+"""This and `BATCH_BYTES` bound the downloads between two checks of the deadline."""
 
 
 class _Window(Struct):
@@ -76,7 +80,7 @@ class Merger:
                     if replacements and trio.current_time() > until_s:
                         return replacements
                     await self._merge_batch(batch, replacements)
-        except StoreFailed:  # the checkpoint is more urgent, and fails too if this lasts
+        except StoreFailed:  # give up the merge, not the checkpoint, whose own writes reveal a lasting failure
             return replacements
         self.has_backlog = False
         return replacements
@@ -93,6 +97,7 @@ class Merger:
         return windows
 
     def _is_candidate(self, span: Span) -> bool:
+        """Return whether a span is short or needs a rewrite, and its list of extents is available."""
         summary = self._lists.summary(span)
         if summary is None:
             return False
@@ -123,6 +128,7 @@ class Merger:
             start = window.saved.tier.start
             extents = [extent for span in window.spans for extent in lists[span] if extent.end > start]
             rewrites = plan_rewrites(extents, self._findings.sparse_tier_packs, self._findings.damage)
+            # The extents may fit in fewer spans than they have now.
             saves_a_span = len(extents) <= (len(window.spans) - 1) * SPAN_EXTENTS
             if rewrites or saves_a_span or any(map(self._must_move_list, window.spans)):
                 planned.append(_Window(window.saved, window.spans, extents, rewrites))

@@ -9,6 +9,10 @@ A partition drops its records when it accepts an offer. So an offer is committed
 A *pack* is a stored object that holds many compressed *blobs*. An *extent* is a blob with the messages of one
 range of offsets. A partition's *tier* is its old records, which only the archive has. It is divided into *spans*,
 and each span has a stored *list* of its extents. An *offer* proposes new or replacement spans to a partition.
+
+A *checkpoint* is one numbered, incremental backup. It is made from a *cut*, a snapshot of the cluster with one
+*part* per Raft group, and its *index* has a `SavedPart` for each. A *borrowed* span is one that a restored topic
+still reads from the source cluster's folder.
 """
 
 from __future__ import annotations
@@ -31,7 +35,10 @@ from plait.backup_protocol.tiers import Blob, Extent, Offer, Span, decode_extent
 from plait.wire.errors import NotFound, PlaitError
 
 APPEND_EXTENTS = 16
-"""The last span gets more extents until it has this many, because its whole list is written each time."""
+"""New extents are added to the last span while it has fewer than this.
+
+The limit is low because each addition writes the span's whole list again.
+"""
 OFFER_EXTENTS_MAX = 64 * SPAN_EXTENTS
 COMMITS_IN_FLIGHT = 16
 
@@ -50,7 +57,10 @@ class Offers:
         """Why the last checkpoint left records on the nodes, or in the packs of a restore's source."""
 
     async def prepare(self, cut: Cut, index: Index, merges: bool, spare_s: float) -> None:
-        """Add an offer to each part that needs one and has none. Copies and merges get about `spare_s`."""
+        """Add an offer to each part of the index that needs one and has none.
+
+        About `spare_s` seconds go to copying borrowed spans and, if `merges` is set, to merging small extents.
+        """
         until_s = trio.current_time() + spare_s
         present = (index[part.group] for part in cut.parts)
         tiered = [saved for saved in present if saved.part.local_retention or saved.spans]
@@ -59,7 +69,8 @@ class Offers:
         copies = await self._borrowed.copy(parts, until_s)
         self.problem = self._borrowed.problem(tiered)
         merged: dict[int, list[Span]] = {}
-        nodes_can_join_spans = cut.has_histories  # both came with feature level 9
+        # `has_histories` shows that the cluster has feature level 9, from which one span may replace several.
+        nodes_can_join_spans = cut.has_histories
         if nodes_can_join_spans and (merges or self._merger.has_backlog):
             merged = await self._merger.merge(parts, until_s)
 
@@ -93,12 +104,16 @@ class Offers:
         for group, damaged in damage.items():
             self._findings.add_damage(damaged)
             self.problem = f"{damaged.finding}, so its records are copied again"
-            # An offer fits only one version of the tier. An empty one raises the version, and so withdraws it.
+            # Withdraw the damaged offer by sending an empty one instead. Accepting that raises the tier's
+            # version, and an offer is valid for only one version.
             offers[group] = replace(offers[group], spans=())
         await for_each(offers, lambda group: self._send(group, offers[group]), COMMITS_IN_FLIGHT)
 
     async def _extend(self, saved: SavedPart, now_ms: int, may_replace_last: bool) -> list[Span]:
-        """Return spans for the extents that are due to leave the nodes."""
+        """Return spans for the extents that are due to leave the nodes.
+
+        With `may_replace_last`, a short last span is replaced by one that has the new extents too.
+        """
         extents = _due(saved, now_ms)[:OFFER_EXTENTS_MAX]
         if not extents:
             return []
@@ -122,7 +137,8 @@ class Offers:
         intact = [span for span, outcome in lists.items() if not isinstance(outcome, DamagedObject)]
         if not intact:
             return ""
-        newest = max(intact, key=lambda span: span.blob.pack)  # an old copy of the archive lacks it
+        # Pack names sort by age. The newest list also exposes a node that reads an outdated copy of the archive.
+        newest = max(intact, key=lambda span: span.blob.pack)
         return await self._cluster.run(FindUnreadable(newest))
 
     async def _verify(self, index: Index, lists: dict[Span, ReadOutcome]) -> dict[int, DamagedObject]:
@@ -137,6 +153,7 @@ class Offers:
                     continue
                 for extent in decode_extents(outcome):
                     is_added = extent.end > saved.tier.end
+                    # A pack has the number of the checkpoint that wrote it. With the list's number, it is new.
                     is_rewritten = number_of(extent.blob.pack) == number_of(span.blob.pack)
                     if is_added or is_rewritten:
                         groups[extent.blob] = group

@@ -29,6 +29,7 @@ class PackUse(Struct, gc=False):
     """What one span has in one pack."""
 
     end_offset: int = 0
+    """The offset after the span's last record in the pack."""
     end_bytes: int = 0
     """The pack must be at least this long."""
     stored_bytes: int = 0
@@ -54,7 +55,10 @@ class Summary(Struct, gc=False):
 
 
 class SpanLists:
-    """A list never changes, so its summary is made once. The recently used lists are cached whole."""
+    """Stores and caches the spans' lists.
+
+    A list never changes, so its summary is made once. The most recently added lists are cached whole.
+    """
 
     def __init__(self, archive: Archive, packs: PackWriter, findings: Findings) -> None:
         self._archive = archive
@@ -64,7 +68,9 @@ class SpanLists:
         self._cache: OrderedDict[Blob, list[Extent]] = OrderedDict()  # the next to evict first
         self._cached_extents = 0
         self._open_pack = ""
+        """The pack that received the last list."""
         self._open_pack_listed_bytes = 0
+        """How much data the lists in that pack describe."""
 
     def cached(self, span: Span) -> list[Extent] | None:
         return self._cache.get(span.blob)

@@ -15,8 +15,11 @@ the needs of a few checkpoints, the *roots*, and relies on these invariants for 
 4. A restore marks its topic as loading, then checks that its checkpoint exists, and only then uses tier packs.
 
 By 1 and 2, a pack up to the oldest kept checkpoint's number is needed only if that checkpoint or a later anchor
-needs it. By 3 and 4, the nodes need nothing more, if no topic was loading at some time between the deletion of
-the older checkpoints and the cut of the latest. A cluster with another history states its needs in a hold.
+needs it. By 3 and 4, the nodes need nothing more, provided that there was a moment without any running restore
+after the older checkpoints were deleted, and before the latest one was taken.
+
+A second cluster that runs on a copy of the disks may read the same archive, although it may not add checkpoints.
+It protects the tier packs that it needs by storing a *hold*.
 
 A checkpoint's age counts only time that a monotonic clock has confirmed, so a wrong clock deletes nothing early.
 """
@@ -44,6 +47,7 @@ class Expiry(Struct, frozen=True):
     oldest: Checkpoint
     """The oldest to keep: the one that a restore to `keep_ms` ago chooses."""
     successor: Checkpoint
+    """The checkpoint right after `oldest`."""
     latest: Checkpoint
     keep_ms: int
 
@@ -61,11 +65,14 @@ class Needs(Struct, frozen=True):
     packs: Container[str]
     """The packs that those indexes name, and those in the lists of their tiers and offers."""
     unread_lists_up_to: int
-    """The highest number of a pack with such a list that could not be read, or 0."""
+    """The highest number of a pack that holds a span's list which could not be read, or 0."""
     no_restore_after: int | None
-    """The latest checkpoint at a time when the expired ones were gone and no restore was running, or None."""
+    """The latest checkpoint's number when the cluster was seen to run no restore. None if one was running.
+
+    That check is made after the expired checkpoints have been deleted.
+    """
     held_up_to: int
-    """The highest number of a tier pack that a refused cluster may read (plait/archive/holds.py), or 0."""
+    """The highest number of a tier pack that a hold protects (plait/archive/holds.py), or 0."""
 
 
 def may_delete(name: str, expiry: Expiry, needs: Needs | None = None) -> bool:
@@ -91,7 +98,7 @@ def may_delete(name: str, expiry: Expiry, needs: Needs | None = None) -> bool:
         return False
     if not needs.roots.issuperset(root_numbers(oldest.number, needs.latest)):
         return False
-    if number_of(name) <= needs.unread_lists_up_to:  # the list may name it
+    if number_of(name) <= needs.unread_lists_up_to:  # an unread list may name any pack up to its own
         return False
     if number_of(name) <= needs.held_up_to:
         return False
@@ -131,7 +138,11 @@ def _is_ancestor(expiry: Expiry) -> bool:
 
 
 def adds_old_spans(previous: Index, index: Index, cluster_id: str) -> bool:
-    """Return whether a tier has a span in this folder that the previous checkpoint neither had nor offered."""
+    """Return whether the checkpoint with this `index` is an anchor.
+
+    It is one if a partition has a span in this cluster's folder that the previous checkpoint neither had nor
+    offered.
+    """
     for group, saved in index.items():
         before = previous.get(group)
         if before is saved or not saved.spans:

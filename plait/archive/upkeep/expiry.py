@@ -9,7 +9,7 @@ from __future__ import annotations
 import trio
 
 from plait.archive.errors import Damaged
-from plait.archive.format import Checkpoint, numbered
+from plait.archive.format import Checkpoint, number_of, numbered
 from plait.archive.reader import Archive
 from plait.archive.timeline import last_matching
 from plait.archive.upkeep.deletion import Expiry, is_old_enough, may_delete
@@ -18,7 +18,8 @@ from plait.archive.upkeep.deletion import Expiry, is_old_enough, may_delete
 async def find_expiry(archive: Archive, first: int, latest: Checkpoint, keep_ms: int) -> Expiry | None:
     """Find the oldest checkpoint to keep, from number `first` on. Return None if nothing may be deleted.
 
-    That includes the case that its successor is damaged. As time passes, a later call gets past the damage.
+    The next checkpoint must prove that it descends from that one, so the result is also None if the next is
+    damaged. As more checkpoints age, a later call gets past the damage.
     """
 
     def is_old(checkpoint: Checkpoint) -> bool:
@@ -41,8 +42,9 @@ async def delete_checkpoints(archive: Archive, expiry: Expiry, until_s: float) -
     while True:
         numbers, _ = await archive.number_page(after)
         expired = [name for name in map(numbered, numbers) if may_delete(name, expiry)]
+        assert all(number_of(name) < expiry.oldest.number for name in expired), "a kept checkpoint must stay"
         await archive.store.delete_many([archive.path_of(name) for name in expired])
-        if not expired or len(expired) < len(numbers):
+        if not expired or len(expired) < len(numbers):  # the listing has ended, or reached those to keep
             return True
         if trio.current_time() > until_s:
             return False

@@ -4,6 +4,9 @@ The *roots* are the checkpoints whose indexes decide which packs stay (`deletion
 that holds many compressed *blobs*. An *extent* is a blob with the messages of one range of offsets. A partition's
 *tier* is its old records, which only the archive has. It is divided into *spans*, and each span has a stored
 *list* of its extents.
+
+A *checkpoint* is one numbered, incremental backup. A pack has the number of the checkpoint that wrote it. An
+*offer* has the spans that a partition was asked to adopt, and may still adopt.
 """
 
 from __future__ import annotations
@@ -22,12 +25,16 @@ from plait.archive.upkeep.deletion import root_numbers
 from plait.backup_protocol.tiers import Blob, Span
 
 LIST_PACKS_PER_STEP = 8
+"""How many packs of lists are read together. This is also the least that one `advance` reads."""
 STEPS_MAX = 60
-"""A new archiver reads every list once. In a large archive it reads more per step, to finish in this many."""
+"""A newly started archiver must read every list. It sizes its steps to finish in about this many."""
 
 
 class References:
-    """`advance` can be repeated after a failure. The other members are valid once it has returned True."""
+    """The packs that must be kept, collected in steps by `advance`, which can be repeated after a failure.
+
+    The other members are valid once `advance` has returned True.
+    """
 
     def __init__(
         self, archive: Archive, lists: SpanLists, findings: Findings, oldest: int, latest: Checkpoint, index: Index
@@ -117,7 +124,8 @@ class References:
         for blob in chain(checkpoint.deltas, blobs_of(index)):
             self._add_blob(blob)
         for saved in index.values():
-            if saved.has_tier_copy and saved.tier.spans:  # the nodes use another archive, which has these lists
+            if saved.has_tier_copy and saved.tier.spans:
+                # The nodes use another archive, so these lists are not read here, and might name any older pack.
                 self._note_unread(*saved.tier.spans)
             for span in saved.spans + saved.offered_spans:
                 if span.cluster_id == self._archive.cluster_id:

@@ -4,6 +4,10 @@ A *round* deletes the expired checkpoints, collects the `References` of those th
 which deletes the other *packs* (the objects with the data). Nothing is deleted unless `deletion.may_delete`
 agrees. Meanwhile the `Scrub` reads objects to find corrupt ones. A *hold* protects the packs that another copy of
 the cluster still reads.
+
+A *checkpoint* is one numbered, incremental backup. *Tiered* records are those that the nodes have offloaded, so
+that only the archive has them. A partition refers to them through *spans*, whose stored lists of blobs `SpanLists`
+caches.
 """
 
 from __future__ import annotations
@@ -33,10 +37,17 @@ from plait.wire.errors import PlaitError
 ROUND_CHECKPOINTS = 60
 ROUND_S_MAX = 3_600
 ROUNDS_PER_RETENTION = 10
-"""A round and a merge are due after the shortest of these three periods."""
+"""The last of three bounds on the time between rounds.
+
+A round is due after ROUND_CHECKPOINTS backup intervals, after ROUND_S_MAX, or after `keep_ms` divided by this,
+whichever is shortest.
+"""
 DAMAGE_SHOWN = 2
 READ_ATTEMPTS = 3
-"""An object counts as damaged after this many failed reads. Each follows a checkpoint, so the store was up."""
+"""An object counts as damaged after this many failed reads.
+
+An outage is an unlikely cause, because each read comes right after a checkpoint was stored.
+"""
 FRESH_HOLD_CHECKPOINTS = 2
 """A hold that is no older than this comes from a cluster that is still running."""
 
@@ -72,7 +83,10 @@ class Upkeep:
         self._hold_warning = ""
         self._failed_reads: Counter[str] = Counter()
         self.is_merge_due = False
-        """Whether the next checkpoint should merge the tiers' small extents."""
+        """Whether the next checkpoint should merge small blobs of tiered records.
+
+        It is set once per round's period.
+        """
         self.failure = ""
         """Why the last step or round failed."""
 
@@ -85,7 +99,7 @@ class Upkeep:
             self._is_round_due = True
             self.is_merge_due = True
         try:
-            if self._settings.interval_ms:
+            if self._settings.interval_ms:  # 0 for a command that writes only one checkpoint
                 await self._do_step(latest, index)
             elif self._settings.keep_ms is not None:
                 await self._do_whole_round(latest, index)
@@ -138,7 +152,7 @@ class Upkeep:
         This deletes no tiered records, because that takes a second checkpoint. The nodes' archiver deletes them.
         """
         current = await self._begin_round(latest, math.inf)
-        assert current is not None
+        assert current is not None, "it has no deadline"
         is_complete = current.expiry is None
         while not is_complete:
             is_complete = await self._continue(current, latest, index, math.inf)
@@ -173,7 +187,9 @@ class Upkeep:
         return _Round(expiry, no_restore_after)
 
     async def _read_holds(self, expiry: Expiry) -> None:
+        """Load the holds that are in force, delete the others, and warn if another cluster still renews one."""
         self._holds = await prune_holds(self._archive, expiry.oldest.number)
+        # `series` is the number of the latest full copy. A hold from before it causes no warning.
         fresh_from = max(expiry.latest.number - FRESH_HOLD_CHECKPOINTS, expiry.latest.series)
         self._hold_warning = ""
         if any(hold.checkpoint >= fresh_from for hold in self._holds):
@@ -219,4 +235,5 @@ class Upkeep:
 
         expected_bytes = self._scrub.expected_bytes(references)
         oldest = self._findings.oldest_kept
+        assert current.expiry is None or current.expiry.oldest.number == oldest, "it is fixed during a round"
         return Sweep(self._archive, self._findings, references, oldest, expected_bytes, is_unneeded)

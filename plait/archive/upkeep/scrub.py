@@ -1,6 +1,9 @@
 """Reads the archive's objects in turn, so that a corrupt one is found before a reader needs it.
 
 The objects are *checkpoints* (numbered, incremental backups) and the *packs* with their data.
+
+Each name begins with a checkpoint's number; a pack has that of the checkpoint that uploaded it. A *step* runs
+after each new checkpoint, and a *cycle* is one pass over all objects. `References` says which packs are needed.
 """
 
 from __future__ import annotations
@@ -46,13 +49,17 @@ class Scrub:
         """How much this step may still read. A large object leaves a debt, which later steps pay off."""
 
     def add_checkpoint(self, checkpoint: Checkpoint) -> None:
+        """Remember the sizes and checksums of the packs that a checkpoint has uploaded."""
         if self._unread_checkpoint is None:
             self._unread_checkpoint = checkpoint.number - 1
         for pack in checkpoint.packs:
             self._uploads[pack.name] = pack
 
     def expected_bytes(self, references: References) -> dict[str, int]:
-        """Return the least size of each pack that must exist, and forget the others."""
+        """Return the least size of each pack that must exist.
+
+        Also forget the checksums and the damage of the objects that are no longer kept.
+        """
         self._uploads = {name: pack for name, pack in self._uploads.items() if self._is_kept(name, references)}
         self._findings.damage = {
             name: problem for name, problem in self._findings.damage.items() if self._is_kept(name, references)
@@ -67,6 +74,7 @@ class Scrub:
 
         if not self._queue:
             self._begin_cycle(references)
+        # Debt carries over from the last step, but unused credit does not.
         self._credit_bytes = min(self._credit_bytes, 0) + self._step_bytes
         while self._queue and self._credit_bytes > 0:
             name = self._queue[0]  # after a failure, the next step tries it again
@@ -101,6 +109,7 @@ class Scrub:
         self._step_bytes = max(OBJECT_BYTES, total_bytes * self._interval_ms // CYCLE_MS)
 
     async def _read_earlier_checkpoints(self) -> None:
+        """Read a few more checkpoints from before this process started, for the checksums of their packs."""
         for _ in range(CHECKPOINTS_PER_STEP):
             if not self._unread_checkpoint or self._unread_checkpoint < self._findings.oldest_kept:
                 return
@@ -114,11 +123,14 @@ class Scrub:
             self._unread_checkpoint -= 1
 
     async def _check(self, name: str, references: References) -> None:
-        """Read an object, and record or clear its damage."""
+        """Read an object, and record or clear its damage.
+
+        A failed read is raised for a retry, unless the unreadable object is already known to be damaged.
+        """
         damage = self._findings.damage
         try:
             problem = await self._find_problem(name, references) if self._is_kept(name, references) else ""
-        except DamagedObject as error:  # in the checkpoint that has the pack's checksum
+        except DamagedObject as error:  # a checkpoint: `name` itself, or the one with the pack's checksum
             self._findings.add_damage(error)
             problem = damage.get(name, "")
         except ReadFailed as error:

@@ -5,6 +5,8 @@ objects, and *sparse* packs, of which less than half is still needed.
 
 A *checkpoint* is one numbered, incremental backup in an archive. A *pack* is a stored object that holds many
 compressed *blobs*.
+
+A pack has the number of the checkpoint that wrote it. A *tier pack* holds records of topics with tiered storage.
 """
 
 from __future__ import annotations
@@ -16,19 +18,22 @@ import trio
 
 from plait.archive.errors import StoreFailed
 from plait.archive.findings import Findings
-from plait.archive.format import is_tier_pack, numbered
+from plait.archive.format import is_tier_pack, number_of, numbered
 from plait.archive.reader import MISSING, TRUNCATED, Archive, size_problem
 from plait.archive.store import PAGE_NAMES
 from plait.archive.upkeep.references import References
 
 PAGES_PER_STEP = 4
-"""A page that is mostly deleted does not count, so that a flooded archive shrinks as fast as the time allows."""
+"""How many pages of the listing one `advance` handles.
+
+A page whose packs are mostly deleted does not count, so that a backlog is cleared as fast as the deadline allows.
+"""
 DEAD_BYTES_MIN = 64 << 10
-"""Less is not worth rewriting a pack."""
+"""A pack counts as sparse only if it has more unneeded bytes than this. Less is not worth a rewrite."""
 
 
 class Sweep:
-    """`advance` can be repeated after a failure."""
+    """One pass over the listing, made in steps by `advance`, which can be repeated after a failure."""
 
     def __init__(
         self,
@@ -39,12 +44,16 @@ class Sweep:
         expected_bytes: Mapping[str, int],
         may_delete: Callable[[str], bool],
     ) -> None:
-        """`expected_bytes` has the least size of each pack that must exist."""
+        """`oldest` is the oldest kept checkpoint.
+
+        `expected_bytes` has the least size of each pack that must exist.
+        """
         self._archive = archive
         self._findings = findings
         self._references = references
         self._expected_bytes = expected_bytes
         self._may_delete = may_delete
+        self._oldest = oldest
         self._unseen_packs = deque(sorted(expected_bytes))
         self._pack_cursor = ""
         self._has_more_packs = True
@@ -54,6 +63,7 @@ class Sweep:
     async def advance(self, until_s: float) -> bool:
         """Do one step, and return whether the sweep is complete."""
         pages = 0
+        # The checkpoints come after all packs, so the sweep is complete when it reaches the latest checkpoint.
         while self._checkpoint_cursor < self._references.latest.number:
             if pages == PAGES_PER_STEP:
                 return False
@@ -75,6 +85,7 @@ class Sweep:
         page = await archive.store.page(archive.packs, self._pack_cursor)
         unneeded = [name for name in page if self._may_delete(name)]
         assert not any(name in self._expected_bytes for name in unneeded)
+        assert all(number_of(name) <= self._oldest for name in unneeded), "a later checkpoint keeps all its packs"
         try:
             await archive.store.delete_many([f"{archive.packs}/{name}" for name in unneeded])
         except StoreFailed as error:  # one locked object must not keep the later pages from their turn
@@ -96,6 +107,7 @@ class Sweep:
             return
         if not is_tier_pack(pack):
             self._findings.pack_bytes[pack] = size_bytes
+        # Live bytes are counted only for tier packs that partitions share. They are 0 for any other pack.
         live_bytes = self._references.live_bytes[pack]
         dead_bytes = size_bytes - live_bytes
         if live_bytes and dead_bytes > max(live_bytes, DEAD_BYTES_MIN):

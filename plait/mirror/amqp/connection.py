@@ -44,7 +44,7 @@ class EncodedProperties(pika.spec.BasicProperties):
 class AmqpConnection:
     """A blocking pika connection that connects when it is first used.
 
-    pika sends heartbeats only while it is being called, so a connection that is often idle must have none.
+    pika sends heartbeats only while it is being called, so they must be off on a connection that is often idle.
     """
 
     def __init__(self, endpoint: Endpoint, resources: ExitStack, has_heartbeats: bool = False) -> None:
@@ -124,10 +124,10 @@ class AmqpConnection:
 
     @cached_property
     def for_requests(self) -> AmqpConnection:
-        """The connection on which to send requests.
+        """The connection on which to send requests: this one, or a second one if this one has consumers.
 
-        Only the consumers' connection has heartbeats. A response there would wait behind all prefetched messages,
-        so it gets a second connection for requests.
+        A response on the consumers' connection would wait behind all prefetched messages. `_has_heartbeats`
+        identifies that connection, because no other has them.
         """
         return AmqpConnection(self._endpoint, self._resources) if self._has_heartbeats else self
 

@@ -1,4 +1,7 @@
-"""Finds the source's queues, and creates them in Plait with their exchanges, bindings and policies."""
+"""Finds the source's queues, and creates them in Plait with their exchanges, bindings and policies.
+
+The source is RabbitMQ. `context.local` has the queues and topics that Plait already has, by name.
+"""
 
 from __future__ import annotations
 
@@ -67,6 +70,10 @@ class Definitions:
         """The exchange, destination and routing key of each binding in RabbitMQ's last export."""
 
     def list_queues(self) -> dict[str, Queue]:
+        """Return RabbitMQ's queues by name.
+
+        If the management API was only tried at its usual port and has never answered, this falls back on AMQP.
+        """
         try:
             listed = convert(self._management.get("queues"), list[Queue])
         except PlaitError as error:
@@ -106,11 +113,14 @@ class Definitions:
             except exceptions.ChannelClosedByBroker as error:
                 if error.reply_code != RESOURCE_LOCKED:
                     raise
-                self._queues[name] = Queue(name, exclusive=True)
+                self._queues[name] = Queue(name, exclusive=True)  # only an exclusive queue is locked
         return self._queues
 
     def _probe(self, name: str) -> Queue:
-        """Declare an existing queue until RabbitMQ agrees. Each refusal gives the value of one argument."""
+        """Find out an existing queue's arguments, which AMQP has no request for.
+
+        This redeclares the queue until RabbitMQ agrees. Each refusal reveals the value of one argument.
+        """
         flags = {"durable": True, "auto_delete": False}
         arguments: dict[str, Any] = {}
         for _ in range(len(ARGUMENTS) + len(flags)):
@@ -184,6 +194,7 @@ class Definitions:
         return queue.setting("dead-letter-exchange") is not None and queue.setting("message-ttl") is not None
 
     def _export(self) -> dict[str, Any]:
+        """Return RabbitMQ's exported definitions, or an empty dictionary if they cannot be read."""
         try:
             exported: dict[str, Any] = self._management.get("definitions") if self._has_listed else {}
         except MirrorError:  # only administrators may export the definitions

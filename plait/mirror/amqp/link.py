@@ -2,6 +2,9 @@
 
 Each queue has a `QueueMover`, and one log copier serves all streams. "Inbound" is from RabbitMQ to Plait. The base
 class, `Link`, says what each public method must do.
+
+A `Task` is the work on one queue or stream, and a `Level` measures how far it is copied. `guard(task)` catches a
+permanent error and stores it in `task.problem`, which stops only that task.
 """
 
 from __future__ import annotations
@@ -29,13 +32,14 @@ from plait.wire.plural import plural
 PREFETCH_MAX = 1_000
 PREFETCH_MIN = 20
 PREFETCH_TOTAL = 4_000
+"""Divided among the queues, within the two bounds above."""
 HELD_BYTES = 32 << 20
 """The budget for messages that the mirror has received but not yet stored."""
 STATISTICS_S = 12.0
 """By default, the management API's counts are at most this old."""
 STORING_THREADS = 16
 HANDOVER_S = 1.5
-"""Time for an earlier mirror to give up its deliveries, which later ones would otherwise overtake."""
+"""Time for an earlier mirror to return its unacknowledged messages, so that newer ones do not overtake them."""
 SHORT_EXPIRY_MS = 3_600_000
 
 
@@ -47,6 +51,7 @@ class AmqpLink(Link):
         self._source = AmqpConnection(context.source, context.resources, has_heartbeats=True)
         self._target = AmqpConnection(context.target, context.resources)
         rabbitmq = self._source if context.is_inbound else self._target
+        # Fail if the supposed RabbitMQ is this very Plait cluster.
         context.refuse_itself(rabbitmq.cluster_name == context.site.cluster_id)
         self._definitions = Definitions(context, rabbitmq)
         self._queues: dict[str, Queue] = {}
@@ -54,6 +59,7 @@ class AmqpLink(Link):
         self._movers: dict[Task, QueueMover] = {}
         self._pool = context.resources.enter_context(ThreadPoolExecutor(STORING_THREADS))
         self._sampler = StreamLog(self._source)
+        """A second reader of the source, for previews and comparisons."""
         self._target_log = StreamLog(self._target)
         copier = InboundLogs if context.is_inbound else OutboundLogs
         self._logs = copier(
@@ -153,6 +159,7 @@ class AmqpLink(Link):
 
     def start(self, claimed: dict[Task, list[PartitionStatus]]) -> None:
         queues = [task for task in claimed if task.item.is_queue]
+        # The stage "following" means that an earlier mirror has not finished, and may still be running.
         if any(task.previous and task.previous.stage == "following" for task in queues):
             time.sleep(HANDOVER_S)
         self._logs.start({task: statuses for task, statuses in claimed.items() if not task.item.is_queue})
@@ -217,8 +224,9 @@ class AmqpLink(Link):
                 levels[task] = replace(levels[task], readers="")
 
     def sync(self, tasks: list[Task], is_last: bool) -> None:
+        # Just before the cutover, copy the bindings that were added since the mirror started.
         if is_last and tasks and self.context.is_inbound and not self.context.job.once:
-            self._definitions.create([task.name for task in tasks])  # bindings that were added since
+            self._definitions.create([task.name for task in tasks])
 
     def find_hidden(self, tasks: list[Task]) -> dict[Task, str]:
         """Find the queues of which other clients hold unacknowledged messages.

@@ -38,6 +38,7 @@ def headers_of(properties: bytes) -> Table:
 
 def as_published(properties: bytes) -> bytes:
     """Remove the headers that the broker added to this delivery."""
+    # The search in the raw bytes spares most messages the decoding of their headers.
     if b"x-" not in properties or headers_of(properties).keys().isdisjoint(_ADDED_ON_DELIVERY):
         return properties
     decoded = decode_properties(with_headers(properties, {}, _ADDED_ON_DELIVERY))
@@ -58,7 +59,7 @@ def record_headers(delivery: Delivery, queue: str, queue_ttl_ms: int | None = No
     headers = dict(read_headers(packed))
     ttls_ms = [int(ttl) for ttl in (headers.get(TTL), queue_ttl_ms) if ttl is not None]
     age_ms = _age_ms(headers_of(properties))
-    # RabbitMQ has delivered the message, so an age beyond its TTL can only come from a wrong clock.
+    # Ignore an age beyond the TTL. It must come from a wrong clock, or RabbitMQ would have expired the message.
     if ttls_ms and 0 < age_ms < min(ttls_ms):
         headers[TTL] = b"%d" % (min(ttls_ms) - age_ms)
     return packed_headers(list(headers.items()))

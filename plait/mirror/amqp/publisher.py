@@ -59,6 +59,7 @@ class Publisher:
     def publish(self, messages: Sequence[Returned]) -> int:
         """Send the messages in order, and return how many are confirmed."""
         for count, message in enumerate(messages):
+            # The search in the raw bytes spares most messages the decoding of their headers.
             has_cc = b"CC" in message.properties and "CC" in headers_of(message.properties)
             exchange = self._exchange if has_cc or message.routing_key != self._queue else ""
             try:
@@ -97,4 +98,5 @@ class Publisher:
 
 
 def _deleted() -> MirrorError:
+    """Build the error for an unroutable message. It is printed after the queue's name."""
     return MirrorError("it was deleted at the other broker")

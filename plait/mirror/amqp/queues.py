@@ -2,6 +2,8 @@
 
 A message that the target cannot take yet is held. Requeueing it would change the order, and count toward a
 delivery limit.
+
+The source is RabbitMQ and the target is Plait ("inbound"), or the reverse.
 """
 
 from __future__ import annotations
@@ -27,7 +29,10 @@ HELD_S_MAX = 600
 That is below RabbitMQ's consumer timeout, which would requeue the messages again and again.
 """
 IN_TRANSIT_S = 5.0
-"""After this silence, counted messages that have not arrived are taken to have expired or gone to others."""
+"""After this long without progress, the lag stops counting messages that left the queue but never arrived here.
+
+They have presumably expired, or gone to other consumers.
+"""
 
 
 class QueueMover:
@@ -66,7 +71,7 @@ class QueueMover:
         self._progress_s = time.monotonic()
         self._blocked_since_s: float | None = None
         self._retry_s = 0.0
-        self.measure()
+        self.measure()  # starts the consumer
 
     def _consume(self) -> None:
         self._release()
@@ -114,6 +119,10 @@ class QueueMover:
         return count
 
     def _translate(self) -> None:
+        """Convert the new deliveries to records.
+
+        A queue assigns its own offsets, so the delivery tag stands in.
+        """
         name = self.task.name
         for delivery in self._held[len(self._records) :]:
             self._records.append(
@@ -132,6 +141,7 @@ class QueueMover:
         if self._blocked_since_s is not None:
             self._blocked_since_s = None
             self._context.waits_for = ""
+        assert count <= len(self._held), "a message is held until the target has confirmed it"
         self.task.copied += count
         self._progress_s = now_s
         self._channel.basic_ack(self._held[count - 1].tag, multiple=True)
@@ -154,7 +164,8 @@ class QueueMover:
         if not is_consuming:
             self._consume()
         readers = f"it still has {plural(others, 'consumer')} at the source" if others > 0 else ""
-        if not self._context.is_inbound:  # Plait also counts delayed and unacknowledged messages
+        if not self._context.is_inbound:
+            # The source is Plait. Unlike AMQP's count, its own includes delayed and unacknowledged messages.
             waiting = sum(partition.messages for partition in self._context.plait.run(Inspect(self.task.key)))
             return Level.of_queue(self.task.copied, waiting, readers)
         counted = self.task.copied + len(self._held) + counts.message_count

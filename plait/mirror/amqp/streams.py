@@ -1,4 +1,8 @@
-"""Reads and writes RabbitMQ's streams through AMQP. Implements `Log`."""
+"""Reads and writes RabbitMQ's streams through AMQP. Implements `Log`.
+
+A stream counts as a topic with one partition. A `Chunk` is the result of one poll, and is unrelated to the chunks
+in which RabbitMQ stores a stream.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +28,10 @@ PREFETCH = 500
 CHUNK_MESSAGES_MAX = 65_535
 POLL_S = 0.05
 EMPTY_S = 1.0
-"""A stream that reports no messages is taken to be empty if none arrives in this time. Its count lags."""
+"""A stream is taken to be empty if it reports no messages, and delivers none in this time.
+
+The reported count alone is not enough, because RabbitMQ updates it late.
+"""
 PROBE_S = 30.0
 
 
@@ -82,6 +89,7 @@ class StreamLog:
             close(last.channel)
 
     def identities(self, names: Collection[str]) -> dict[str, str]:
+        """Return an empty ID for each stream, because RabbitMQ has none that would reveal a recreation."""
         return dict.fromkeys(names, "")
 
     def read_from(self, positions: Mapping[Partition, int]) -> None:
@@ -140,7 +148,7 @@ class StreamLog:
             except (exceptions.ChannelClosedByBroker, MirrorError) as error:
                 raise AppendFailed({partition: str(error)}) from None
             if confirmed < len(batch):
-                raise AppendFailed({})
+                raise AppendFailed({})  # it names no permanent cause, so the mirror retries
         return {partition: bounds.end for partition, bounds in self.bounds(records).items()}
 
     def content(self, record: Record) -> object:

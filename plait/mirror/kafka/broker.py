@@ -31,6 +31,7 @@ _SILENT = logging.Logger("librdkafka", logging.CRITICAL + 1)
 
 class Topic(NamedTuple):
     identity: str
+    """The IDs of the cluster and the topic, so it changes if the topic is recreated."""
     partitions: int
 
 
@@ -65,7 +66,7 @@ class KafkaBroker:
             "log_level": 0,
             "socket.keepalive.enable": True,
             "reconnect.backoff.max.ms": 1_000,
-            "metadata.recovery.strategy": "none",  # librdkafka 2.16 can deadlock in it
+            "metadata.recovery.strategy": "none",  # librdkafka 2.16 can deadlock when it rebootstraps
             "allow.auto.create.topics": False,
         }
         self.admin = AdminClient(self.settings | {"error_cb": self._errors.append})
@@ -87,10 +88,12 @@ class KafkaBroker:
             return str(cluster.cluster_id)
         causes = [error for error in self._errors if error.code() != KafkaError._ALL_BROKERS_DOWN]
         cause = self._endpoint.without_secrets(causes[-1].str()) if causes else "it did not answer"
+        # If the request is still pending, a login error has ended the loop, and a retry would not help.
         kind = Unavailable if described.done() else MirrorError
         raise kind(f"cannot connect to {self.url}: {cause}")
 
     def names(self) -> list[str]:
+        # Discard the errors that the client has queued up. Only `_connect` needs them.
         self.admin.poll(0)
         self._errors.clear()
         metadata = self.admin.list_topics(timeout=REQUEST_S)

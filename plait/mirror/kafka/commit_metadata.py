@@ -31,6 +31,7 @@ _NAMES = {
 }
 """kafka-python's name for each of librdkafka's settings."""
 _HOST_CHECK = "ssl.endpoint.identification.algorithm"
+_NO_LEADER_EPOCH = -1
 
 
 class Commit(NamedTuple):
@@ -39,6 +40,7 @@ class Commit(NamedTuple):
 
 
 def has_metadata(committed: Any) -> bool:
+    """Return whether an offset from confluent-kafka has metadata. Undecodable text is corrupted metadata."""
     try:
         return bool(committed.metadata)
     except UnicodeDecodeError:
@@ -70,7 +72,8 @@ class MetadataClient:
     def write(self, group: str, commits: dict[Partition, Commit]) -> list[int]:
         """Commit a group's offsets. Return the error codes of the partitions that failed."""
         request = {
-            TopicPartition(*partition): OffsetAndMetadata(*commit, -1) for partition, commit in commits.items()
+            TopicPartition(*partition): OffsetAndMetadata(*commit, _NO_LEADER_EPOCH)
+            for partition, commit in commits.items()
         }
         with self._connected(group) as client:
             return [error.errno for error in client.alter_group_offsets(group, request).values() if error.errno]

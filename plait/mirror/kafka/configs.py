@@ -57,18 +57,19 @@ def changes(source: Configs, target: Configs, is_inbound: bool) -> dict[str, str
     and nothing is deleted.
     """
     own = own_values(source)
-    in_target = own_values(target)
+    own_in_target = own_values(target)
     changed: dict[str, str | None] = {}
     for name in filter(is_copied, source.keys() & target.keys()):
         value = source[name].value
         differs = value != target[name].value
         if name in own:
-            if differs or (is_inbound and name not in in_target):
+            # In Plait, set it on the topic even if the default happens to have the same value.
+            if differs or (is_inbound and name not in own_in_target):
                 changed[name] = value
         elif is_inbound and differs and name in _INHERITED:
             changed[name] = value
-        elif is_inbound and differs and name in in_target:
-            changed[name] = None
+        elif is_inbound and differs and name in own_in_target:
+            changed[name] = None  # the source uses its default, so remove the target's override
     return changed
 
 

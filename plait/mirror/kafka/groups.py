@@ -1,6 +1,7 @@
 """Copies the committed offsets of consumer groups.
 
-An offset is never beyond what is copied. A group that has gone further in the target is not moved back.
+An offset in the target never points beyond the records that are copied. A group whose own consumers have gone
+further in the target is not moved back. To "finish" is to cut over to the target.
 """
 
 from __future__ import annotations
@@ -117,7 +118,7 @@ class Groups:
     def sync(self, partitions: set[Partition], is_last: bool) -> None:
         """Copy the commits that have changed at the source.
 
-        The last sync checks all of them, to renew offsets that have expired or were deleted in the target.
+        The last sync before the cutover checks all commits, to renew those that the target has expired or deleted.
         """
         changed: Commits = {}
         for group, commits in self.wanted(partitions).items():
@@ -134,7 +135,8 @@ class Groups:
             old = current.get(partition)
             if old == commit:
                 continue
-            is_from_mirror = old == self._copied.get((group, partition))  # so it may follow a reset backwards
+            # The mirror may lower an offset that it wrote itself, to follow a reset at the source.
+            is_from_mirror = old == self._copied.get((group, partition))
             if old is None or old.offset < commit.offset or is_from_mirror:
                 request[partition] = commit
             elif old.offset > commit.offset:

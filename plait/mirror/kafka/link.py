@@ -1,6 +1,9 @@
 """Mirrors topics with their configs and groups, in either direction.
 
 "Inbound" is from Kafka to Plait. The base class, `Link`, says what each public method must do.
+
+A `Task` is the work on one topic, and a `Level` measures how far it is copied. `guard(task)` catches a permanent
+error and stores it in `task.problem`, which stops only that task.
 """
 
 from __future__ import annotations
@@ -48,6 +51,7 @@ class KafkaLink(Link):
         if gateway.cluster_id != context.site.cluster_id:
             raise MirrorError(f"{gateway.url} is not this Plait cluster; give its Kafka address with --gateway")
         self._sampler = KafkaLog(context, self._source, fetch_wait_ms=5)
+        """A second reader of the source, for previews and comparisons."""
         self._target_log = KafkaLog(context, self._target, fetch_wait_ms=5)
         reader = KafkaLog(context, self._source, fetch_wait_ms=200)
         copier = InboundLogs if context.is_inbound else OutboundLogs
@@ -71,6 +75,7 @@ class KafkaLink(Link):
                 is_queue=False,
                 partitions=topic.partitions,
                 identity=in_kafka[name].identity if name in in_kafka else "",
+                # Kafka Streams deletes the processed records of these topics, so a gap there is no loss.
                 is_purged=name.endswith("-repartition"),
             )
             for name, topic in topics.items()
@@ -96,7 +101,8 @@ class KafkaLink(Link):
         """Return whether the target accepts a config, by validating a topic that is never created."""
         topic = NewTopic(f"mirror-{self.context.run}", 1, config={name: value})
         futures = self._target.admin.create_topics([topic], validate_only=True, request_timeout=REQUEST_S)
-        return bool(results(futures, KafkaError.INVALID_CONFIG))
+        accepted = results(futures, KafkaError.INVALID_CONFIG)  # which leaves out a topic with that error
+        return bool(accepted)
 
     def notes(self, items: list[Item]) -> list[str]:
         groups = sorted(read_commits(self._source, list_groups(self._source), {item.name for item in items}))
@@ -119,14 +125,15 @@ class KafkaLink(Link):
             for task in part:
                 with self.guard(task):
                     if task.name in futures:
+                        # Wait for the creation, and ignore that someone else was faster.
                         results({task: futures[task.name]}, KafkaError.TOPIC_ALREADY_EXISTS)
                     if not self.context.is_inbound:
-                        task.item.identity = self._target.wait_for(task.name, 1).identity
-                        check_origin(task, self._target_log)
+                        task.item.identity = self._target.wait_for(task.name, partitions=1).identity
+                        check_origin(task, self._target_log)  # refuses a topic with unrelated records
 
     def add_partitions(self, task: Task) -> bool:
         count = task.item.partitions
-        if self._target.wait_for(task.name, 1).partitions >= count:
+        if self._target.wait_for(task.name, partitions=1).partitions >= count:
             return False
         results(self._target.admin.create_partitions([NewPartitions(task.name, count)], request_timeout=CREATE_S))
         self._target.wait_for(task.name, count)
@@ -148,6 +155,7 @@ class KafkaLink(Link):
             return levels
         wanted = self._groups.wanted({partition for task in levels for partition in partitions_of(task)})
         readers = self._groups.objections_to_finishing(wanted)
+        # Each topic's committed offsets. If they differ between two measurements, a consumer is still active.
         commits: dict[str, set[object]] = defaultdict(set)
         for group, by_partition in wanted.items():
             for partition, commit in by_partition.items():
@@ -187,6 +195,10 @@ class KafkaLink(Link):
         return other.identities([task.name]).get(task.name) == task.item.identity
 
     def compare(self, task: Task) -> list[str]:
+        """Describe the differences.
+
+        After the cutover, the target's configs may change and its groups may advance.
+        """
         source = configs.describe(self._source, [task.name])[task.name]
         differences = self._logs.compare(task, configs.is_compacted(source))
         is_finished = task.previous is not None and task.previous.stage == "finished"

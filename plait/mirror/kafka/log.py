@@ -94,7 +94,9 @@ class KafkaLog:
         self._assigned.update(positions)
         new = {name for name, _ in positions} - self._known_topics
         self._known_topics |= new
-        if len(new) == 1:  # fetch the topic's leaders now, since the client itself may wait a second
+        # Fetch a new topic's leaders now, since the client itself may wait a second. That takes a request per
+        # topic, so several new topics are left to the client.
+        if len(new) == 1:
             self._consumer.list_topics(new.pop(), REQUEST_S)
 
     def stop_reading(self, partitions: Collection[Partition]) -> None:

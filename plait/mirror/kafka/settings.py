@@ -44,7 +44,7 @@ _JAAS_FIELD = re.compile(r"""\b(\w+)\s*=\s*(?:"((?:[^"\\]|\\.)*)"|'([^']*)'|([^\
 def read_properties(path: str) -> dict[str, str]:
     try:
         data = Path(path).read_bytes()
-        text = data.decode(json.detect_encoding(data))
+        text = data.decode(json.detect_encoding(data))  # not JSON, but this tells UTF-8 from UTF-16
     except OSError as error:
         raise BadRequest(f"cannot read {path}: {error.strerror}") from None
     except UnicodeError:
@@ -108,6 +108,7 @@ def connection_settings(endpoint: Endpoint) -> dict[str, str]:
     transport = "SSL" if endpoint.has_tls or endpoint.tls_ca or protocol.endswith("SSL") else "PLAINTEXT"
     has_login = "sasl.username" in settings or protocol.startswith("SASL")
     settings["security.protocol"] = f"SASL_{transport}" if has_login else transport
+    # librdkafka takes this setting under two names, with and without the final "s".
     if has_login and "sasl.mechanisms" not in settings:
         settings.setdefault("sasl.mechanism", "PLAIN")
     if "OAUTHBEARER" in (settings.get("sasl.mechanism"), settings.get("sasl.mechanisms")):

@@ -41,7 +41,7 @@ class Comparison:
         at_source: range,
         at_target: range,
         tolerates_missing: bool,
-        translate: Callable[[int], int] = int,  # by default, offsets are the same in both
+        translate: Callable[[int], int] = int,  # `int` leaves an offset unchanged
         reaches_end: bool = False,
     ) -> str:
         """Describe the first difference between two ranges of offsets, or return "" if there is none.
@@ -56,7 +56,7 @@ class Comparison:
             closing(read_range(self._target, partition, at_target)) as copies,
         ):
             for original, copy in _pairs(originals, copies, translate):
-                if copy is not None:
+                if copy is not None:  # a later record supersedes the key's earlier one
                     only_in_copy.pop(copy.key, None)
                 if original is not None and copy is not None:
                     if self._source.content(original) != self._target.content(copy):

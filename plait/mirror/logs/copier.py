@@ -1,4 +1,9 @@
-"""The base class for copying logs into and out of Plait: it reads the source in order, and detects gaps."""
+"""The base class for copying logs into and out of Plait: it reads the source in order, and detects gaps.
+
+A log is a Kafka topic or a RabbitMQ stream, and a `Task` is the work on one. A `Chunk` has the records that one
+poll read from a partition. `link.guard(task)` catches a permanent error and stores it in `task.problem`, which
+stops only that task.
+"""
 
 from __future__ import annotations
 
@@ -74,6 +79,7 @@ class LogCopier(ABC):
         for partition, chunk in chunks.items():
             if chunk.problem:
                 self._tasks[partition.name].problem = chunk.problem
+        # A reader whose offset has left the log has stopped. `_read` fails its task, or restarts it after the gap.
         lost = [partition for partition, chunk in chunks.items() if chunk.is_out_of_range]
         if lost:
             self._source.stop_reading(lost)
@@ -103,6 +109,7 @@ class LogCopier(ABC):
             self._positions.update((partition, chunk.end) for partition, chunk in new.items())
 
     def _measure_bounds(self, tasks: list[Task]) -> None:
+        """Look up the source's start and end offsets. Fail a task if one of its partitions no longer exists."""
         bounds = self._source.bounds([partition for task in tasks for partition in partitions_of(task)])
         self._bounds |= bounds
         for task in tasks:
@@ -131,6 +138,7 @@ class LogCopier(ABC):
             )
         task = self._tasks[partition.name]
         is_continuing = position > 0 or task.has_begun  # a first copy begins wherever the source does
+        # A purged topic is one whose consumer deletes what it has processed, so a gap in it is no loss.
         if position < start and is_continuing and not task.item.is_purged:
             offsets = f"offsets {position} to {start - 1} of partition {partition.number}"
             gap = f"the source deleted {offsets} before they were copied"

@@ -1,4 +1,8 @@
-"""Copies logs into Plait, at the same offsets. A partition's end is the position to continue from."""
+"""Copies logs into Plait, at the same offsets. A partition's end is the position to continue from.
+
+The rule for deleting: the mirror tells Plait to delete only offsets below the source's start offset, and never
+beyond what it has copied.
+"""
 
 from __future__ import annotations
 

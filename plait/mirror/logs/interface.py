@@ -30,6 +30,7 @@ class Chunk:
     is_out_of_range: bool = False
     """Whether the offset after these records is outside the log. The reader has then stopped."""
     problem: str = ""
+    """A permanent error that follows these records, or ""."""
 
 
 class AppendFailed(Exception):

@@ -7,6 +7,13 @@ Transactions would not do: consumers that read uncommitted records, as Java's do
 That mapping is a partition's `ReturnPlan`. It lists anchors: pairs of an offset in Plait and the same record's
 offset in the other broker. Both count up together until the next anchor, which follows a gap in Plait's offsets. A
 "step" is an update of the plan, with only the new anchors.
+
+A plan's `confirmed` is the offset in Plait below which the other broker has confirmed all records. `planned_end`
+is the end offset that the other broker will have once all that was sent has arrived. Up to `same_until`, both
+brokers have the same offsets. Plait is the "source", and the other broker the "target".
+
+A `Task` is the work on one topic or stream. `link.guard(task)` catches a permanent error and stores it in
+`task.problem`, which stops only that task.
 """
 
 from __future__ import annotations
@@ -37,6 +44,7 @@ class OutboundLogs(LogCopier):
     def _resume(self, statuses: dict[Partition, PartitionStatus]) -> None:
         self._plans |= {partition: status.plan for partition, status in statuses.items() if status.plan}
         targets = self._target.bounds(statuses)
+        # If planned records are missing in the target, an earlier mirror's requests may still be on their way.
         if any(
             partition in self._plans and bounds.end < self._plans[partition].planned_end
             for partition, bounds in targets.items()
@@ -90,7 +98,7 @@ class OutboundLogs(LogCopier):
         if differs or target.end > plan.planned_end:
             if not self._context.job.force:
                 raise MirrorError(_other_writer(partition, to_target(plan, plan.confirmed)))
-            if differs:
+            if differs:  # the unconfirmed records there may be the other client's, so send them again
                 position = plan.confirmed
         return ReturnPlan(
             plan.step + 1,
@@ -137,7 +145,7 @@ class OutboundLogs(LogCopier):
     def _next_step(self, partition: Partition, chunk: Chunk) -> ReturnPlan:
         """Plan consecutive offsets in the target for a chunk, with an anchor after each gap in Plait's offsets."""
         plan = self._plans[partition]
-        expected = to_source(plan, plan.planned_end)
+        expected = to_source(plan, plan.planned_end)  # Plait's next offset, unless there is a gap
         anchors = []
         for target, record in enumerate(chunk.records, plan.planned_end):
             if record.offset != expected:
@@ -190,7 +198,7 @@ class OutboundLogs(LogCopier):
             self._plans[partition] = plan
             first_source, first_target = plan.anchors[0]
             findings = [self._first_difference(partition, plan, first_source, target, is_compacted)]
-            has_all_anchors = len(plan.anchors) < ANCHORS_MAX
+            has_all_anchors = len(plan.anchors) < ANCHORS_MAX  # a full plan forgets its oldest anchors
             if first_target > plan.same_until and has_all_anchors:
                 findings.append(
                     f"offsets {plan.same_until} to {first_target - 1} of the other broker have no match"

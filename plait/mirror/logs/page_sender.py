@@ -1,8 +1,10 @@
 """Stores pages (ranges of one partition's records) in Plait while the mirror reads the next ones.
 
-For each set of pages, one thread asks the source which topics have these names now, so that records of a
-recreated topic never join the old ones. The pages then go to several writers, which work at the same time. A
-partition always has the same writer, which stores its pages in order, and none after one that failed.
+For each set of pages, one thread asks the source for the current IDs ("identities") of their topics. A changed ID
+means that the topic was recreated, and its records must not be appended to the copy of the old one.
+
+The pages then go to several writers, which work at the same time. A partition always has the same writer, which
+stores its pages in order, and none after one that failed.
 """
 
 from __future__ import annotations
@@ -65,6 +67,7 @@ class _Writer:
             previous.result()  # raises if the previous pages failed
         for task in {task for task, _ in pages}:
             if identities.result().get(task.name) != task.item.identity:
+                # The guard stores the error in `task.problem`, so `store_pages` skips this task's pages.
                 with self._link.guard(task):
                     raise recreated_error(self._link.context, task)
         store_pages(self._link.context, pages)

@@ -16,13 +16,17 @@ SAMPLE_S = 3.0
 
 
 def preview_log(context: Context, item: Item, source: Log, target: Log) -> Preview:
+    """Estimate the messages and bytes that a mirror would copy of a topic or stream, for the dry run."""
     task = new_task(context, item)
     if not context.is_inbound:
-        check_origin(task, target)
+        check_origin(task, target)  # a copy out of Plait refuses a target with unrelated records
     copied = {}  # by partition number, the source's offset up to which an earlier mirror has copied
     statuses = context.plait.run(Inspect(task.key)) if task.previous else []
     for number, status in enumerate(statuses):
-        copied[number] = to_source(status.plan, status.plan.planned_end) if status.plan else status.copied_end
+        if status.plan:  # a copy out of Plait, whose plan maps the other broker's offsets to Plait's
+            copied[number] = to_source(status.plan, status.plan.planned_end)
+        else:
+            copied[number] = status.copied_end
     left = {
         partition: range(max(start, copied.get(partition.number, 0)), end)
         for partition, (start, end) in source.bounds(partitions_of(task)).items()

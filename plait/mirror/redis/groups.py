@@ -1,4 +1,8 @@
-"""Makes a stream's consumer groups in the target equal to the source's."""
+"""Makes a stream's consumer groups in the target equal to the source's.
+
+This deletes the groups, consumers and pending entries that the source lacks. So the caller must first check that
+the source is still the stream that was copied. Entry IDs are held as integers (`parse_id`).
+"""
 
 from __future__ import annotations
 
@@ -11,7 +15,7 @@ from plait.mirror.redis.server import Command, RedisServer, format_id, parse_id,
 
 PENDING_PAGE = 2_000
 IDLE_STEP_MS = 100
-"""Idle times are rounded down to this, so that entries of one read share a command."""
+"""Idle times are rounded down to a multiple of this, so that entries delivered together share one XCLAIM."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,6 +95,7 @@ def changes(key: bytes, wanted: dict[bytes, Group], current: dict[bytes, Group],
 
 
 def _pending_changes(key: bytes, name: bytes, group: Group, old: Group, copied_id: int) -> Iterator[Command]:
+    """Yield the commands that give the target's group (`old`) the pending entries of the source's (`group`)."""
     for acknowledged in in_parts(sorted(old.pending.keys() - group.pending.keys())):
         yield "XACK", key, name, *map(format_id, acknowledged)
     # The IDs to claim, by (consumer, delivery count, idle time).

@@ -1,6 +1,10 @@
 """Mirrors one database's streams, in either direction.
 
 The base class, `Link`, says what each public method must do.
+
+A `Task` is the work on one stream, and a `Level` measures how far it is copied. `guard(task)` catches a permanent
+error and stores it in `task.problem`, which stops only that task. A stream's "name" is that of its topic in Plait,
+which encodes its database and its Redis key.
 """
 
 from __future__ import annotations
@@ -91,12 +95,13 @@ class RedisLink(Link):
                 if not self._target.call("EXISTS", key):
                     self._target.call("XGROUP", "CREATE", key, _CREATING_GROUP, "0", "MKSTREAM")
                     self._target.call("XGROUP", "DESTROY", key, _CREATING_GROUP)
-                    task.previous = None
+                    task.previous = None  # an earlier mirror's record does not apply to this new stream
                 elif self._target.info(key).last_id and task.previous is None:
+                    # The stream has had entries, and no earlier mirror wrote them.
                     raise MirrorError("the target has another stream under this key; rename or delete it")
 
     def start(self, claimed: dict[Task, list[PartitionStatus]]) -> None:
-        for task, (status,) in claimed.items():
+        for task, (status,) in claimed.items():  # a stream has one partition
             self._keep_copying()
             with self.guard(task):
                 self._copiers[task] = StreamCopier(
@@ -143,7 +148,7 @@ class RedisLink(Link):
             with self.guard(task):
                 copier = self._copiers[task]
                 state = None
-                if with_readers:  # consumers either change a group or delete entries
+                if with_readers:  # an active consumer shows as a change of the groups or of the length
                     groups = read_groups(self._source, copier.key, self._keep_copying)
                     state = (groups, copier.check().length)
                 levels[task] = replace(copier.measure(), reader_state=state)
@@ -155,16 +160,16 @@ class RedisLink(Link):
                 copier = self._copiers[task]
                 wanted = read_groups(self._source, copier.key, self._keep_copying)
                 current = read_groups(self._target, copier.key, self._keep_copying)
-                copier.check()
+                copier.check()  # raises if the source was recreated, whose groups must not replace the copy's
                 for commands in in_parts(changes(copier.key, wanted, current, copier.last_id), COMMANDS_PER_STEP):
                     self._target.call_all(commands)
                     self._keep_copying()
                 copier.follow_removals()
 
     def before_finish(self, task: Task) -> None:
-        """Copy the key's TTL.
+        """Copy the key's TTL at the cutover.
 
-        If that were done earlier, the copy could expire while clients renew the source's.
+        If that were done earlier, the copy could expire while clients keep extending the TTL at the source.
         """
         key = _key(task.item)
         left_ms = self._source.call("PTTL", key)

@@ -1,4 +1,8 @@
-"""A connection to Redis or to Plait's Redis gateway. Replies stay unparsed, since an entry can repeat a field."""
+"""A connection to Redis or to Plait's Redis gateway.
+
+redis-py's parsing of replies is turned off. It would put a stream entry's fields in a dictionary, although an
+entry can repeat a field.
+"""
 
 from __future__ import annotations
 
@@ -32,6 +36,7 @@ class Entry(NamedTuple):
 class StreamInfo(NamedTuple):
     length: int
     added: int
+    """How many entries were ever added."""
     last_id: int
     max_deleted_id: int
     first_id: int
@@ -102,6 +107,7 @@ class RedisServer:
                 "ssl_keyfile": endpoint.tls_key,
             }
         if endpoint is context.gateway:
+            # By this name, Plait recognizes the mirror, and lets it change the streams that it is copying.
             settings["client_name"] = CONNECTION_PREFIX + context.run
         if not endpoint.options.keys().isdisjoint(("db", "protocol", "decode_responses")):
             raise BadRequest("leave db, protocol and decode_responses out of the URL; its path gives the database")
@@ -136,7 +142,8 @@ class RedisServer:
             pipeline = self._client.pipeline(transaction=is_atomic)
             for command in part:
                 pipeline.execute_command(*command)
-            replies += pipeline.execute(raise_on_error=False)  # its own error would quote the entry
+            # Raise errors here, because redis-py would add the command, with the entry's data, to the message.
+            replies += pipeline.execute(raise_on_error=False)
             for reply in replies:
                 if isinstance(reply, Exception):
                     raise reply

@@ -5,6 +5,9 @@ which shows whether entries were missed.
 
 The rule for deleting: an entry is removed from the target only after `check` has found the source's last ID and
 counters consistent with the copy. Otherwise a source that was recreated or rolled back would empty the copy.
+
+"Inbound" is from Redis to Plait. Entry IDs are held as integers. A stream's `added` and `removed` count all
+entries that it has ever gained and lost.
 """
 
 from __future__ import annotations
@@ -42,10 +45,12 @@ class StreamCopier:
         self._source = source
         self._target = target
         self._end_offset = end_offset
+        """Plait stores a stream as a partition. This is the offset that the next entry gets there."""
         copied = target.info(key)
         self.last_id = copied.last_id
         self._added = copied.added
-        self._count = next_count([])
+        """The target's count of added entries."""
+        self._page_entries = next_count([])
         self._check_last_entry(copied.last_entry)
         self.copy()
 
@@ -65,19 +70,20 @@ class StreamCopier:
         Plait's MULTI has no isolation, so the stream is described both before and after the read.
         """
         describe: Command = ("XINFO", "STREAM", self.key)
-        read: Command = ("XRANGE", self.key, f"({format_id(self.last_id)}", "+", "COUNT", self._count)
+        read: Command = ("XRANGE", self.key, f"({format_id(self.last_id)}", "+", "COUNT", self._page_entries)
         info_before, page, info_after = self._source.call_all([describe, read, describe], is_atomic=True)
         before = parse_info(info_before)
         entries = parse_entries(page)
         after = parse_info(info_after)
         missed = self._check_continuation(entries, after)
-        is_complete = len(entries) < self._count
-        self._count = next_count(entries)
+        is_complete = len(entries) < self._page_entries
+        self._page_entries = next_count(entries)
         if entries:
             self._write(entries)
             self.last_id = entries[-1].id
             self._added += len(entries)
         if is_complete and self.last_id <= before.last_id:
+            # The read reached the end, so every entry that `before` counts is now copied or gone.
             self._set_position(before.last_id, before.added)
         else:
             self._set_position(self.last_id, self._added + missed)
@@ -85,11 +91,13 @@ class StreamCopier:
     def _check_continuation(self, entries: list[Entry], info: StreamInfo) -> int:
         """Return the number of entries that were removed before they were copied."""
         self._check_same_stream(info)
-        if info.first_id <= self.last_id:
+        if info.first_id <= self.last_id:  # trimming has not passed the copy
             return 0
-        # The source has removed all that was copied. Whatever else it has removed was missed, unless just read.
+        # The source has removed all `_added` entries that the copy accounts for. Any further removed entry was
+        # missed, unless it is among the `entries` that were just read.
         removed_after_read = sum(1 for entry in entries if entry.id < info.first_id)
         missed = info.removed - self._added - removed_after_read
+        # Entries that were gone before the very first copy are no loss.
         if missed > 0 and (self.last_id or self._task.has_begun):
             count = plural(missed, "entry", "entries")
             gap = f"{count} between {format_id(self.last_id)} and {format_id(info.first_id)}"
@@ -127,11 +135,11 @@ class StreamCopier:
         if self._context.is_inbound:
             self._write_to_plait(entries)
             return
-        self._describe_target()
+        self._describe_target()  # only for its check
         commands: list[Command] = [
             ("XADD", self.key, "NOMKSTREAM", format_id(entry.id), *entry.fields) for entry in entries
         ]
-        self._target.call_all(commands, is_atomic=True)  # or a refused entry would leave a gap for good
+        self._target.call_all(commands, is_atomic=True)  # a skipped ID could never be added later
         self._task.copied += len(entries)
 
     def _write_to_plait(self, entries: list[Entry]) -> None:
@@ -151,6 +159,7 @@ class StreamCopier:
         self._end_offset = end
 
     def _describe_target(self) -> StreamInfo:
+        """Describe the target. Raises MirrorError if its last ID is not the one that the mirror left there."""
         info = self._target.info(self.key)
         if info.last_id != self.last_id:
             raise self._diverged()
@@ -186,9 +195,10 @@ class StreamCopier:
         if length and target.first_id < source.first_id:
             length -= self._target.call("XTRIM", self.key, "MINID", format_id(source.first_id))
         uncopied = source.added - self._added
+        # If the target still has more entries than the copied part of the source, some were deleted with XDEL.
         if length > source.length - uncopied:
             deleted = self._deleted_ids(source.first_id, min(source.max_deleted_id, self.last_id))
-            self.check()
+            self.check()  # again, because the source may have been recreated during that read
             self._target.call_all([("XDEL", self.key, *part) for part in in_parts(deleted)])
         if target.max_deleted_id < source.max_deleted_id <= self.last_id:
             self._target.call(

@@ -1,6 +1,10 @@
 """Mirrors the queues of one SQS account and region, in either direction.
 
 "Inbound" is from SQS to Plait. The base class, `Link`, says what each public method must do.
+
+A `Task` is the work on one queue, and a `Level` measures how far it is copied. `guard(task)` catches a permanent
+error and stores it in `task.problem`, which stops only that task. A `Mover` moves one batch at a time, in a thread
+of the pool.
 """
 
 from __future__ import annotations
@@ -42,7 +46,7 @@ class SqsLink(Link):
     def connect(self) -> None:
         context = self.context
         gateway = context.gateway
-        if not gateway.user:  # the AWS credentials are not for Plait
+        if not gateway.user:  # use a dummy key, or boto3 would sign requests to Plait with the AWS credentials
             gateway = replace(gateway, user="none", password="none")
         self._other = SqsService(context.job.other)
         self._gateway = SqsService(replace(gateway, options={"region": self._other.region} | gateway.options))
@@ -52,7 +56,7 @@ class SqsLink(Link):
         self._moving: dict[Mover, Future[int]] = {}
         self._pool = context.resources.enter_context(ThreadPoolExecutor(CONNECTIONS_MAX))
         try:
-            self._gateway.names()
+            self._gateway.names()  # tests the login
         except exceptions.ClientError as error:
             if self.translate(error).retriable:
                 raise
@@ -109,7 +113,7 @@ class SqsLink(Link):
         return [*notes, "messages get new ids and times, and their id in Plait becomes the deduplication id"]
 
     def create(self, tasks: list[Task]) -> None:
-        created = []
+        created = []  # for each queue, whether the target lacked it
         for task in tasks:
             with self.guard(task):
                 created.append(self._create(task.name, []))
@@ -143,7 +147,10 @@ class SqsLink(Link):
         return True
 
     def _check_region(self, name: str) -> None:
-        """Refuse a region other than Plait's --sqs-region, because Plait stores its queues under other names."""
+        """Refuse a region other than Plait's --sqs-region, because Plait stores its queues under other names.
+
+        The URL of such a queue has REGION.ACCOUNT in place of the account.
+        """
         if f"/{self._gateway.region}." in urlsplit(self._gateway.url(name)).path:
             raise MirrorError("only Plait's --sqs-region can be mirrored; name it in --gateway, with ?region=")
 
@@ -185,7 +192,8 @@ class SqsLink(Link):
             count = self._moving.pop(mover).result()
             mover.task.copied += count
             if not count:
-                # Pause, so that the one-second polls of empty queues take at most half of the connections.
+                # A poll of an empty queue takes a connection for one second. With this pause, the polls of all
+                # queues (`_movers` has an entry for each) take at most half of the connections.
                 mover.due_s = time.monotonic() + 2 * len(self._movers) / CONNECTIONS_MAX
 
     def measure(self, tasks: list[Task], with_readers: bool) -> dict[Task, Level]:

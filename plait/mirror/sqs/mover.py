@@ -1,7 +1,8 @@
 """Moves a queue's messages, ten at a time. A message is deleted only after the target has confirmed it.
 
-A FIFO target deduplicates by the source's message id. The sender's own id may be reused after five minutes, and a
-backlog is copied faster than that, so it would drop distinct messages.
+In a FIFO target, the source's message id serves as the deduplication id. The sender's own deduplication id would
+not do: senders may reuse one after five minutes, and a backlog is copied faster than it was sent, so the target
+would drop distinct messages.
 """
 
 from __future__ import annotations
@@ -30,6 +31,7 @@ class Mover:
     def __init__(self, context: Context, task: Task, source: SqsService, target: SqsService) -> None:
         self.task = task
         self.due_s = 0.0
+        """The earliest time for the next `move`. The caller sets it."""
         self.held: list[Received] = []
         """Messages that the target has not taken yet.
 
@@ -51,7 +53,7 @@ class Mover:
             self.held = [message for message in self.held if message not in stored]
             self._delete(stored)
             if was_blocked:
-                self._context.waits_for = ""
+                self._context.waits_for = ""  # clears the notice that the target is blocked
         return len(stored)
 
     def _receive(self) -> list[Received]:
@@ -85,7 +87,7 @@ class Mover:
         records = []
         for number, received in enumerate(self.held):
             message = _message(received)
-            headers = [*headers_of(message), (delivery.DELAY, b"0")]  # it has waited at the source
+            headers = [*headers_of(message), (delivery.DELAY, b"0")]  # any delay has passed at the source
             if self._is_fifo:
                 headers += [
                     (delivery.GROUP, message.group_id.encode()),

@@ -1,4 +1,7 @@
-"""How many shards a host runs: the setting, and the shards that its data directory still holds."""
+"""How many shards a host runs: the setting, and the shards that its data directory still holds.
+
+A shard is one of several node processes on a host. It has *joined* the cluster once it has stored its identity.
+"""
 
 from __future__ import annotations
 

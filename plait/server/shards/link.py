@@ -1,4 +1,7 @@
-"""A shard's side of its link to the supervisor, and the messages on it."""
+"""A shard's side of its link to the supervisor, and the messages on it.
+
+A shard is one of several node processes on a host, and the others are its *siblings*. The supervisor starts them.
+"""
 
 from __future__ import annotations
 
@@ -50,6 +53,7 @@ Message = Started | Removed | Stopping | Heartbeat
 class SupervisorLink:
     shard: Shard
     reserved: Reserved
+    """The sockets that the supervisor has bound for the shards."""
     connection: socket.socket
 
     def send(self, message: Message) -> None:
@@ -58,7 +62,8 @@ class SupervisorLink:
 
     async def send_heartbeats(self) -> None:
         while True:
-            await trio.lowlevel.wait_writable(self.connection)  # the supervisor may be suspended
+            # If the supervisor is suspended, the socket fills up, and `send` would block the event loop.
+            await trio.lowlevel.wait_writable(self.connection)
             self.send(Heartbeat())
             await trio.sleep(HEARTBEAT_S)
 
@@ -66,7 +71,7 @@ class SupervisorLink:
         """Report that this shard has no clients left, and wait until the supervisor lets it close."""
         self.send(Stopping(is_removed))
         with trio.move_on_after(SIBLINGS_S):
-            await trio.lowlevel.wait_readable(self.connection)
+            await trio.lowlevel.wait_readable(self.connection)  # the supervisor answers by closing its side
 
     def report_removed(self, metadata: Metadata, members: Iterable[int]) -> None:
         """Name the shards that have left the cluster, so that the supervisor deletes their directories."""
@@ -80,6 +85,7 @@ class SupervisorLink:
         members = self.shard.siblings
         while True:
             self.report_removed(metadata, members)
+            # A removed shard vanishes from this list, so remember it until after the next change.
             members = tuple(node.node_id for node in catalogue.shards_of(metadata.node_id))
-            with suppress(OutcomeUnknown):
+            with suppress(OutcomeUnknown):  # the wait has timed out
                 await metadata.wait_for_version(catalogue.version + 1)

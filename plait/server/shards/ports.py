@@ -2,6 +2,10 @@
 
 All shards accept on the configured client addresses. Each also has ports of its own, for peers and for the clients
 that go to a partition's leader. The supervisor keeps them bound, so a shard that restarts gets the same ones.
+
+A shard is one of several node processes on a host. Shard N's own client port is the configured port + offset + N.
+Its peer port is the configured one + 2 * offset + N, except that shard 0 uses the configured one itself. The code
+calls this distance `step`.
 """
 
 from __future__ import annotations
@@ -31,7 +35,7 @@ class Ports:
         self._configured = configured
         self._offset = offset
         self._owners: dict[int, str] = {}
-        """The flags that gave each port."""
+        """For each reserved port, the flags that chose it, to name them in an error."""
         self.shared = {name: self._reserve(name, address) for name, address in configured.clients.items()}
         """The address of each client protocol."""
         self._peer = self._reserve_peer()
@@ -129,7 +133,7 @@ class Ports:
     ) -> tuple[Address, Address | None]:
         """Reserve a port for one shard alone, and return its listen and advertised address.
 
-        The port is `step` above the configured one, or any free port if that or the offset is 0.
+        The port is `step` above the configured one, or any free port if the configured port or the offset is 0.
         """
         host, port = configured
         if self._offset and port:
@@ -141,7 +145,10 @@ class Ports:
         return own, _with_port_of(advertised, own)
 
     def _reserve(self, setting: str, address: Address, base: str = "") -> Address:
-        """Bind every IP address of the host, and return the address with its port chosen."""
+        """Bind every IP address of the host, and return the address with its port chosen.
+
+        An error names the flag of `setting`, preceded by the text `base`.
+        """
         host, port = address
         sockets = []
         owner = base + _flag(setting)
@@ -150,7 +157,7 @@ class Ports:
             for family, _, _, _, (ip, _, *ipv6_fields) in resolved:
                 if bound := _bind(family, (ip, port, *ipv6_fields)):
                     sockets.append(bound)
-                    port = bound.getsockname()[1]
+                    port = bound.getsockname()[1]  # if it was 0, the other addresses get the same free port
             if not sockets:
                 raise OSError(errno.EADDRNOTAVAIL, "this system does not support the address family")
         except OSError as error:
@@ -209,7 +216,8 @@ def _bind(family: int, address: tuple[object, ...]) -> socket.socket | None:
     has_fixed_port = address[1] != 0
     bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, has_fixed_port)  # for connections in TIME_WAIT
     bound.bind(address)
-    if has_fixed_port:  # undo SO_REUSEADDR, which Linux remembers for the port until a socket listens on it
+    if has_fixed_port:
+        # Undo SO_REUSEADDR. Linux remembers it for the port until a socket listens there, so listen for a moment.
         bound.listen()
         bound.shutdown(socket.SHUT_RD)
         bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 0)

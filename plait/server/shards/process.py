@@ -1,4 +1,7 @@
-"""One shard's process, as the supervisor sees it."""
+"""One shard's process, as the supervisor sees it.
+
+A shard is one of several nodes on a host. The supervisor forks them, and restarts those that exit.
+"""
 
 from __future__ import annotations
 
@@ -22,8 +25,9 @@ SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 BACKOFF_MIN_S = 0.1
 BACKOFF_MAX_S = 10.0
 STABLE_S = 30.0
-"""A shard that ran for this long restarts after the shortest delay again."""
+"""If a shard ran for this long before it exited, its restart delay is reset to the minimum."""
 PR_SET_PDEATHSIG = 1
+"""The `prctl` option with which Linux signals a process when its parent dies."""
 
 
 class ShardProcess:

@@ -1,7 +1,8 @@
 """Starts a host's shards, restarts those that exit, and stops them together.
 
-The supervisor has no thread and no event loop, so that it can fork. It has imported the server, which the shards
-therefore share, and which is the same version after a restart.
+A shard is one of several node processes on a host. The supervisor has no thread and no event loop, so that it can
+fork them. It imports the server's code first, so the shards share that memory, and a restarted shard runs the same
+version as the others.
 
 The rule for deleting: a shard's directory goes only after the first shard has reported that the cluster removed
 the node whose identity is stored there. The first shard's directory is the host's, and is never deleted.
@@ -38,7 +39,10 @@ from plait.wire.errors import StorageDamaged
 from replication.runtime.real import RealDisk
 
 HUNG_HEARTBEATS = 60
-"""Missed heartbeats after which a shard is killed. Counting them, not time, spares a host that was suspended."""
+"""Missed heartbeats after which a shard is killed.
+
+The supervisor counts its own checks instead of the elapsed time, so that suspending the host kills no shard.
+"""
 
 RunShard = Callable[[Settings, StartupPlan, SupervisorLink], int]
 
@@ -53,6 +57,7 @@ class Supervisor:
         self._count = count
         self._run_shard = run_shard
         joined = joined_shards(settings.data)
+        # Shards that are left over from a higher --shards also run, until the cluster has removed them.
         numbers = sorted({*range(count), *joined})
         if joined and not has_joined(settings.data, 0):
             raise StorageDamaged(
@@ -143,7 +148,10 @@ class Supervisor:
         return join_address(host, port or bound_port)
 
     def _identities(self) -> dict[int, NodeIdentity]:
-        """Return the identity of each shard that is in the first one's cluster. A shard reports its own damage."""
+        """Return the stored identity of each shard that is in the same cluster as the first, by shard number.
+
+        An unreadable identity is skipped, because that shard reports the damage itself when it starts.
+        """
         stored: dict[int, NodeIdentity] = {}
         data = self._settings.data
         for number in self._shards:
@@ -223,7 +231,7 @@ class Supervisor:
     def _on_signal(self, number: int) -> None:
         if number == signal.SIGHUP:
             self._signal_all(signal.SIGHUP)
-        elif number == signal.SIGINT and self._exit_code is not None:
+        elif number == signal.SIGINT and self._exit_code is not None:  # Ctrl-C during a shutdown
             self._exit_code = exit_codes.INTERRUPTED
             self._signal_all(signal.SIGKILL)
         else:
@@ -236,9 +244,10 @@ class Supervisor:
             self._signal_all(signal.SIGTERM)
 
     def _stop_if_start_failed(self) -> None:
-        """Stop the host if a shard's first start has failed.
+        """Stop the host if a shard has failed during the host's startup.
 
-        For any shard but the first, wait until the first has started, which may report that the other was removed.
+        If that is not shard 0, wait until shard 0 has started. It may report that the cluster has removed the
+        failed shard, which is then deleted instead.
         """
         for shard in self._shards.values():
             if shard.start_failure and (shard.number == 0 or self._shards[0].ready is not None):
@@ -255,7 +264,7 @@ class Supervisor:
             for shard in running:
                 if shard.is_stopping and shard.connection is not None:
                     with suppress(OSError):
-                        shard.connection.shutdown(socket.SHUT_WR)
+                        shard.connection.shutdown(socket.SHUT_WR)  # the shard waits for this end of file
 
     def _drop(self, shard: ShardProcess) -> None:
         """Delete a shard that the cluster has removed. If the host still needs it, it joins as a new node."""

@@ -22,6 +22,7 @@ def admin_password_hash(settings: Settings) -> str:
         password = read_password_file(settings.admin_password_file)
         if warning := space_warning(password, settings.admin_password_file):
             print_error(warning)
+        # One hash for SCRAM-SHA-256 and one for SCRAM-SHA-512, joined in one string.
         return hash_pair(
             password, Salting(secrets.token_bytes(SALT_BYTES)), Salting(secrets.token_bytes(SALT_BYTES))
         )

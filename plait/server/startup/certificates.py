@@ -23,6 +23,7 @@ _DER_UTC_TIME = 0x17
 class Contexts:
     accept: ssl.SSLContext
     dial: ssl.SSLContext | None
+    """For outgoing connections, which only the certificate for peers is used for."""
     expires_s: float
     """The Unix time at which the certificate expires."""
 

@@ -26,6 +26,7 @@ class Listener:
     setting: str
     address: Address
     authenticated: bool
+    """Whether it is protected well enough to be exposed. The functions below say what each kind needs."""
     open_to: str
     """Who can connect if the listener is unauthenticated."""
     auth_hint: str = ""
@@ -37,17 +38,25 @@ class Listener:
 def native_listener(
     address: Address, tls: bool = False, authenticated: bool = False, setting: str = "native"
 ) -> Listener:
-    """Describe a client listener, which needs both TLS and authentication."""
+    """Describe the client listener of any protocol. It counts as protected only with both TLS and logins."""
     if authenticated and not tls:
         return Listener(
-            setting, address, False, "eavesdroppers", _TLS_HINT, "read or hijack connections on its network"
+            setting,
+            address,
+            authenticated=False,
+            open_to="eavesdroppers",
+            auth_hint=_TLS_HINT,
+            allowed_action="read or hijack connections on its network",
         )
     hint = "give --admin-password-file" if tls else f"{_TLS_HINT} and --admin-password-file"
     return Listener(setting, address, tls and authenticated, "unauthenticated clients", hint)
 
 
 def http_listener(address: Address, tls: bool = False, console: str = "off") -> Listener:
-    """Describe the HTTP listener. It needs only TLS, because the console has its own rule (`console`)."""
+    """Describe the HTTP listener. TLS alone protects it, because the web console decides on access itself.
+
+    `console` is the value of --console, and only selects the text of the warning.
+    """
     actions = {
         "off": "read health and metrics",
         "auto": "read health and metrics, and eavesdrop on console logins",

@@ -1,4 +1,8 @@
-"""Validates the broker's settings before anything starts, and derives its addresses from them."""
+"""Validates the broker's settings before anything starts, and derives its addresses from them.
+
+"Native" is Plait's own client protocol, and "peer" the protocol between nodes. Without --insecure, a listener that
+other machines can reach must be protected (`listeners`).
+"""
 
 from __future__ import annotations
 
@@ -38,7 +42,10 @@ SQS_PORT = 9324
 REDIS_PORT = 6379
 RABBITMQ_API_PORT = 15672
 GATEWAY_RECORD_BYTES = 17 << 20
-"""The default record size limit with another protocol: RabbitMQ's 16 MiB for the body, and room for properties."""
+"""The default record size limit if any protocol besides the native one is enabled.
+
+It allows RabbitMQ's 16 MiB for the body, and room for properties.
+"""
 
 Address = tuple[str, int]
 HTTP = "http"
@@ -113,7 +120,8 @@ def plan_startup(settings: Settings) -> StartupPlan:
     peer = peer_certificate(settings)
     peers_verified = peer is not None and settings.peer_tls_mode in (None, "require")
     tls = client is not None
-    # With TLS, `check_authentication` decides, because only the cluster knows whether it has users.
+    # With TLS, assume for now that clients must log in. Only the cluster knows whether it has users, so
+    # `check_authentication` repeats the check once the node is open.
     authenticated = tls or bool(settings.admin_password_file)
     listeners = [native_listener(address, tls, authenticated, name) for name, address in addresses.guarded.items()]
     listeners.append(peer_listener(addresses.peer, bool(secret) or peers_verified))
@@ -262,4 +270,6 @@ def _advertised_address(setting: str, text: str, listen: Address) -> Address | N
 def _default_peer_address(native: Address) -> Address:
     """Return the default peer address: the native host and the next port."""
     host, port = native
-    return host, port + 1 if 0 < port < PORT_MAX else 0
+    if 0 < port < PORT_MAX:
+        return host, port + 1
+    return host, 0  # any free port

@@ -20,6 +20,7 @@ class Ready(Struct, frozen=True):
     addresses: dict[str, str]
     """The bound address of each listener, or "" for one that does not run."""
     console: str
+    """The URL of the web console, or ""."""
 
 
 def write_ready_file(settings: Settings, ready: Ready, shards: Sequence[Mapping[str, object]] = ()) -> None:

@@ -25,6 +25,7 @@ def check_testing(settings: Settings) -> None:
             "--testing needs one shard, and the HTTP API; omit --shards, --http off and --console off"
         )
     if not is_marked:
+        # The files node.* hold the identity of a node that has run here.
         if any(folder.glob("node.*")) or any(folder.glob("*/node.*")):
             raise SettingsError(
                 f"{folder} was used without --testing, which can delete its data; give another --data"
