@@ -16,15 +16,18 @@ MARKER = "removed"
 
 
 def mark_removed(data: Path) -> None:
+    """Write one hash per line: of all identity files, and of those that an interrupted deletion can leave."""
     with suppress(OSError):  # the operator must then empty the directory
-        (data / MARKER).write_text(_identity(data))
+        files = _identity_files(data)
+        hashes = [_hash(files[deleted:]) for deleted in range(len(files))]
+        (data / MARKER).write_text("\n".join(hashes))
 
 
 def empty_if_removed(data: Path) -> bool:
     """Empty the directory if it belongs to a removed node, and return whether it did."""
     marker = data / MARKER
-    identity_files = list(data.glob("node.*"))
-    if not marker.exists() or marker.read_text() != _identity(data):
+    identity_files = _identity_files(data)
+    if not marker.exists() or _hash(identity_files) not in marker.read_text().splitlines():
         return False
     for path in set(data.iterdir()) - {marker, *identity_files, data / "lost+found"}:
         if path.is_dir():
@@ -36,5 +39,9 @@ def empty_if_removed(data: Path) -> bool:
     return True
 
 
-def _identity(data: Path) -> str:
-    return sha256(b"".join(file.read_bytes() for file in sorted(data.glob("node.*")))).hexdigest()
+def _identity_files(data: Path) -> list[Path]:
+    return sorted(data.glob("node.*"))
+
+
+def _hash(files: list[Path]) -> str:
+    return sha256(b"".join(file.read_bytes() for file in files)).hexdigest()
