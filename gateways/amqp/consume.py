@@ -1,4 +1,9 @@
-"""basic.consume, get, ack, nack, reject, recover, cancel and qos."""
+"""basic.consume, get, ack, nack, reject, recover, cancel and qos.
+
+The broker settles a message with one of four actions. "ack" removes it, and "reject" dead-letters or drops it.
+"return" requeues it as a failed delivery, to which the queue's retry delay applies. "nack" requeues it without
+counting a failure for that delay.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +42,7 @@ async def _new_consumer(channel: Channel, method: methods.BasicConsume) -> Consu
 
 async def _consume(channel: Channel, method: methods.BasicConsume) -> None:
     name = channel.queue_name(method.queue)
-    # A temporary queue may exist only on this connection so far; see `exclusive_queues`.
+    # The creation of a temporary queue may have been deferred. `exclusive_queues` then starts the consumer later.
     deferred = channel.session.state(ExclusiveOwner).unused(name) if method.no_ack else None
     consumer: Consumer
     if deferred:
@@ -113,10 +118,7 @@ def _ack(channel: Channel, method: methods.BasicAck) -> None:
 
 
 def _nack_action(channel: Channel) -> str:
-    """Return the action that requeues a message without counting it as failed for delayed retry.
-
-    A cluster with older nodes has only "return", which requeues it as failed.
-    """
+    """Return the action "nack", or "return" while the cluster has older nodes, which lack "nack"."""
     return "nack" if channel.broker.topology.features >= LEVEL_9 else "return"
 
 
@@ -134,6 +136,7 @@ def _recover(channel: Channel, method: methods.BasicRecover | methods.BasicRecov
     if isinstance(method, methods.BasicRecover):
         channel.send(methods.BasicRecoverOk())
     consumers = channel.state(Consumers)
+    # As in basic.ack, tag 0 with `multiple` names every unacknowledged message.
     consumers.settle(consumers.unacked.take(0, multiple=True), _nack_action(channel))
 
 

@@ -2,6 +2,9 @@
 
 The partition's leader *leases* messages to a consumer until they are settled. They arrive in *runs*, each a
 range of consecutive offsets under one lease.
+
+An `Attachment` is the broker's handle for a consumer. The broker calls `deliver` and `on_closed` through it. With
+the option `hold`, leases have no deadline, as AMQP expects.
 """
 
 from __future__ import annotations
@@ -47,6 +50,7 @@ class QueueConsumer(Consumer):
         self._stopped = False
         self._error: PlaitError | None = None
         self._end_direct: Callable[[], object] | None = None
+        """Undoes `receive_directly`."""
 
     def receive_directly(self) -> None:
         """Let messages for a temporary queue go straight to this no-ack consumer, without being stored."""
@@ -67,6 +71,7 @@ class QueueConsumer(Consumer):
         )
         attaching = self.channel.broker.consumers.attach(self.queue, "", options, self)
         attaching.then(self._on_attached)
+        # `all_of` waits without raising, and lets the attach finish even if this task is cancelled.
         await all_of([attaching]).wait()
         error = attaching.error or self._error
         if error:
@@ -85,7 +90,8 @@ class QueueConsumer(Consumer):
             if room <= 0:
                 break
             self._write_some(attachment, room)
-        # The limit grows with what was written, so that a client that reads slowly does not reserve the queue.
+        # A classic queue has no default prefetch limit in RabbitMQ. Plait's doubles whenever the client has been
+        # sent over half of it, so that a client that reads slowly does not lease the whole queue.
         if self.default_prefetch < min(2 * self.unacked, PREFETCH_GROWN_MAX) and not self._is_quorum:
             self.default_prefetch = min(2 * self.default_prefetch, PREFETCH_GROWN_MAX)
             self.on_prefetch_changed()
@@ -96,7 +102,7 @@ class QueueConsumer(Consumer):
                 attachment.pause()
             else:
                 attachment.resume()
-        # Leave further messages to other consumers while the channel's limit holds these back.
+        # While the channel's prefetch limit holds back leased messages, let other consumers get the next ones.
         throttled = bool(self._waiting and self.consumers.shared_prefetch)
         if throttled != self._throttled:
             self._throttled = throttled
@@ -119,12 +125,13 @@ class QueueConsumer(Consumer):
             self.channel.session.state(ExclusiveOwner).on_stopped(self)
         if self._attachment is None or self._error is not None:
             return None
-        # With `keep`, settlements that are still on their way remain valid.
+        # With `keep`, the written messages stay leased, because acks for them may still come: the automatic ones
+        # of a no-ack consumer, or the client's while its channel is open. The unwritten ones are requeued.
         keep = self.no_ack or not self.channel.closed
         return all_of([self._attachment.detach(cancelled=True, seen=self._written, keep=keep), *self._auto_acks])
 
     def _limit(self) -> int:
-        """Return the lowest prefetch limit that applies. A limit of 0 is not set."""
+        """Return the lowest prefetch limit that applies. A value of 0 means that there is no such limit."""
         limits = () if self.no_ack else (self.prefetch, self.consumers.shared_prefetch)
         return min(filter(None, limits), default=self.default_prefetch)
 
@@ -175,6 +182,7 @@ class QueueConsumer(Consumer):
             _, _, _, first_offset = messages[0]
             acked = attachment.settle_until_applied(partition, "ack", [(lease_id, first_offset, last_offset)])
             self._auto_acks[acked] = None
+            # The callback gets the promise, and so removes it from the set.
             acked.then(self._auto_acks.pop)
 
 
@@ -191,7 +199,8 @@ class _Fetched:
         self.has_own_timeout = False
 
     def settle(self, partition: int, action: str, items: Sequence[Item]) -> Promise[None] | None:
-        return self._settle(partition, action, items) if items else None  # these acks are never delayed
+        # A call without items only asks the leader to stop delaying acks, and it delays none for basic.get.
+        return self._settle(partition, action, items) if items else None
 
 
 class Gets(ChannelState):

@@ -1,4 +1,8 @@
-"""The unacknowledged messages of one channel: delivery tags, settlement, and the consumer timeout."""
+"""The unacknowledged messages of one channel: delivery tags, settlement, and the consumer timeout.
+
+A delivered message is *leased* from its partition's leader until it is *settled*: acked, requeued or rejected.
+Settlements are collected until the end of the *turn*, the node's current pass over its input, and sent together.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +40,8 @@ class Source(Protocol):
     def settle(self, partition: int, action: str, items: Sequence[Item]) -> Promise[None] | None:
         """Apply "ack", "nack", "return" or "reject". A returned promise resolves once that has committed.
 
-        The leader may delay an "ack" (node/partition/consuming/ack_delay.py) until it gets one without items.
+        The leader may delay the commit of an "ack" (node/partition/consuming/ack_delay.py). An "ack" with no
+        items tells it to commit the delayed ones now.
         """
 
 
@@ -50,7 +55,8 @@ class Unacked:
         self._env = channel.session.env
         self.default_timeout_ms = 1_000 * channel.session.limits.consumer_timeout_s
         self.last_tag = 0
-        self._first_tag = 1  # `by_tag` has no lower tag. Finding its first key gets slower as keys are deleted.
+        self._first_tag = 1
+        """No tag in `by_tag` is lower. It is tracked, since a dict's first key is slow to find after deletions."""
         self.by_tag: dict[int, Delivery] = {}
         """In the order of delivery."""
         self._in_transaction: dict[int, Delivery] = {}
@@ -87,7 +93,7 @@ class Unacked:
     def take(self, tag: int, multiple: bool) -> dict[int, Delivery]:
         """Remove the deliveries that an ack, nack or reject names. Raises AmqpError."""
         by_tag = self.by_tag
-        if multiple and not tag:
+        if multiple and not tag:  # AMQP's way to name all deliveries
             self.by_tag = {}
             return by_tag
         if tag not in by_tag:
@@ -137,10 +143,11 @@ class Unacked:
             settled = self._unsent_settled = Promise()
             self._settling[settled] = None
             settled.then(self._on_settled)
-            if not self._env.turn.defer(Stage.ACTORS, partial(self._send, settled)):
+            if not self._env.turn.defer(Stage.ACTORS, partial(self._send, settled)):  # no turn is open
                 self._send(settled)
 
     def in_flight(self) -> Promise[Any] | None:
+        """Return the oldest settlement that has not committed, if any, for the channel to wait for."""
         self._hurry()
         return next(iter(self._settling), None)
 
@@ -161,7 +168,7 @@ class Unacked:
             self._delayed.clear()
 
     def _hurry(self) -> None:
-        """End the delay of the acks so far, because the channel waits for them."""
+        """Send the collected settlements and have delayed acks committed, since the channel waits for them."""
         if self._unsent_settled is not None:
             self._send(self._unsent_settled)
         while self._delayed:
@@ -201,7 +208,7 @@ class Unacked:
             while self._timer_ns != _NEVER_NS:
                 await clock.sleep_until(self._timer_ns)
                 oldest: dict[Source, Delivery] = {}
-                for delivery in reversed(self.by_tag.values()):
+                for delivery in reversed(self.by_tag.values()):  # so that older ones overwrite newer ones
                     source, _, _, _, _ = delivery
                     oldest[source] = delivery
                 held = [*oldest.values(), *self._in_transaction.values()]

@@ -65,7 +65,8 @@ class Consumer:
     def stop(self) -> Promise[Any] | None:
         """End the consumer. If the channel is still open, the client can settle its messages later.
 
-        Called again when the channel closes, if any are left. cancel-ok and close-ok wait for the promise.
+        If some are still unacknowledged when the channel closes, this is called again. cancel-ok and close-ok wait
+        for the returned promise.
         """
         return None
 
@@ -77,7 +78,7 @@ class Consumer:
         if not (self.active and self.channel.session.delivering):
             return 0
         if self.no_ack:
-            return PREFETCH_DEFAULT
+            return PREFETCH_DEFAULT  # no prefetch limit applies, so this only bounds one write
         consumers = self.consumers
         if not consumers.shared_prefetch:
             return (self.prefetch or self.default_prefetch) - self.unacked
@@ -180,6 +181,7 @@ class Consumers(ChannelState):
         return self.unacked.in_flight()
 
     def pause(self) -> None:
+        """Let the consumers notice that `session.delivering` has changed. `resume` does the same."""
         self.poll()
 
     def resume(self) -> None:
@@ -191,7 +193,7 @@ class Consumers(ChannelState):
         self.by_tag = {}
         for consumer in consumers:
             consumer.active = False
-            consumer.poll()
+            consumer.poll()  # lets it pause its supply of messages
         from_basic_get: list[Delivery] = []
         for delivery in self.unacked.close():
             source, _, _, _, _ = delivery

@@ -14,6 +14,7 @@ def death_headers(counts: list[DeathCount], had_zero_ttl: bool) -> Table:
 
 
 def _death(count: DeathCount, had_zero_ttl: bool) -> Table:
+    # `count.queue` includes the namespace. `count.name` is the name that clients use, if one was recorded.
     queue = count.name or count.queue
     death: Table = {
         "count": count.count,

@@ -25,7 +25,7 @@ def describe_session(session: Session, address: tuple[str, int]) -> dict[str, An
         "auth_mechanism": session.mechanism,
         "channel_max": session.channel_max,
         "frame_max": session.frame_max,
-        "timeout": round(session.heartbeat_timeout_s / 2),
+        "timeout": round(session.heartbeat_timeout_s / 2),  # the session allows twice the negotiated timeout
         "client_properties": properties,
         **({"user_provided_name": name} if isinstance(name, str) else {}),
         "channels": [_channel(channel) for channel in channels if not channel.closed],
@@ -67,6 +67,7 @@ def _channel(channel: Channel) -> dict[str, Any]:
 def _consumer(consumer: Consumer) -> dict[str, Any]:
     return {
         "queue": consumer.queue,
+        # The management API matches a consumer to its queue's statistics by "key" and "ids", and removes both.
         "key": consumer.channel.broker.names.qualify(consumer.queue),
         "ids": consumer.ids if isinstance(consumer, QueueConsumer) else [],
         "consumer_tag": consumer.tag,

@@ -142,6 +142,7 @@ def _queue_binding(channel: Channel, method: methods.QueueBind | methods.QueueUn
 
 
 def exchange_name(exchange: str) -> str:
+    """Strip line breaks from a name, as RabbitMQ does. Raises AmqpError for the default exchange."""
     name = exchange.replace("\r", "").replace("\n", "")
     if not name:
         raise AmqpError(Code.ACCESS_REFUSED, "operation not permitted on the default exchange")

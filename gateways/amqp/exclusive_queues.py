@@ -54,6 +54,7 @@ class ExclusiveOwner(SessionState):
         return queue
 
     def on_stopped(self, consumer: Consumer) -> None:
+        """Handle the end of a deferred queue's consumer. An auto-delete queue is then never created."""
         queue = self._deferred.get(consumer.queue)
         if queue is not None and not queue.is_being_created:
             queue.consumer = None
@@ -70,7 +71,7 @@ class ExclusiveOwner(SessionState):
         try:
             if name in self._deferred:
                 await queue.create()
-        except Exception as error:  # `explain` logs a bug, which closes only this connection
+        except Exception as error:  # the declaration is already confirmed, so the connection must close
             if isinstance(error, PlaitError) and error.retriable:
                 raise
             self.session.fail(error, methods.QueueDeclare)

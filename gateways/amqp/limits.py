@@ -1,4 +1,7 @@
-"""Limits of the AMQP gateway, in addition to those of every listener."""
+"""Limits of the AMQP gateway, in addition to those of every listener.
+
+*Held* bytes are the input that a connection keeps in memory: its waiting commands and uncommitted publishes.
+"""
 
 from typing import Final
 

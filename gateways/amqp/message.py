@@ -88,7 +88,7 @@ def _envelope(packed: bytes, key: bytes | None, queue: str) -> Envelope:
 def _published_properties(headers: dict[str, bytes | None]) -> tuple[bytes | None, bytes | None]:
     """Return the properties of a message published through AMQP, and any expiration that dead-lettering removed.
 
-    Any client can set the header, so check it.
+    The properties are stored in a record header. Clients of other protocols can set that too, so it is validated.
     """
     encoded = headers.get(AMQP_PROPERTIES)
     if not encoded:
@@ -98,6 +98,7 @@ def _published_properties(headers: dict[str, bytes | None]) -> tuple[bytes | Non
         decode_table(properties.get("headers", b""))
     except MALFORMED:
         return None, None
+    # Dead-lettering removes the record's TTL header, but leaves the stored AMQP properties as they are.
     if "expiration" in properties and delivery.TTL not in headers:
         expiration = properties.pop("expiration")
         return encode_properties(properties), expiration

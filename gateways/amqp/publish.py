@@ -38,6 +38,7 @@ def _publish(channel: Channel, publish: Publish) -> Awaitable[None] | None:
     if message.user_id is not None:
         check_user(message.user_id, channel.session.user, channel.session.node)
     store = partial(_store, channel, publish, message)
+    # An estimate of the memory that the message holds until it is stored.
     size_bytes = COMMAND_BYTES + publish.body_bytes + len(publish.properties) + 2 * len(message.headers)
     tracker = channel.state(PublishTracker)
     if not channel.transactional:
@@ -46,6 +47,7 @@ def _publish(channel: Channel, publish: Publish) -> Awaitable[None] | None:
         # ack of the message that the client is forwarding, so they wait for the outcome.
         return channel.wait_in_flight(only_publishes=True) if may_close_channel else None
     channel.state(Transaction).add_publish(partial(tracker.add, publish, store, size_bytes), size_bytes)
+    # The message is stored only at tx.commit, but a missing exchange or permission is reported now.
     if _is_reply(publish.method):
         return None
     _authorize(channel, publish.method)
@@ -66,6 +68,7 @@ async def _find(channel: Channel, method: methods.BasicPublish) -> None:
 
 
 def _is_reply(method: methods.BasicPublish) -> bool:
+    """Return whether the message answers an RPC through RabbitMQ's direct reply-to."""
     return not method.exchange and method.routing_key.startswith(ADDRESS_PREFIX)
 
 

@@ -23,7 +23,10 @@ DECLARE_ATTEMPTS = 5
 
 
 async def find_queue(scope: Scope, name: str, *, touch: bool = False, exact: bool = True) -> QueueStatus | None:
-    """Look up a queue with its current counts. Raises 405 if it is another connection's exclusive queue."""
+    """Look up a queue with its current counts. Raises 405 if it is another connection's exclusive queue.
+
+    `touch` restarts the queue's x-expires period. Without `exact`, the counts leave out unavailable partitions.
+    """
     try:
         return await scope.call(lambda: scope.broker.declared.status(name, scope.client, touch, exact))
     except InUse:
@@ -53,7 +56,7 @@ def _declare(channel: Channel, method: methods.QueueDeclare) -> Awaitable[None] 
 
 
 async def _declare_in_catalogue(channel: Channel, method: methods.QueueDeclare) -> None:
-    if is_reply_queue(method.queue):
+    if is_reply_queue(method.queue):  # the pseudo-queue of direct reply-to
         name = method.queue
         ready = 0
         consumers = 1
@@ -73,7 +76,7 @@ async def _declare_in_catalogue(channel: Channel, method: methods.QueueDeclare) 
         ready = 0 if queue is None else queue.ready
         consumers = 0 if queue is None else queue.consumers
         if not (method.exclusive or method.auto_delete or channel.session.closing):
-            channel.broker.note_declared_queue(name)
+            channel.broker.note_declared_queue(name)  # so that `plait apply` warns before deleting it
     _confirm_declaration(channel, method, name, ready, consumers)
 
 
@@ -111,7 +114,8 @@ async def find_or_create(
                 default_type != "classic"
                 and declared_arguments(existing.declared).get("x-queue-type") == "classic"
             ):
-                declaration = parse()  # a new default must not lock out the clients of older queues
+                # The queue may predate the host's default type, so let a declaration without a type mean classic.
+                declaration = parse()
             declaration.check_equivalent(existing.kind, existing.declared)
             return existing
         if method.queue.startswith("amq."):
@@ -122,13 +126,14 @@ async def find_or_create(
 
 
 async def _create(scope: Scope, name: str, declaration: Declaration, owner: Callable[[], str] | None) -> bool:
-    """Return False if another client has just created the queue differently, or deleted it."""
+    """Create a queue. Return False if another client has just created it differently, or deleted it."""
+    # The settings record the queue's namespace if its full name does not show it.
     settings = declaration.settings(scope.broker.names.ambiguous_owner(name))
     if scope.broker.topology.features < LEVEL_7 and queue_rules(settings["attributes"]).dead_letters_rejected:
         raise SettingInvalid(f"invalid arg 'x-overflow' for {declaration.label}: upgrade every node to use it")
     if owner is not None:
         settings |= {"exclusive": owner(), "replicas": 1}
-    # Prefer this node for the queue only if the client will use it, which one of the management API does not.
+    # Prefer this node for the queue if an AMQP client declares it. A management API client will not use the queue.
     is_local = isinstance(scope, Channel)
     try:
         await scope.call(lambda: scope.broker.admin.create(declaration.kind, name, settings, is_local=is_local))
@@ -141,7 +146,7 @@ async def _delete(channel: Channel, method: methods.QueueDelete) -> None:
     name = channel.queue_name(method.queue)
     owner = channel.session.state(ExclusiveOwner)
     queue = None
-    if owner.unused(name):
+    if owner.unused(name):  # its creation was deferred, so the broker has nothing to delete
         owner.forget(name)
     else:
         queue = await delete_queue(channel, name, method.if_unused, method.if_empty)
@@ -158,6 +163,7 @@ async def delete_queue(scope: Scope, name: str, if_unused: bool, if_empty: bool)
     if queue is not None:
         if if_unused and queue.consumers:
             raise AmqpError(Code.PRECONDITION_FAILED, f"{scope.describe('queue', name)} in use")
+        # The broker checks `if_empty` again, and returns False if the queue is not empty by then.
         has_messages = if_empty and queue.ready
         if has_messages or not await scope.call(lambda: scope.broker.declared.delete(name, queue.id, if_empty)):
             raise AmqpError(Code.PRECONDITION_FAILED, f"{scope.describe('queue', name)} not empty")

@@ -59,6 +59,7 @@ class AmqpGateway(Listener):
         return session
 
     def answers_after_eof(self, session: Session) -> bool:
+        """Stay open if a quota may still be holding back the client's publishes, which must not be lost."""
         return session.end_input()
 
     def reads_after_failed_write(self, session: Session) -> bool:

@@ -1,4 +1,10 @@
-"""AMQP state of one connection, without I/O: its channels, backpressure, heartbeats and closing."""
+"""AMQP state of one connection, without I/O: its channels, backpressure, heartbeats and closing.
+
+The *driver* (gateways/common/connection.py) does the I/O. A publish that exceeds the client's quota is
+*deferred*: `_throttle` keeps it in `_pause` until it may run. There are three ways to close with an error.
+`finish` first lets the received commands take effect. `fail` drops them, but waits until the client's messages
+are requeued. `end` waits for nothing.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +42,7 @@ from plait.wire.errors import AuthenticationFailed, PlaitError, TimedOut, Unavai
 from replication.runtime.environment import Environment
 from replication.runtime.promise import Promise, all_of
 
-PROTOCOL_HEADERS = (frames.PROTOCOL_HEADER, b"AMQP\1\1\0\x09")
+PROTOCOL_HEADERS = (frames.PROTOCOL_HEADER, b"AMQP\1\1\0\x09")  # AMQP 0-9-1 and 0-9
 
 
 class SessionChannel(Protocol):
@@ -208,6 +214,7 @@ class Session:
             except Exception as error:  # `explain` logs a bug, which closes only this connection
                 self.fail(error, type(command) if isinstance(command, Method) else methods.BasicPublish)
         if pause.deferred:
+            # While no more commands can be deferred, the driver stops reading and asks again at this interval.
             self.throttle_ms = FULL_POLL_MS if pause.is_full else 0
         elif self._parse_error is not None and not commands:
             self.fail(self._parse_error)
@@ -239,6 +246,7 @@ class Session:
             self._finishing_s += TICK_S
             if self._finishing_s > FINISH_S:
                 self.end(self._finishing)
+        # This client drops messages if the broker stops reading, so let it exceed its quota a little.
         if self._throttle is not None and self.product == IMPATIENT_CLIENT and self._pause.is_full:
             self._throttle.overflow_bytes = OVERFLOW_BYTES_PER_TICK
             self.proceed()
@@ -250,7 +258,7 @@ class Session:
             self._held.size_bytes_max = STALLED_BYTES_MAX
             self._adjust()
         else:
-            self._is_stalled = True
+            self._is_stalled = True  # `unhold` clears this, unless nothing completes before the next tick
         self._since_heartbeat_s += TICK_S
         interval_s = self.heartbeat_timeout_s / 4  # the timeout here is twice the negotiated one
         if self.established and interval_s > 0 and self._since_heartbeat_s >= interval_s:
@@ -259,7 +267,7 @@ class Session:
                 self.write_buffer.append([frames.HEARTBEAT_FRAME])
 
     def send_heartbeat(self) -> None:
-        """Do nothing, because `tick` also runs while reading is paused."""
+        """Do nothing. The driver calls this while reading is paused, but `tick` sends heartbeats then too."""
 
     def take_throttle_ms(self) -> int:
         throttle_ms = self.throttle_ms
@@ -277,6 +285,7 @@ class Session:
         self._drain(lambda: self.end(error))
 
     def end(self, error: Exception) -> None:
+        # A timeout must not lose deferred publishes. The session disconnects once they have run.
         if isinstance(error, TimedOut) and self._pause.deferred and self.end_input():
             return
         self.fail(error)
@@ -356,7 +365,7 @@ class Session:
     def hold(self, size_bytes: int) -> None:
         """Count memory against the connection, which stops reading when it holds too much."""
         self._held_bytes += size_bytes
-        if self._held.update(self._held_bytes):
+        if self._held.update(self._held_bytes):  # over the connection's or the node's limit
             self.reading_paused = True
 
     def unhold(self, size_bytes: int) -> None:
@@ -469,6 +478,7 @@ class Session:
         delivering = not (self.write_buffer.full or self._draining or self._client_left)
         if delivering != self.delivering:
             self.delivering = delivering
+            # Deliveries stop at a full buffer, but reading goes on until responses have added this much.
             self._output_bytes_max = self.write_buffer.size_bytes + RESPONSE_BYTES_MAX
             for channel in list(self._channels.values()):
                 try:
@@ -480,7 +490,8 @@ class Session:
         self.reading_paused = is_unread or is_held or self._draining or self._exclusive is not None
         if not self.reading_paused:
             self._driver.reading_resumed()
-            if self._pause.deferred:  # the driver may be waiting for input
+            if self._pause.deferred:
+                # Schedule `proceed` with an empty pause, since the driver may be waiting for further input.
                 self._pause.extend(0)
 
     def _drain(self, then: Callable[[], None]) -> None:

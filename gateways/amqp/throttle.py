@@ -36,6 +36,7 @@ class Throttle:
     def next(self, received: deque[Parsed]) -> Parsed | None:
         """Return the next command that may run, and defer those of `received` that must wait."""
         pause = self._pause
+        # `until_ns` is 0 once the pause has ended.
         if pause.deferred and (not pause.until_ns or self.overflow_bytes > 0):
             parsed = pause.pop()
             number, _, size_bytes = parsed
@@ -54,5 +55,5 @@ class Throttle:
             if not waits:
                 return parsed
             self._by_channel[number] += 1
-            pause.defer(parsed, size_bytes - COMMAND_BYTES)
+            pause.defer(parsed, size_bytes - COMMAND_BYTES)  # the pause adds its own overhead per command
         return None

@@ -29,7 +29,7 @@ THROTTLE_MS_MAX = 60_000
 FEED_BYTES = 256 * 1024
 """Maximum buffered input that is parsed at once."""
 PAUSED_HEARTBEAT_S = 0.5
-"""Interval of heartbeats sent to a client while backpressure keeps the broker from reading its own."""
+"""Interval of heartbeats sent to a client while backpressure keeps the broker from reading from it."""
 FINAL_ERROR_S = 1.0
 """Timeout for sending the error to a client that is rejected before its handshake completes."""
 LINGER_S = 1.0
@@ -173,7 +173,7 @@ class Connection:
     def output_ready(self) -> None:
         if self._writer_idle:
             self._writer_idle = False
-            if not self._owner.turn.defer(Stage.REPLIES, self._send_now):
+            if not self._owner.turn.defer(Stage.REPLIES, self._send_now):  # no turn is open
                 self._wake_writer()
 
     def reading_resumed(self) -> None:
@@ -198,6 +198,7 @@ class Connection:
     # the handshake
 
     async def _handshake(self) -> bool:
+        """Feed the session until it is established. If it never is, send any error and return False."""
         with self._reading:
             while data := await self._receive_handshake():
                 await self._owner.pace_handshake()
@@ -332,6 +333,7 @@ class Connection:
             self._account(session.buffered_bytes)
 
     def _account(self, buffered_bytes: int) -> None:
+        """Update this connection's part of the listener's count of buffered input."""
         buffered_bytes += len(self._unread)
         self._owner.counters.input_bytes_now += buffered_bytes - self._buffered_bytes
         self._buffered_bytes = buffered_bytes
@@ -378,7 +380,7 @@ class Connection:
     def _send_now(self) -> None:
         """Send buffered output without blocking, and wake the writer task if anything is left to do."""
         session = self._session
-        if session is None or self._writer_wake is None:
+        if session is None or self._writer_wake is None:  # the writer task is busy, or has ended
             return
         self._send_while_writable(session)
         if self._unsent or session.write_buffer.size_bytes or session.closing:

@@ -153,7 +153,7 @@ class Listener(ABC):
         return {}
 
     def close_connection(self, number: int, connected_ms: int, reason: str) -> None:
-        """Close a listed connection gracefully. `connected_ms` tells it from one of an earlier process."""
+        """Close a listed connection gracefully. `connected_ms` must match, since a restart reuses numbers."""
         connection = self._connections.get(number)
         if connection is not None and connection.connected_ms == connected_ms:
             connection.shut_down(Unavailable(reason))

@@ -73,6 +73,8 @@ class PipelinedSession(ABC, Generic[W, R]):
         self._dispatching = False
         self._finishing = False
         self._pauses = 0
+        """How many writes `pause_until` is waiting for."""
+        # While the client is over its publish or consume quota, requests of that kind stay in `_waiting`.
         self._publish_pause: QuotaPause[None] = QuotaPause(node, self.proceed)
         self._read_pause: QuotaPause[None] = QuotaPause(node, self.proceed)
         self._awaited_pause: QuotaPause[None] | None = None
@@ -213,10 +215,14 @@ class PipelinedSession(ABC, Generic[W, R]):
                 self._reply(request, response)
 
     def _holds_write(self) -> bool:
-        """Return whether a waiting request must run even if the client has closed the connection meanwhile."""
+        """Return whether a write is waiting to start.
+
+        Reading then pauses, because noticing a disconnect would close the session and drop the write.
+        """
         return False
 
     def _is_input_full(self) -> bool:
+        """Return whether the session holds too many bytes or requests. Before the login, one is the limit."""
         requests = len(self._waiting) + len(self._running)
         is_full = self._held.update(0 if self.closing else self._held_bytes)
         return is_full or requests > (self.REQUESTS_MAX if self.established else 0)

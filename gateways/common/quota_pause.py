@@ -32,7 +32,7 @@ class QuotaPause(Generic[T]):
         self._node = node
         self._on_end = on_end
         self._size_bytes = 0
-        self.deferred: deque[tuple[T, int]] = EMPTY_DEQUE
+        self.deferred: deque[tuple[T, int]] = EMPTY_DEQUE  # shared until `defer`, to save memory
         """Each request with the size of its content, oldest first."""
         self.until_ns = 0
         """The monotonic time at which the pause ends, or 0 if there is no pause."""

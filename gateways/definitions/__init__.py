@@ -10,4 +10,8 @@ its value is its *body*. `export` shows a catalogue as such items. `apply` does 
 4. `execution` submits the commands. Each is safe to repeat, so applying the file again ends an interrupted run.
 
 Planning and comparing share nothing with the node, and run in a thread.
+
+The *catalogue* is the cluster's replicated metadata, and an *entry* is one of its objects in the form that
+backups use. A *host* is the virtual host of a namespace. A *key* is a name that includes its namespace. A file
+may name an *owner*, so that several files can manage one cluster without pruning each other's items.
 """

@@ -86,7 +86,8 @@ def _check_own_role(document: Document, user: str) -> None:
     place = Place.of("users", user)
     if not user or not document.lists(place):
         return
-    body = document.items["users"].pop(place)  # so that the plan reports no second error for it
+    # The item is put back only if it passes, so that the plan reports no second error for it.
+    body = document.items["users"].pop(place)
     with document.errors_at(place):
         if ADMINISTRATOR not in parse_user(body).tags:
             raise InUse(f"this user applies the file, so it needs `tags: [{ADMINISTRATOR}]`")
@@ -94,7 +95,7 @@ def _check_own_role(document: Document, user: str) -> None:
 
 
 async def _add_keys(broker: Broker, document: Document) -> None:
-    """Replace each issuer's body with the issuer to store. That may fetch its keys."""
+    """Replace each token issuer's body with the issuer to store. That may download its signing keys."""
     for place, body in document.items.pop("issuers", {}).items():
         with document.errors_at(place):
             given = schema.convert(body, schema.Issuer)

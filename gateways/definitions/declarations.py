@@ -62,11 +62,12 @@ class Declarations:
         declared = self._declared(body | own, old_attributes.get("amqp.x-queue-type"))
 
         attributes = declared["attributes"] | convert(own.get("attributes"), Table)
+        # These attributes keep their current values, so that applying an export changes nothing.
         inherited = list(_RECORDED)
         if attributes.get(kafka_configs.CREATED) and old_attributes.get(kafka_configs.CREATED):
-            inherited.append(kafka_configs.CREATED)
+            inherited.append(kafka_configs.CREATED)  # the id of the Kafka request that created the topic
         if "sqs" in body:
-            inherited.append(KEEPS_UNMOVED)
+            inherited.append(KEEPS_UNMOVED)  # marks a queue that has had an SQS RedrivePolicy
         attributes |= {name: old_attributes[name] for name in inherited if name in old_attributes}
 
         kept = {name: old[name] for name in _KEPT if name in old}
@@ -79,6 +80,7 @@ class Declarations:
         """Return the shortest body that gives these settings, whether it creates the item or changes it."""
         attributes = {key: value for key, value in (settings["attributes"] or {}).items() if key not in _RECORDED}
         if _under(attributes, kafka_configs.ATTRIBUTE_PREFIX):
+            # Reduce the id of the creating request to True or False, as a file has it.
             attributes[kafka_configs.CREATED] = kafka_configs.created_by_kafka(attributes)
 
         body = {}
@@ -86,8 +88,10 @@ class Declarations:
         with suppress(PlaitError, KafkaError, AwsError):  # native clients can store any attribute
             protocols = self._protocols(attributes)
             declared = self._declared(settings | protocols, None)
+            # Use the protocols' sections only if applying them would add no attribute.
             if declared["attributes"].keys() <= attributes.keys():
                 body = protocols
+                # No section implies `auto_delete`: `_declared` has only copied it from the settings.
                 implied |= declared | {"auto_delete": False}
         implied["partitions"] = None  # always list it: an existing item would otherwise keep its own number
 
@@ -156,6 +160,8 @@ class Declarations:
         tagged = with_tags(sqs_queue(self._name, QueueSettings()), as_texts(given.get("tags")))
         queue = sqs_queue(self._name, QueueSettings(**tagged))
         values = checked_values(queue, {name: text for name, text in as_texts(given).items() if name != "tags"})
+        # Any redrive setting marks the queue as having a RedrivePolicy. The body's own `dead_letter` replaces
+        # None.
         redrive = {"dead_letter": None} if has_dead_letter else {}
         return {"max_age_ms": RETENTION_S_DEFAULT * 1_000} | Attributes(values, redrive).settings(queue)
 
@@ -165,7 +171,7 @@ class Declarations:
             return {}
         protocols: Table = {}
         arguments = given_arguments(attributes)
-        if "durable" in arguments:
+        if "durable" in arguments:  # every AMQP declaration records it
             if arguments["durable"] is True:
                 del arguments["durable"]
             protocols["amqp"] = arguments

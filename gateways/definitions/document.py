@@ -25,6 +25,7 @@ class Document:
         self.owner = ""
         self.errors: list[Note] = []
         self._binding_positions: dict[Place, Place] = {}
+        """For each binding's place, which ends in its label, the place that ends in its index in the list."""
         with self.errors_at(Place()):
             self._add_top_level(parsed)
 

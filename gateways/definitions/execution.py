@@ -1,6 +1,7 @@
 """Submits the commands of a plan.
 
-Unless the run is forced, a queue or topic is deleted only if it is still empty at that moment.
+A plan with errors is never run. Unless the run is forced, no item is replaced (deleted and created again), and a
+queue or topic is deleted only if it is still empty at that moment.
 """
 
 from __future__ import annotations
@@ -33,13 +34,16 @@ class Execution:
 
     async def run(self, is_abandoned: Callable[[], bool]) -> None:
         """Return once every connected node has the changes. Raises PlaitError, also if the client has gone."""
-        for command in self._plan.claim:
+        assert not self._plan.document.errors, "a plan with errors is incomplete"
+        replaces = any(step.action == "replace" for step in self._plan.steps)
+        assert self._is_forced or not replaces, "every replacement is a risk, which needs --force"
+        for command in self._plan.claim:  # records the file's owner for its items
             await self._submit(command)
         for batch in _batches(self._plan.steps):
             if is_abandoned():
                 raise Closed(f"the client left after {self._changes_made:,} changes")
             await self._run_together(batch)
-        for command in self._plan.release:
+        for command in self._plan.release:  # ends the ownership of deleted items, and records the file's passwords
             await self._submit(command)
         await self._broker.definitions.visibility.wait()
 
@@ -113,8 +117,9 @@ class Execution:
         only_if_empty = not self._is_forced
         topic = self._broker.access.catalogue.topic_by_id(topic_id)
         if only_if_empty and topic is not None:
+            # Preview the deletion, which is a change to no settings at all.
             (effect,) = await self._broker.previews.count([Change(topic, topic.settings, None)])
-            if effect.messages != 0:
+            if effect.messages != 0:  # None means that they could not be counted
                 return False
         return await self._broker.declared.delete(name, topic_id, only_if_empty).wait()
 

@@ -41,14 +41,15 @@ def items_of(state: State) -> Items:
 def export_file(state: State) -> tuple[Table, list[str]]:
     """Return the file and warnings. Empty sections are included, because only those present are pruned."""
     file = _empty_sections(schema.IN_NAMESPACE + schema.IN_CLUSTER)
-    unregistered = set()
+    unregistered = set()  # namespaces that clients use, but that nobody has created
     for place, item in sorted(items_of(state).items()):  # so each follows the item that contains it
         is_in_namespace = place.namespace and place.kind != "namespaces"
         if is_in_namespace and place.namespace not in file["namespaces"]:
             unregistered.add(place.namespace)
         elif not state.is_temporary(item.entry):
             _insert(file, place, item.body)
-    oldest_first = state.catalogue.accounts.issuers.by_name  # the order decides for a token with two audiences
+    # Issuers keep their order, because the oldest one judges a token that has the audiences of several.
+    oldest_first = state.catalogue.accounts.issuers.by_name
     file["issuers"] = {name: file["issuers"][name] for name in oldest_first}
     warnings = [
         f"the exchanges of namespace {name} are left out; register it: plait namespace create {name} --adopt"

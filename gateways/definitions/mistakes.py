@@ -31,6 +31,7 @@ from plait.wire.plural import plural
 from plait.wire.queue_arguments import ARGUMENTS
 
 _LIKE_A_LIST_OR_EXPRESSION = re.compile(r"""[\s,;|"'`$^]|^\.\*""")
+"""Finds signs that a permission's glob was meant as a list of names or as a regular expression."""
 
 
 def likely_mistakes(plan: Plan) -> list[Note]:
@@ -42,6 +43,7 @@ def likely_mistakes(plan: Plan) -> list[Note]:
             warnings += [Note(place, problem) for problem in _check_item(plan, place, item)]
     for place, _ in plan.actions():
         if place.kind == "permissions":
+            # A rule for a consumer group reserves that group, which locks out the users without such a rule.
             warnings += RuleChange(plan, place, existing={}).reserved_groups(only_in_use=False)
     if plan.prunes and not plan.document.owner:
         warnings += _kept_for_owners(plan)
@@ -124,7 +126,7 @@ def _check_permissions(state: State, place: Place, entry: PermissionEntry) -> It
                 f"give each name its own rule, and begin a regular expression with {REGEX_PREFIX}"
             )
     for acl in acls:
-        if acl.allows:
+        if acl.allows:  # the remaining warnings are about deny rules
             continue
         if state.access.is_administrator(entry.user):
             yield f"the rule {acl.text!r} has no effect on an administrator"

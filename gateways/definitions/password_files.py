@@ -1,8 +1,8 @@
 """Remembers which passwords have come from a file, so that an outdated file cannot undo `plait user passwd`.
 
-The catalogue has a table of the items that each file's `owner` has applied. These records are kept there, under
-the reserved owner PASSWORD_FILES. A record's id is derived from the user and the password hash, so it stops
-matching when the password is set in any other way.
+The catalogue has a table of the items that each file's `owner` has applied. A password from a file is recorded
+there as an item of the reserved owner PASSWORD_FILES. The item's id is derived from the user and the password
+hash, so it stops matching when the password is set in any other way.
 """
 
 from __future__ import annotations

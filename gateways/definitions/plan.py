@@ -1,4 +1,7 @@
-"""Applies a file to a copy of the catalogue, to find its errors and the commands that change something."""
+"""Applies a file to a copy of the catalogue, to find its errors and the commands that change something.
+
+An item that the file does not list is pruned only with `--prune`, and never if another owner has applied it.
+"""
 
 from __future__ import annotations
 
@@ -77,7 +80,7 @@ class Plan:
         self.ownership = Ownership(before, document)
         self.steps: list[Step] = []
         self.interim_settings: defaultdict[int, list[Settings]] = defaultdict(list)
-        """By topic id: each of its new settings, also those that last only until a later step."""
+        """By topic id: every set of settings that the steps put in effect, even if a later step changes it."""
 
         unlisted = find_unlisted(before, self.old_items, document, self.ownership)
         self.claim = self._record_owner(self.old_items)
@@ -96,11 +99,12 @@ class Plan:
         errors = self.document.errors
         earlier_errors = len(errors)
         self._put(self._differing("namespaces"))
-        if len(errors) > earlier_errors:  # all that they contain would fail too
+        if len(errors) > earlier_errors:  # the items in a failed namespace would all fail too
             return
         self._put(self._differing("settings"))
 
-        # A demoted administrator needs its permissions first, and a promoted user keeps them until then.
+        # No user may lack its rights in between. So a user becomes an administrator before it loses permissions,
+        # and an administrator gets its permissions before it is demoted.
         users = self._differing("users")
         self._put(place for place in users if not self._was_administrator(place))
         self._put_permissions(pruned)
@@ -191,19 +195,21 @@ class Plan:
 
     def _prune(self, pruned: list[Place]) -> None:
         for place in in_removal_order(pruned, self.old_items):
-            assert not self.document.lists(place)
-            with self.document.errors_at(place), suppress(NotFound):  # it went with another item
+            assert self.prunes, place
+            assert not self.document.lists(place), place
+            assert not self.ownership.other_owners(place), place
+            with self.document.errors_at(place), suppress(NotFound):  # already deleted with another item
                 commands = removals.remove_item(self.after, place, self.old_items[place].entry)
                 self._add_step({place: "delete"}, self._try(commands))
         for place, body in self.document.items["exchanges"].items():
-            if body.get("auto_delete"):  # it may have gone with its last binding
+            if body.get("auto_delete"):  # pruning its last binding deletes it, though the file lists it
                 self._add_step({place: "create"}, self._try(exchanges.put_exchange(self.after, place, body)))
 
     def _restore_dependents(self, name: str) -> list[Command]:
         """Restore the bindings, subscriptions and auto-delete exchanges that went with a replaced item."""
         commands = []
         for entry in self._dependents[name]:
-            with suppress(PlaitError):  # it does not suit the replacement
+            with suppress(PlaitError):  # as for a subscription of a topic that has become a queue
                 for command in restore_commands(entry, self.after.catalogue, now_ms=0, avoid=[]):
                     commands += self._try([command])
         return commands

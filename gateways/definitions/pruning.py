@@ -87,7 +87,8 @@ def find_unlisted(state: State, items: Items, document: Document, ownership: Own
         if document.owner:
             return ownership.is_own(place)
         if place.kind == "bindings" and place.parent.name in PREDECLARED and not document.lists(place.parent):
-            return place.parent.section in document.sections  # a built-in exchange loses only its bindings
+            # An unlisted exchange is pruned with its bindings. A built-in one stays, so prune them separately.
+            return place.parent.section in document.sections
         return place.section in document.sections
 
     unlisted = []
@@ -102,7 +103,7 @@ def in_removal_order(places: Iterable[Place], items: Items) -> list[Place]:
     """Sort items into the order of their deletion, leaving out users, namespaces and permissions."""
 
     def rank(place: Place) -> tuple[int, int]:
-        """Order by kind, and policies by rising priority: a lower one would briefly apply if it went later."""
+        """Order by kind. Policies of low priority go first, or they would briefly replace a deleted one."""
         entry = items[place].entry
         priority = entry.priority if isinstance(entry, PolicyEntry) else 0
         return _REMOVAL_ORDER.index(place.kind), priority

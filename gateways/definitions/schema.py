@@ -27,6 +27,8 @@ class Body(Struct, forbid_unknown_fields=True, omit_defaults=True):
 
 
 class Host(Body):
+    """A namespace, with the fields of its AMQP virtual host."""
+
     vhost: str = ""
     description: str = ""
     tags: list[str] = []
@@ -54,7 +56,7 @@ class Issuer(Body):
     """None leaves the choice to the broker, as `plait issuer add` does."""
     kubernetes: bool = False
     claim_is_user: bool = False
-    """Confirms that the issuer has no mappings. It is not stored."""
+    """Confirms that `users` is empty on purpose, so that a token's claim names its user. It is not stored."""
 
 
 class Permission(Body):
@@ -152,6 +154,7 @@ def as_texts(values: object) -> dict[str, str]:
 
 
 def unknown_key(key: str, known: tuple[str, ...]) -> str:
+    # The file's author writes `password_file`, which the CLI replaces with `password_hash`.
     choices = [name.replace("password_hash", "password_file") for name in known]
     similar = get_close_matches(key[:100], choices, n=1, cutoff=0.7)
     advice = f"did you mean {similar[0]}?" if similar else f"use {', '.join(choices)}"

@@ -50,7 +50,7 @@ class State:
         return Declarations(place.kind.removesuffix("s"), place.name, host, self.record_limit_bytes)
 
     def is_temporary(self, entry: Entry) -> bool:
-        """Return whether it comes and goes with its clients, so that it is neither exported nor pruned."""
+        """Return whether an entry is a temporary queue or its binding. Those are neither exported nor pruned."""
         if isinstance(entry, BindingEntry) and entry.to == "queue":
             return self._is_temporary_queue(entry.destination)
         return isinstance(entry, QueueEntry) and self._is_temporary_queue(entry.name)

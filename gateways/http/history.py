@@ -18,7 +18,7 @@ INTERVAL_MS = 10_000
 WATCHED_MS_PER_PARTITION = 3
 """Stretches the interval of a large cluster, so that its samples span KEPT_MS within BYTES_MAX."""
 IDLE_MS_PER_PARTITION = 30
-"""Replaces it while the API is unused, so that sampling then takes about 1/500 of a core."""
+"""Replaces WATCHED_MS_PER_PARTITION while the API is unused, so that sampling then takes about 1/500 of a core."""
 WATCHED_MS = 60_000
 """How long the API counts as used after a request."""
 KEPT_MS = 30 * 60_000
@@ -60,7 +60,7 @@ class History:
             await self.add(await broker.overview.get().wait())
 
     async def add(self, overview: Overview) -> None:
-        figures: dict[Key, Sequence[int | None]] = {}
+        figures: dict[Key, Sequence[int | None]] = {}  # the values are in the order of FIGURES
         async for row in paced(self._clock, overview.destinations):
             figures["destination", row.name] = row.published, row.acked, row.backlog, row.leased
             for subscription in row.subscriptions:
@@ -115,7 +115,7 @@ class History:
                 point[name] = None if UNKNOWN in values else sum(values)
             if any(indexes.values()):
                 points.append(point)
-            await self._clock.sleep_ms(0)
+            await self._clock.sleep_ms(0)  # let other tasks run
         return points
 
 

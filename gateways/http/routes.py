@@ -106,7 +106,7 @@ class HttpRoutes:
             return await self._asset(request, "index.html")
         if path == "/metrics":
             self._policy.check_scraper(request.headers)
-        if path == "/readyz" and query == "fast":
+        if path == "/readyz" and query == "fast":  # also fails on a slow host, for load balancers
             return await self._readyz(*self._health.reasons_to_avoid())
         return await self._handlers[path]()
 

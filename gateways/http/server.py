@@ -78,9 +78,10 @@ class HttpGateway(HttpListener):
         nursery.start_soon(self._serve_until_evicted, stream, name="http client")
 
     async def _serve_until_evicted(self, stream: Stream) -> None:
+        """Run a connection in a nursery of its own, so that cancelling the nursery evicts it."""
         async with trio.open_nursery() as nursery:
             lenient = _LenientStream(stream)
-            super()._serve(cast(Stream, lenient), nursery)
+            super()._serve(cast(Stream, lenient), nursery)  # numbers the connection `_last_number`
             self.clients[self._last_number] = _Client(self, self._last_number, lenient, nursery.cancel_scope)
             if len(self.clients) > self._clients_max:
                 _, least_recent = self.clients.popitem(last=False)
@@ -112,6 +113,7 @@ class _LenientStream:
 
     def __init__(self, stream: Stream) -> None:
         self.plaintext: TlsRequired | None = None
+        """Set if the client sent plaintext to a TLS port. `_Client` then serves only PROBE_PATHS."""
         self._stream = stream
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes | bytearray:

@@ -2,6 +2,9 @@
 
 The broker's facade checks who may read or change ACLs. An ACL that Plait cannot enforce, such as one for a
 single host, is refused and never stored in a wider form.
+
+A user's `Grant` has a list of name patterns for each of Plait's own rights, and Kafka's rules in its field
+`acls`. Both are shown as ACLs and can be deleted as such. A new ACL always goes into `acls`.
 """
 
 from __future__ import annotations
@@ -29,6 +32,7 @@ MATCH, LITERAL, PREFIXED = 2, 3, 4
 DENY, ALLOW = 2, 3
 """Permission types."""
 USER = "User:"
+# Kafka's codes by name. The stored names are in the order of those codes, which begin at 2.
 RESOURCES = {name: number for number, name in enumerate(stored.RESOURCES, 2)}
 OPERATIONS = {name: number for number, name in enumerate(stored.OPERATIONS, 2)}
 _SHOWN_AS = {
@@ -108,6 +112,7 @@ async def _change_each(
 async def _create(edit: AclEditor, _: dict[str, Grant], creation: Any) -> Response:
     rule = _rule(creation)
     user = creation.principal.removeprefix(USER)
+    # The last argument of `edit` says whether to remove the rule.
     await edit(EVERYONE if user == "*" else user, "acls", rule, False).wait()
     return {}
 

@@ -39,6 +39,7 @@ class AdminRequest:
             try:
                 return await operation().wait()
             except PlaitError as error:
+                # An exceeded quota is reported at once. `unknown` means that the outcome is unknown.
                 is_final = quota_of(error) or not (error.retriable or error.unknown)
                 if is_final or self._clock.monotonic_ns() >= self._deadline_ns:
                     raise

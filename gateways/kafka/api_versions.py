@@ -11,7 +11,7 @@ from gateways.kafka.session import Handlers, Request, Response
 
 PRODUCE_KEY = 0
 FEATURES = {"group.version": (68, 0, 1), "share.version": (76, 1, 1), "transaction.version": (26, 5, 2)}
-"""For each feature, the API key and version that implement it, and its level."""
+"""By feature: (API key, API version, feature level). The level is advertised if that API version is served."""
 _SOFTWARE = re.compile(r"[a-zA-Z0-9]([a-zA-Z0-9.-]*[a-zA-Z0-9])?")
 
 

@@ -2,6 +2,9 @@
 
 Every choice that depends on the version is made once, when the closures are built. Adjacent fixed-size fields
 share one `struct` call.
+
+A *flexible* version (KIP-482) has varint lengths, and ends each struct with optional *tagged* fields. A decoder
+*in steps* is a generator that yields now and then, so that a large request does not block other clients.
 """
 
 from __future__ import annotations
@@ -59,6 +62,7 @@ class EncodedArray:
 
     def append(self, item: Mapping[str, Any], encode: Encoder) -> None:
         self.count += 1
+        # The encoder continues in the last buffer, and returns it with any further ones.
         self.parts += encode(item, self.parts.pop())
 
     def extend(self, other: EncodedArray) -> None:
@@ -242,7 +246,7 @@ class _Readers:
 
     def struct_in_steps(self, fields: list[Field]) -> _ReadInSteps:
         """Read each array in steps, and the fields between them as structs of their own."""
-        arrays = []
+        arrays = []  # for each array: (reader of the fields before it, its name, its reader)
         others: list[Field] = []
         for field in fields:
             if self._is_positional_array(field):
@@ -411,13 +415,13 @@ class _Writers:
             get = message.get
             for names, defaults, step, fixed in steps:
                 if fixed:
-                    parts[-1] += step(*map(get, names, defaults))
+                    parts[-1] += step(*map(get, names, defaults))  # packs each field's value, or its default
                 else:
                     step(get(names, defaults), parts)
             if tags and not tagged_names.isdisjoint(message):
                 parts[-1] += _encode_tags(tags, message)
             elif flexible:
-                parts[-1].append(0)
+                parts[-1].append(0)  # no tagged fields
 
         return write
 

@@ -34,15 +34,17 @@ _UNSUPPORTED = {
 }
 
 Changes = Mapping[str, str | None]
+"""New values by config name. None resets a config to its default."""
 
 
 async def list_config_resources(request: Request) -> Response:
     topology = request.broker.topology
     known = {TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP}
+    # Version 0 of this API lists only client metrics.
     kinds = set(request.body.resource_types or known) if request.version else {CLIENT_METRICS}
     if not kinds <= known:
         raise KafkaError(Code.UNSUPPORTED_VERSION, f"resource type {min(kinds - known)} has no configs")
-    topology.check_cluster("describe_configs", by_default=True)
+    topology.check_cluster("describe_configs", by_default=True)  # allowed unless an ACL denies it
     await AdminRequest(request).call(topology.refresh)
     names = {
         TOPIC: [topic.name for topic in await topology.topics(right="describe")],
@@ -92,7 +94,7 @@ def _topic_entries(request: Request, topic: TopicView) -> list[Response]:
     for name, config in sorted(CONFIGS.items()):
         values = [(overrides[name], TOPIC_SOURCE)] if name in overrides else []
         in_effect = getattr(topic.settings, config.setting, None)
-        if config.setting in topic.inherited:
+        if config.setting in topic.inherited:  # it has the cluster's default
             values = [(defaults[name], broker_configs.CLUSTER_SOURCE)]
         elif in_effect != getattr(declared, config.setting, None):  # a policy sets it
             values.append((config.show(in_effect), broker_configs.CLUSTER_SOURCE))
@@ -125,7 +127,7 @@ def _entry(request: Request, name: str, kind: Type, values: list[tuple[str, int]
 
 
 async def alter_configs(request: Request) -> Response:
-    """Replace all configs of each topic."""
+    """Replace all configs of each resource, which resets those that the request leaves out."""
     return await _alter(request, lambda configs, given: dict.fromkeys(configs.overrides()) | values_of(given))
 
 

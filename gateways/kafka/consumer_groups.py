@@ -53,6 +53,7 @@ async def consumer_group_heartbeat(request: Request) -> Response:
     except PlaitError as error:
         code = _REASONS.get(error.reason) or group_error_code(request, error)
         topic_names = body.subscribed_topic_names or ()
+        # While a group switches protocols, a new member retries until those of the old protocol have left.
         if body.member_epoch == JOIN_EPOCH and await should_retry_join(request, error, topic_names):
             code = Code.COORDINATOR_LOAD_IN_PROGRESS
         return {"error_code": code, "error_message": request.message(error)}
@@ -64,6 +65,7 @@ async def consumer_group_heartbeat(request: Request) -> Response:
         "member_epoch": status.epoch,
         "heartbeat_interval_ms": interval_ms if status.is_stable else min(interval_ms, RECONCILING_INTERVAL_MS),
     }
+    # A client sends all fields when it joins or after an error, and then needs its assignment again.
     is_full_request = heartbeat.rebalance_ms is not None and heartbeat.owned is not None
     if status.epoch > 0 and (status.epoch != heartbeat.epoch or is_full_request):
         uuid = request.session.state(Topics).uuid
@@ -84,9 +86,8 @@ async def _owned(request: Request, owned: list[Any]) -> list[tuple[int, int]]:
                 yield topics.find(topic.topic_id), topic.partitions
 
     known_topics = list(known())
-    if len(known_topics) < len(
-        owned
-    ):  # on a node that is behind, leaving a topic out would release its partitions
+    if len(known_topics) < len(owned):
+        # This node may only be behind. Leaving out a topic that exists would release the member's partitions.
         await request.broker.topology.refresh().wait()
         known_topics = list(known())
     return sorted({(view.topic_id, number) for view, numbers in known_topics for number in numbers})
@@ -137,7 +138,7 @@ def _describe_member(request: Request, member: MemberDescription) -> Response:
         "member_type": CONSUMER_MEMBER_TYPE,
     }
     kafka = member.kafka
-    if kafka is None:
+    if kafka is None:  # a member that uses Plait's native protocol
         views = map(request.broker.topology.topic_by_id, member.topic_ids)
         return row | {"subscribed_topic_names": [view.name for view in views if view is not None]}
     return row | {

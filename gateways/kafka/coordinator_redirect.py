@@ -28,6 +28,7 @@ REDIRECTED = (
 def redirect_or_answer(
     handler: Handler, request: Request
 ) -> Response | Promise[Any] | Awaitable[Response | None] | None:
+    """Run the handler, or redirect the client once if this host was found slow (`should_move`)."""
     if request.session.should_move and _may_refuse(request) and _has_moved(request):
         request.session.should_move = False  # a client that cannot reach the other node is served again
         return _refusal(request)

@@ -23,6 +23,7 @@ async def elect_leaders(request: Request) -> Response:
     await AdminRequest(request, body.timeout_ms).call(topology.refresh)
     everything = body.topic_partitions is None
     wanted = [(topic.topic, topic.partitions) for topic in body.topic_partitions or ()]
+    # The top-level code is an error if the user may not alter the cluster.
     refused = request.refusal("alter").get("error_code", Code.NONE)
     if everything and not refused:
         wanted = [(topic.name, range(topic.partitions)) for topic in await topology.topics(right="move")]
@@ -45,6 +46,7 @@ async def elect_leaders(request: Request) -> Response:
 
 
 def _check_elected(request: Request, name: str, number: int) -> None:
+    """Raise KafkaError or PlaitError, unless the partition already has the leader that the election asks for."""
     topics = request.session.state(Topics)
     kind = request.body.election_type
     request.broker.topology.check_cluster("alter")

@@ -190,7 +190,7 @@ _TRANSIENT = {
     Scope.ADMIN: Code.REQUEST_TIMED_OUT,
     Scope.CLUSTER: Code.REQUEST_TIMED_OUT,
 }
-"""The codes for a temporary failure. They are old ones, because clients treat an unknown code as permanent."""
+"""The codes for a temporary failure. Even old clients know these; they would not retry an unknown code."""
 
 
 def code_of(error: Exception, scope: Scope) -> Code:
@@ -202,7 +202,7 @@ def code_of(error: Exception, scope: Scope) -> Code:
         return Code.INVALID_TIMESTAMP
     if isinstance(error, errors.PermissionDenied) and error.reason in _REFUSED:
         return _REFUSED[error.reason]
-    if error.reason == "archive" and scope is Scope.TOPIC:
+    if error.reason == "archive" and scope is Scope.TOPIC:  # tiered storage has failed
         return Code.KAFKA_STORAGE_ERROR
     for kind in type(error).__mro__:
         code = _SCOPED[scope].get(kind) or _COMMON.get(kind)

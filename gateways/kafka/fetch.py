@@ -28,11 +28,11 @@ DEBUGGING_REPLICA = -2
 
 async def fetch(request: Request) -> Response:
     body = request.body
-    if body.session_epoch not in (0, -1):
+    if body.session_epoch not in (0, -1):  # any other epoch continues a fetch session
         raise KafkaError(Code.FETCH_SESSION_ID_NOT_FOUND)
     options = FetchOptions(body.min_bytes, body.max_bytes, body.max_wait_ms, reads_uncommitted(body))
     topics = request.session.state(Topics)
-    positions = request.session.state(FetchPositions)
+    positions = request.session.state(FetchPositions)  # detects an offset from a deleted topic of the same name
     seen: dict[tuple[int, int], PartitionFetch] = {}  # by (topic id, partition)
     by_id = request.version >= FIRST_VERSION_WITH_IDS
     any_replica = body.replica_id == DEBUGGING_REPLICA or (
@@ -56,7 +56,8 @@ async def fetch(request: Request) -> Response:
         if count % LONG_STEP_ITEMS == 0:
             await take_turn(request.session.env.clock)
         positions.record(topic_id, partition_fetch)
-    aborted = None if options.uncommitted else ()  # the broker has already left out aborted batches
+    # With read_committed, the list of aborted transactions is empty, because the broker leaves out their batches.
+    aborted = None if options.uncommitted else ()
     response: Response = {"responses": []}
     for topic, fetches in zip(body.topics, by_topic, strict=True):
         results: list[Response] = []
@@ -68,6 +69,7 @@ async def fetch(request: Request) -> Response:
                 result = _response(request, partition_fetch, aborted)
                 results.append(result)
                 if result.get("error_code") in HINTED and request.version >= FIRST_VERSION_WITH_HINTS:
+                    # Name the partition's current leader (KIP-951).
                     add_hint(request, response, topic.topic_id, partition_fetch.partition, result)
     return response
 
@@ -93,7 +95,7 @@ def _resolve(
     seen: dict[tuple[int, int], PartitionFetch],
     any_replica: bool,
 ) -> list[PartitionFetch]:
-    """Return a topic's fetches, leaving out those that the request repeats."""
+    """Return a topic's fetches, without those already in `seen`. A refused one has its error as its result."""
     try:
         topic = topics.find(key, "read")
     except (KafkaError, PlaitError) as error:

@@ -94,6 +94,7 @@ def encode_response(api: Api, version: int, correlation_id: int, response: Mappi
     has_tags = version in api.flexible and api.key != API_VERSIONS_KEY
     tags_bytes = 1 if has_tags else 0  # a count of 0
     header = bytearray(_RESPONSE_HEADER.size + tags_bytes)
+    # `header` becomes the first of the parts, and is filled in once their size is known.
     parts = _response_encoder(api, version)(response, header)
     _RESPONSE_HEADER.pack_into(header, 0, sum(map(len, parts)) - SIZE.size, correlation_id)
     return parts

@@ -21,6 +21,7 @@ def authorized_operations(request: Request, group: str) -> Response:
     """
     if not request.body.include_authorized_operations:
         return {}
+    # Each value is True if allowed, False if denied, and None if no ACL decides.
     acls = {operation: request.broker.topology.acl("group", operation, group) for operation in GROUP_OPERATIONS}
     allowed = [operation for operation in acls if acls[operation]]
     if not allowed:
@@ -41,7 +42,7 @@ async def describe_groups(request: Request) -> Response:
 
 def _describe(request: Request, name: str, report: GroupReport | None) -> Response:
     if report is None or not report.is_classic:
-        if request.version < 6:
+        if request.version < 6:  # these versions report the state "Dead" without an error
             return {}
         problem = "does not exist" if report is None else "is not a classic group; use ConsumerGroupDescribe"
         raise KafkaError(Code.GROUP_ID_NOT_FOUND, f"group {name} {problem}")
@@ -72,7 +73,8 @@ async def list_groups(request: Request) -> Response:
         reports = await request.broker.classic_groups.coordinated_here()
         shares = await request.broker.share_groups.coordinated_here() if not types or SHARE in types else []
     except PlaitError as error:
-        if error.retriable or error.unknown:  # there is no coordinator to look up again
+        if error.retriable or error.unknown:
+            # This code makes the client retry here. NOT_COORDINATOR would not suit a request that names no group.
             return {"error_code": Code.COORDINATOR_LOAD_IN_PROGRESS}
         raise
     groups = []

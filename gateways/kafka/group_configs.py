@@ -36,6 +36,7 @@ def describe(request: Request, group: str) -> Iterator[tuple[str, Type, list[tup
 async def alter(request: Request, admin: AdminRequest, resource: Any) -> None:
     groups = request.broker.share_groups
     group = resource.resource_name
+    # None resets a config. AlterConfigs, unlike the incremental API, resets all that it does not name.
     values: dict[str, str | None] = dict.fromkeys(CONFIGS) if request.api is ALTER_CONFIGS else {}
     for config in resource.configs:
         operation = getattr(config, "config_operation", SET)
@@ -62,6 +63,7 @@ def _check_name(group: str) -> None:
 
 
 def _kind(name: str) -> Type:
+    """Infer a config's type from its default. Every boolean config defaults to "true"."""
     default = CONFIGS[name].default
     if default.isdigit():
         return Type.INT

@@ -50,7 +50,8 @@ async def list_offsets(request: Request) -> Response:
             return await _tier_offset(request, name, partition, wanted.timestamp)
         located = await request.broker.logs.locate(name, partition, at, uncommitted).wait()
         if at in ("start", "end"):
-            # Clients compare positions by epoch first, so an epoch must never be higher than its record's.
+            # Clients compare positions by epoch first, so the epoch must not be higher than that of the record at
+            # the offset. The current epoch is safe only for the high watermark. Otherwise it is -1, for unknown.
             return {"offset": located.offset, "leader_epoch": epoch if at == "end" and uncommitted else -1}
         match = located.match
         if match is None:
@@ -62,7 +63,7 @@ async def list_offsets(request: Request) -> Response:
 
 async def _tier_offset(request: Request, name: str, partition: int, timestamp: int) -> Response:
     """Answer one of tiered storage's lookups, which all follow from the first offset on the local disk."""
-    at = "local" if request.broker.topology.features >= LEVEL_8 else "start"
+    at = "local" if request.broker.topology.features >= LEVEL_8 else "start"  # older nodes have no tiering
     first_local = await request.broker.logs.locate(name, partition, at, uncommitted=True).wait()
     has_tiered_records = first_local.offset > first_local.start
     if timestamp != EARLIEST_LOCAL and not has_tiered_records:

@@ -50,6 +50,7 @@ async def metadata(request: Request) -> Response:
             keys[wanted.topic_id] = None
         else:
             keys[wanted.name or ""] = None
+    # A topic is reported as missing, or created, only if this node's catalogue is known to be current.
     is_known = not everything and await _are_known(request, keys)
     is_current = is_known or await topics.refresh()
     failures: dict[str | bytes, Exception] = {}
@@ -115,6 +116,7 @@ async def _create_missing(request: Request, names: list[str]) -> dict[str | byte
     topics = request.session.state(Topics)
     failures: dict[str | bytes, Exception] = {}
     settings = {"partitions": request.session.options.default_partitions} | new_topic_settings(request, {})
+    # Every missing topic starts with this retriable error. The caller ignores it once the topic exists.
     creating = KafkaError(Code.LEADER_NOT_AVAILABLE)
 
     async def create(name: str) -> None:
@@ -166,7 +168,7 @@ async def describe_topic_partitions(request: Request) -> Response:
             continue
         numbers = range(topic.partitions)[start : start + room]
         partitions = [_describe_partition(request, topic, number) async for number in request.pacer.each(numbers)]
-        for partition in partitions:  # Raft has no such replicas
+        for partition in partitions:  # Kafka's eligible leader replicas (KIP-966) do not exist in Raft
             partition |= {"eligible_leader_replicas": [], "last_known_elr": []}
         described.append(_describe_topic(request, topic, with_rights=True) | {"partitions": partitions})
         if start + room < topic.partitions:
@@ -176,9 +178,10 @@ async def describe_topic_partitions(request: Request) -> Response:
 
 
 def _listed(replicas: dict[int, bool], factor: int, leader: int) -> dict[int, bool]:
-    """Leave out the third replica that a partition with replication factor 2 has.
+    """Return the replicas to report, each with whether it is up. The leader is never left out.
 
-    Tools such as Terraform take the length of the list for the factor, and would try to correct a 3.
+    Plait gives a partition with replication factor 2 a third replica, since Raft needs a majority. It is hidden,
+    because tools such as Terraform take the length of the list for the factor, and would try to correct a 3.
     """
     if factor != 2 or len(replicas) <= 2:
         return replicas
@@ -209,7 +212,8 @@ def _describe_topic(request: Request, topic: TopicView, with_rights: bool) -> Re
     if with_rights:
         rights = topology.rights(topic.name, get_args(TopicOperation))
         if topology.acl("cluster", "create") and not topology.acl("topic", "create", topic.name):
-            rights.remove("create")  # Kafka reports it for the cluster only
+            # The right comes from an ACL on the cluster, and Kafka does not list that among a topic's operations.
+            rights.remove("create")
         described["topic_authorized_operations"] = operation_bits(rights)
     return described
 
@@ -236,7 +240,8 @@ def _describe_cluster(request: Request, id_field: str) -> Response:
             for endpoint in topology.endpoints(listener)
         ],
         "cluster_id": request.broker.cluster_id,
-        # Any node takes admin requests. librdkafka waits for a dead controller until its next metadata refresh.
+        # Any node takes admin requests, so each names itself. If it named another that then died, librdkafka
+        # would wait for that one until its next metadata refresh.
         "controller_id": topology.node_id,
     }
     if request.body.include_cluster_authorized_operations:

@@ -143,6 +143,7 @@ class _Offsets:
 
     def row(self, view: TopicView | Code, number: int) -> Response:
         if isinstance(view, Code):
+            # As in Kafka, an unknown topic is no error here: it just has no committed offset.
             return _fetched_row(number, Code.NONE if view == Code.UNKNOWN_TOPIC_OR_PARTITION else view)
         key = (view.topic_id, number)
         if key in self._unstable:
@@ -175,6 +176,7 @@ async def offset_delete(request: Request) -> Response:
             wanted.setdefault(view.topic_id, []).extend(
                 number for number in numbers if 0 <= number < view.partitions
             )
+    # The broker returns the ids of the topics whose offsets it kept, because the group still subscribes to them.
     kept = set(await request.broker.kafka_groups.delete(body.group_id, wanted).wait())
 
     def row(view: TopicView | Code, partition: Any) -> Response:
@@ -195,7 +197,7 @@ async def offset_delete(request: Request) -> Response:
 async def _find(request: Request, requested: Sequence[Any]) -> list[TopicView | Code]:
     """Return each requested topic, or the reason why the user cannot have offsets in it."""
     topics = request.session.state(Topics)
-    only_views = request.api is OFFSET_FETCH
+    only_views = request.api is OFFSET_FETCH  # seeing offsets needs a lesser right than changing them
 
     def find(topic: Any) -> TopicView | Code:
         try:

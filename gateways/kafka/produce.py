@@ -33,11 +33,13 @@ class _Producer:
 
     def __init__(self, session: Session) -> None:
         self.runs = SequenceRuns()
+        """Keeps an idempotent producer's batches from overtaking one that was refused."""
         self.batches_pending = 0
         self._session = session
         self._released = False
 
     def on_wait(self, _: PlaitError, stored: Promise[Any]) -> None:
+        """Stop reading from the client while backpressure holds back one of its batches."""
         self._session.pause_until(stored)
 
     def on_disconnect(self) -> None:
@@ -116,12 +118,13 @@ class _Produce:
             )
         except (KafkaError, PlaitError) as error:
             return rejected(error)
-        if joined is None:
+        if joined is None:  # the transaction is already open in this partition
             return publish()
         promise: Promise[Published] = Promise()
 
         def on_published(published: Promise[Published]) -> None:
-            # If `joined` is true, a new leader may not know the transaction yet. A retry shows if it aborted.
+            # `joined.value` is True if the transaction may not be open yet, as after a change of leader. Then
+            # TransactionAborted may be wrong, so the client gets a retriable error instead.
             if joined.value and isinstance(published.error, TransactionAborted):
                 promise.reject(NotLeader("the transaction could not open here; nothing was stored; try again"))
             else:
@@ -145,12 +148,13 @@ class _Produce:
         try:
             topic = self._topics.find(key, "write")
             if not 0 <= partition < len(topic.groups) or self._needs_leader(batch):
-                self._topics.check_leader(topic, partition)
+                self._topics.check_leader(topic, partition)  # also raises for an unknown partition
             if self._joins:
                 header = read_header(batch)
                 if header.is_transactional and header.base_sequence:
+                    # Each transaction starts at sequence 0, so the partition must know this producer.
                     request.broker.producers.check_continues(header, topic.name, partition)
-            wait_ms = max(request.body.timeout_ms, 0) if request.body.acks else -1
+            wait_ms = max(request.body.timeout_ms, 0) if request.body.acks else -1  # -1: the broker's default
             flow = FlowControl(self._producer.on_wait, unacknowledged=not request.body.acks)
             promise = request.broker.publisher.publish(
                 topic.name, partition, batch, request.session.client, wait_ms, flow
@@ -187,10 +191,12 @@ class _Produce:
             result["error_code"] = self._code(promise.error, batch)
             result["error_message"] = self._failure = self._request.message(promise.error)
             if result["error_code"] in _RETRIED and read_header(batch).producer_id < 0:
-                # Requests that are still unread would overtake the retry. The client resends them all in order.
+                # The producer is not idempotent, so its unread requests would overtake its retry. After a
+                # disconnect, it resends them all in order.
                 self._request.session.close_after_responses()
             elif result["error_code"] in HINTED:
-                # Never without idempotence: at the new leader, later batches would overtake those still in flight.
+                # Name the new leader (KIP-951). The branch above withholds that from a producer without
+                # idempotence, whose later batches would overtake those still in flight here.
                 add_hint(self._request, self._body, key, result["index"], result)
         self._count_down()
 

@@ -30,14 +30,15 @@ def choose_replica(request: Request, topic: TopicView, fetch: PartitionFetch, cu
     is_near = topology.is_in_rack(rack)
     if leader == NO_NODE:
         others = [node for node in topology.replicas(topic, fetch.partition) if node != topology.node_id]
-        if is_near and others and topics.seems_cut_off():  # any other replica knows the leader
+        # If only this node has lost contact with the cluster, another replica will know the leader.
+        if is_near and others and topics.seems_cut_off():
             raise ReadElsewhere(request.session.env.random.choice(others))
         raise KafkaError(Code.NOT_LEADER_OR_FOLLOWER, f"{topic.name}-{fetch.partition} has no leader")
     check_epoch(epoch, current_leader_epoch)
     if leader != topology.node_id:
         if not (is_near and topology.has_current_follower(topic, fetch.partition)):
             raise ReadElsewhere(leader)
-        fetch.nearest = True
+        fetch.nearest = True  # read this follower's own copy
     elif not is_near:
         listener = request.session.options.listener
         follower = topology.read_replica(topic, fetch.partition, rack, fetch.offset, listener)

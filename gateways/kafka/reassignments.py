@@ -43,6 +43,7 @@ async def alter_partition_reassignments(request: Request) -> Response:
     by_topic: dict[str, list[Response]] = {}
     for result in await admin.each(items, _identify, alter):
         by_topic.setdefault(result.pop("name"), []).append(result)
+    # A user who may not alter the cluster also gets a top-level error. `alter` has checked each partition.
     return request.refusal("alter") | {
         "allow_replication_factor_change": may_resize,
         "responses": [{"name": name, "partitions": results} for name, results in by_topic.items()],

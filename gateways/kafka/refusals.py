@@ -1,4 +1,7 @@
-"""Refuses the features that Plait lacks. Kafka's tools print no reason if an API is not advertised."""
+"""Refuses the features that Plait lacks.
+
+Their APIs are advertised anyway, because only then can Kafka's tools print the reason.
+"""
 
 from __future__ import annotations
 
@@ -15,6 +18,7 @@ NO_STREAMS_GROUPS = (
 
 
 def _refuse(reason: str) -> Callable[[Request], Response]:
+    """Return a handler that answers with `reason`, or with an authorization error if that applies first."""
     return lambda request: (
         request.refusal("alter") or {"error_code": Code.INVALID_REQUEST, "error_message": reason}
     )

@@ -22,7 +22,7 @@ _BEARER = re.compile(r"\x01auth=(?i:bearer) +([^\x01]*)")
 
 
 class Exchange:
-    """The progress of a connection's login. Each step takes the client's token and returns the broker's."""
+    """The progress of a connection's login. Each step takes a SASL message and returns the broker's reply."""
 
     def __init__(self, session: Session) -> None:
         self._session = session
@@ -30,6 +30,7 @@ class Exchange:
         self._step: Callable[[str], Awaitable[str]] | None = None
 
     def may_begin(self, mechanism: str, version: int) -> bool:
+        """Allow one login per connection, and renewals of an OAuth token, which need SaslHandshake version 1."""
         is_renewal = self._session.login.has_token and mechanism == self._mechanism and version > 0
         return is_renewal or not self._mechanism
 
@@ -62,7 +63,7 @@ class Exchange:
             raise AuthenticationFailed(
                 f"the authorization id {authorization_id!r:.300} must be empty or the user name"
             )
-        if self._session.login.has_token:
+        if self._session.login.has_token:  # the first password was an OAuth token, and this one renews it
             return await self._token(password)
         await self._session.login.check_password(user, password)
         self._session.open()
@@ -103,7 +104,7 @@ def handshake(request: Request) -> Response:
         code = Code.UNSUPPORTED_SASL_MECHANISM if may_begin else Code.ILLEGAL_SASL_STATE
         return {"error_code": code, "mechanisms": mechanisms}
     exchange.begin(mechanism)
-    session.bare_tokens = request.version == 0
+    session.bare_tokens = request.version == 0  # SASL messages then come without Kafka's request header
     return {"mechanisms": mechanisms}
 
 

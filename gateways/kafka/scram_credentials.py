@@ -1,4 +1,8 @@
-"""DescribeUserScramCredentials and AlterUserScramCredentials. The SCRAM-SHA-256 credential is the password."""
+"""DescribeUserScramCredentials and AlterUserScramCredentials.
+
+Plait stores a password as SCRAM verifiers, so setting a user's SCRAM-SHA-256 credential sets its password for
+every protocol. Only a user who may alter the cluster can change credentials.
+"""
 
 from __future__ import annotations
 
@@ -73,7 +77,7 @@ async def _alter(request: Request, name: str, changes: list[Any]) -> None:
     if mechanism is None:
         raise KafkaError(Code.UNSUPPORTED_SASL_MECHANISM, f"use {' or '.join(SCRAM.values())}")
     is_upsertion = hasattr(change, "salt")
-    password_hash = _verifier(mechanism, change) if is_upsertion else ""
+    password_hash = _verifier(mechanism, change) if is_upsertion else ""  # "" deletes the credential
     if not password_hash and not await users.has_credential(name, mechanism).wait():
         raise KafkaError(Code.RESOURCE_NOT_FOUND, f"user {name!r:.300} has no {mechanism} credential")
     await users.set_credential(name, mechanism, password_hash).wait()

@@ -64,7 +64,7 @@ class KafkaGateway(Listener):
         )
 
     def suggest_other_host(self, session: Session) -> None:
-        session.should_move = True
+        session.should_move = True  # `coordinator_redirect` acts on it at a later request
 
     def put_metrics(self, page: Page) -> None:
         metrics.put(page, self.protocol, self._requests)

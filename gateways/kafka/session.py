@@ -1,4 +1,8 @@
-"""Kafka state of one connection, without I/O: dispatch and response order."""
+"""Kafka state of one connection, without I/O: dispatch and response order.
+
+Requests run one at a time, except that consecutive ones of a *pipelined* API, such as Produce, overlap. While
+authentication is on, only the requests in LOGIN_KEYS run before a login.
+"""
 
 from __future__ import annotations
 
@@ -233,7 +237,7 @@ class Session(PipelinedSession[memoryview, Request]):
         self._adjust()
 
     def finish(self, error: PlaitError) -> None:
-        """Wait only for pipelined requests. The others may be long polls, and clients retry them."""
+        """Disconnect, after any pipelined requests. Others may be long polls, which clients retry anyway."""
         self._finishing = True
         if self._running and self._running[0].api.pipelined:
             self._adjust()
@@ -250,6 +254,7 @@ class Session(PipelinedSession[memoryview, Request]):
         if self.closing:  # the client left before the task of its login began
             self.login.close()
             return
+        assert self.login.principal.user or not self.login.required, "an anonymous client needs authentication off"
         broker = BrokerSession(self.node, self.login.principal, self.login.principal.namespace)
         if self.established:
             self.broker.close()  # first, or one connection would count twice
@@ -267,6 +272,7 @@ class Session(PipelinedSession[memoryview, Request]):
             on_close()
 
     def _holds_write(self) -> bool:
+        """Return whether a Produce is waiting. With acks=0, it must run even if its client has disconnected."""
         return any(frame[:2] == PRODUCE_KEY for frame in self._waiting)
 
     def _refuse(self, error: Malformed) -> None:
@@ -289,7 +295,7 @@ class Session(PipelinedSession[memoryview, Request]):
             self._open_without_sasl(api)
         if api.name in METERED:
             self._awaited_pause = self._publish_pause if api.name == "Produce" else self._read_pause
-            if self._awaited_pause.until_ns:
+            if self._awaited_pause.until_ns:  # the client is over its quota
                 return False
         self._awaited_pause = None
         request = Request(self, api, version, correlation_id, len(frame))
@@ -315,7 +321,7 @@ class Session(PipelinedSession[memoryview, Request]):
             self._refuse(error)
             return None
         self.client_id = request.client_id
-        await request.pacer.admit(ITEMS_PER_CHECK)
+        await request.pacer.admit(ITEMS_PER_CHECK)  # this cost makes the pacer check its time slice now
         if self.closing:
             return None
         return await answer_paced(handler, request)

@@ -35,6 +35,7 @@ async def share_group_describe(request: Request) -> Response:
                 "subscribed_topic_names": [place.topic for place in places],
                 "assignment": {"topic_partitions": list(assigned(request, places))},
             }
+            # A place is the member's position among a topic's subscribers, which decides its partitions.
             for member, places in group.members
         ]
         epoch = max([1, *(member.epoch for member, _ in group.members)])
@@ -101,7 +102,7 @@ async def alter_share_group_offsets(request: Request) -> Response:
             raise KafkaError(Code.INVALID_REQUEST, "a partition and an offset cannot be negative")
         await groups.seek(group, topic, wanted.partition_index, wanted.start_offset)
 
-    await groups.describe(group, "read")
+    await groups.describe(group, "read")  # checks the permission
     responses = []
     for topic in request.body.topics:
         partitions = [

@@ -1,7 +1,7 @@
 """ShareFetch and ShareAcknowledge (KIP-932). Kafka's acquisition lock on a record is a lease in Plait.
 
-A fetch long-polls a single partition directly. With several, it waits until some have records. Those then take
-turns, over as many fetches as their records fill.
+A fetch long-polls a single partition directly. With several, it waits until some have records. The session
+remembers those as `ready`, and this and the following fetches serve them in turn before they look again.
 """
 
 from __future__ import annotations
@@ -84,16 +84,19 @@ class _Call:
             body.group_id, body.member_id, body.share_session_epoch
         )
         self._acknowledge_field = acknowledge_field
+        """The prefix of the response fields for a failed acknowledgement, which differs between the two APIs."""
         self._listed = listed
         self._rows: dict[Key, Response] = {key: {} for key, _ in listed}
         self._settling: list[tuple[Key, Promise[Any]]] = []
         self._closing: list[Promise[Any] | None] = []
         self._lock_ms: list[int] = []
+        """The lock duration of each partition used. The response has room for one, and reports the shortest."""
         self._has_records = False
         self._has_failed = False
+        """Whether fetching from a partition has failed, so that the response should not wait for records."""
 
     def acknowledge(self) -> None:
-        """Start to settle. A node that no longer leads forwards the acknowledgements."""
+        """Start to apply the request's acknowledgements. A node that no longer leads forwards them."""
         body = self._request.body
         may_renew = body.is_renew_ack and self._config.text("share.renew.acknowledge.enable") == "true"
         for key, batches in self._listed:
@@ -126,7 +129,7 @@ class _Call:
             if len(partitions) == 1:
                 await self._lease(partitions, dict.fromkeys(partitions, body.max_records), wait_ms)
                 break
-            is_fresh = not self.session.ready
+            is_fresh = not self.session.ready  # whether this round looks for records anew
             if is_fresh:
                 self.session.ready = await self._find_available(partitions, wait_ms)
             await self._lease(partitions, self.session.take_turns(body.max_records, partitions), 0)
@@ -149,6 +152,7 @@ class _Call:
                 reason = f"the lock on the offsets {first} to {last} has ended; acknowledge sooner"
                 self._fail(key, KafkaError(Code.INVALID_RECORD_STATE, reason), self._acknowledge_field)
         session = self.session
+        # Forget the partitions that the client has dropped, once it holds none of their records.
         if len(session.partitions) > len(session.wanted):
             session.partitions = {
                 key: partition
@@ -221,7 +225,8 @@ class _Call:
     async def _lease(self, partitions: dict[Key, SharePartition], counts: dict[Key, int], wait_ms: int) -> None:
         """Lease up to `counts[key]` records from each partition.
 
-        Only the last partition may finish a batch, or a fetch could exceed its limit by a batch for each.
+        Only the last partition may exceed its count to finish a record batch, so that the whole fetch exceeds its
+        limit by at most one batch.
         """
         body = self._request.body
         calls: list[Promise[ReceivedRecords]] = []
@@ -248,7 +253,8 @@ class _Call:
         self, partition: SharePartition, records: int, size_bytes: int, wait_ms: int, is_batched: bool = False
     ) -> Promise[ReceivedRecords]:
         request = self._request
-        # A queue's messages are jobs, of which a worker must not get more than it asks for.
+        # The prefix of the request id tells the leader whether it may exceed `records` to finish a batch. It may
+        # not for a queue (which has no subscription), since a worker must not get more jobs than it asks for.
         prefix = BATCHES_REQUEST if is_batched and partition.subscription else SHARE_REQUEST
         name = prefix + request.session.env.random.randbytes(12).hex()
         options = ReceiveOptions(name, 0, records, self._lease_ms(partition), wait_ms, request.session.client)
@@ -266,7 +272,8 @@ class _Call:
         received = done.result()
         if not received.runs:
             return
-        try:  # the client would not acknowledge at this node what it has leased from another
+        # If the leader has moved meanwhile, give the records back: the client would not acknowledge them here.
+        try:
             epoch = self._topics.check_leader(partition.topic, partition.number)
         except KafkaError as error:
             received.release()

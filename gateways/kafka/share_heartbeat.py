@@ -58,6 +58,7 @@ async def share_group_heartbeat(request: Request) -> Response:
     response = {"member_id": member.member, "member_epoch": member.epoch, "heartbeat_interval_ms": interval_ms}
     assignment = _sticky_assignment(request, places, last.assignment if known else [])
     is_up_to_date = known is not None and known.epoch == member.epoch and assignment == last.assignment
+    # A negative epoch means that the member is leaving. The next epoch wraps around to 1, since 0 means joining.
     if member.epoch >= 0 and not is_up_to_date:
         member = replace(member, epoch=member.epoch % EPOCH_MAX + 1)
         response |= {"member_epoch": member.epoch, "assignment": {"topic_partitions": assignment}}

@@ -1,4 +1,8 @@
-"""A connection's share sessions, which remember the lease of each record that their client holds."""
+"""A connection's share sessions, which remember the lease of each record that their client holds.
+
+A *lease* is Plait's form of Kafka's acquisition lock. Kafka acknowledges by offset, while Plait also needs the id
+of the lease.
+"""
 
 from __future__ import annotations
 
@@ -145,9 +149,9 @@ class ShareSession:
         self.wanted: dict[Key, None] = {}
         """The partitions to fetch from."""
         self.partitions: dict[Key, SharePartition] = {}
-        """Those that are wanted, or that have records which the client may still acknowledge."""
+        """The partitions that are wanted, or that have records which the client may still acknowledge."""
         self.ready: list[tuple[Key, int]] = []
-        """Those that have not had their turn since they were found to have records, and how many they had."""
+        """(partition, record count) for the partitions that were found to have records, until they are served."""
         self.is_closed = False
 
     def take_turns(self, records: int, usable: Container[Key]) -> dict[Key, int]:
@@ -156,6 +160,7 @@ class ShareSession:
         while self.ready and records:
             key, count = self.ready.pop()
             if key in usable:
+                # The last ready partition gets all that is left of the limit.
                 counts[key] = min(count, records) if self.ready else records
                 records -= counts[key]
         return counts
@@ -190,7 +195,8 @@ class ShareSessions:
                 )
             session = self._sessions.setdefault((group, member), ShareSession())
             session.wanted.clear()
-            # A delayed fetch on the member's old connection would use up a delivery of the records that it gets.
+            # Close the member's session on any older connection. A fetch that is still waiting there would take
+            # records that nobody reads, and raise their delivery counts.
             key = (*self._owner, group, member)
             replaced = self._newest.get(key)
             if replaced is not None and replaced is not session:

@@ -1,7 +1,8 @@
 """Lets concurrent Metadata requests share the work of describing partitions.
 
 A request reuses only what was read after it began, so sharing never makes an answer outdated, and nothing has to
-be invalidated. A chunk has no names and is the same for every user. Each request checks its own rights.
+be invalidated. A *chunk* is the encoded description of a range of one topic's partitions. It contains no names,
+and so is the same for every user. Each request checks its own rights.
 """
 
 from __future__ import annotations
@@ -49,6 +50,7 @@ class SharedPartitions:
                 self._chunks.clear()
 
     def get(self, reader: int, key: ChunkKey, read: Callable[[], EncodedArray]) -> EncodedArray:
+        """Return a chunk that was read after request number `reader` began, and call `read` if there is none."""
         chunk = self._chunks.get(key)
         if chunk is not None and reader <= chunk.last_reader:
             return chunk.encoded

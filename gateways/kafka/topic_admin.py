@@ -1,4 +1,8 @@
-"""CreateTopics, DeleteTopics and CreatePartitions."""
+"""CreateTopics, DeleteTopics and CreatePartitions.
+
+DeleteTopics never deletes a queue, and deletes by id, so that a retry spares a new topic of the same name. A
+*host* is a machine, which may run several nodes (shards). It counts once for replication.
+"""
 
 from __future__ import annotations
 
@@ -133,6 +137,7 @@ async def delete_topics(request: Request) -> Response:
         has_id = topic_id != NO_UUID
         if has_name == has_id:
             raise KafkaError(Code.INVALID_REQUEST, "give either a topic name or a topic id")
+        # This right is needed only to find the topic. `admin.delete` checks the right to delete it.
         may_delete_any = request.broker.topology.acl("cluster", "delete")
         topic = topics.find(topic_id if name is None else name, "delete_any" if may_delete_any else "describe")
         if topic.kind == "queue":  # test cleanups and reset tools must not destroy another application's backlog
@@ -164,7 +169,7 @@ async def create_partitions(request: Request) -> Response:
                 raise KafkaError(Code.INVALID_REPLICA_ASSIGNMENT, "give one assignment for each new partition")
             _check_assignments(request, item.assignments, len(broker.topology.replicas(topic, 0)))
         if not body.validate_only:
-            await admin.call(lambda: broker.admin.resize(topic.name, item.count, 0))
+            await admin.call(lambda: broker.admin.resize(topic.name, item.count, 0))  # 0 keeps the replicas
 
     return {"results": await admin.each(body.topics, _identify, grow)}
 

@@ -52,6 +52,7 @@ class Type(IntEnum):
 class Config(Struct, frozen=True):
     kind: Type
     default: str
+    """Unused if there is a `setting`, whose own default applies."""
     parse: Callable[[str], Any]
     """Returns the value of `setting`. Raises ValueError with the valid values."""
     setting: str = ""
@@ -219,6 +220,7 @@ class TopicConfigs:
         attributes = self._settings.attributes or {}
         for name, config in CONFIGS.items():
             given = attributes.get(ATTRIBUTE_PREFIX + name)
+            # Under an empty cleanup policy, the settings are those of _NO_CLEANUP, and only the attributes count.
             is_suspended = self._has_no_cleanup and config.setting in _NO_CLEANUP
             if isinstance(given, str) and (is_suspended or self._is_in_effect(name, given)):
                 overrides[name] = given
@@ -228,7 +230,7 @@ class TopicConfigs:
                 if value != default:
                     overrides[name] = config.show(value)
         limits = {setting: getattr(self._settings, setting, None) for setting in _LOCAL_LIMITS.values()}
-        if _local_limits(overrides) != limits:  # another client has changed them
+        if _local_limits(overrides) != limits:  # the settings were changed without Kafka, and win
             overrides = {name: text for name, text in overrides.items() if name not in _TIERING}
             overrides |= {name: str(limits[setting]) for name, setting in _LOCAL_LIMITS.items() if limits[setting]}
             if any(limits.values()):
@@ -239,6 +241,7 @@ class TopicConfigs:
         """Return the settings that apply `changes`, where None restores the default. Raises KafkaError."""
         settings = {}
         attributes = dict(self._settings.attributes or {})
+        # Record now whether Kafka created the topic. Without that record, any Kafka config would imply it.
         attributes.setdefault(CREATED, kafka_configs.created_by_kafka(attributes))
         # The cleanup policy and the retention limits depend on each other, so they are translated together.
         if changes and (self._has_no_cleanup or "cleanup.policy" in changes):
@@ -247,7 +250,7 @@ class TopicConfigs:
                 name: current.get(name) for name, config in CONFIGS.items() if config.setting in _NO_CLEANUP
             }
             changes = {**related, **changes}
-        # So are the tiering configs.
+        # The tiering configs are also translated together.
         has_tiering = not _TIERING.isdisjoint(changes)
         if has_tiering:
             changes = {name: self.overrides().get(name) for name in sorted(_TIERING)} | dict(changes)
@@ -306,7 +309,8 @@ def _local_limits(configs: Mapping[str, object]) -> dict[str, int | None]:
 def new_topic_settings(request: Request, given: Mapping[str, str | None]) -> dict[str, Any]:
     """Return the settings of a topic that this request creates. Raises KafkaError.
 
-    They hold a random id, so the request can repeat the creation, and another request finds that the topic exists.
+    The broker accepts a repeated creation only with equal settings. These include a random id, so this request's
+    own retry succeeds, while another request is told that the topic exists.
     """
     settings = TopicConfigs(None, request.broker.limits.max_record_bytes).to_settings(given)
     if request.broker.topology.features >= LEVEL_6:

@@ -73,7 +73,7 @@ class Topics:
         return leader.node_id or NO_NODE, leader.term
 
     def seems_cut_off(self) -> bool:
-        """Return whether this node knows no leader of the catalogue."""
+        """Return whether this node may have lost the others, because it knows no leader of the metadata."""
         return not self._session.broker.topology.controller(self._listener)
 
     def check_leader(self, topic: TopicView, partition: int, current_leader_epoch: int = -1) -> int:
@@ -93,7 +93,7 @@ def check_epoch(epoch: int, current_leader_epoch: int) -> None:
 
 
 def check_partition(topic: TopicView, partition: int) -> None:
-    if not 0 <= partition < len(topic.groups):
+    if not 0 <= partition < len(topic.groups):  # one Raft group per partition
         raise KafkaError(
             Code.UNKNOWN_TOPIC_OR_PARTITION,
             f"{topic.name} has the partitions 0 to {topic.partitions - 1}, not {partition}",

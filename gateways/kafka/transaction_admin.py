@@ -125,7 +125,7 @@ async def write_txn_markers(request: Request) -> Response:
         code = Code.NONE
         try:
             if marker.transaction_result or len(request.body.markers) > 1:
-                raise KafkaError(Code.INVALID_REQUEST)  # only a coordinator would send these
+                raise KafkaError(Code.INVALID_REQUEST)  # the tool sends one abort, and never a commit
             await _abort(request, marker)
         except (KafkaError, PlaitError) as error:
             code = request.code(error)
@@ -153,6 +153,7 @@ async def _abort(request: Request, marker: Any) -> None:
         None,
     )
     named = {(topic.name, number) for topic in marker.topics for number in topic.partition_indexes}
+    # A user who can list the transaction needs no Alter on the cluster here, unless an ACL denies it.
     request.broker.topology.check_cluster("alter", by_default=transaction is not None)
     if (
         transaction is None

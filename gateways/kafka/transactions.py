@@ -25,7 +25,10 @@ _INIT_PRODUCER_ID_KEY = 22
 _FENCED_SINCE = {_INIT_PRODUCER_ID_KEY: 4, ADD_PARTITIONS_TO_TXN.key: 2, ADD_OFFSETS_TO_TXN.key: 2, END_TXN.key: 2}
 """By API key, the first version that knows PRODUCER_FENCED."""
 PROTOCOL_2_SINCE = {PRODUCE.key: 12, END_TXN.key: 5, TXN_OFFSET_COMMIT.key: 5}
-"""By API key, the first version that adds its partitions to the transaction, or raises the epoch."""
+"""By API key, the first version of protocol 2.
+
+In it, Produce and TxnOffsetCommit join the transaction without a separate request, and EndTxn raises the epoch.
+"""
 ABORTABLE_SINCE = {PRODUCE.key: 11, TXN_OFFSET_COMMIT.key: 4}
 """By API key, the first version whose writes outside a transaction get TRANSACTION_ABORTABLE."""
 _MEMBER_CODES = {"unknown_member": Code.UNKNOWN_MEMBER_ID, "fenced_instance": Code.FENCED_INSTANCE_ID}
@@ -53,7 +56,7 @@ async def add_partitions_to_txn(request: Request) -> Response:
     for topic in body.v3_and_below_topics:
         view = await _find(request, key.name, topic.name, "write")
         codes.update({(topic.name, number): _partition_code(view, number) for number in topic.partitions})
-    if any(codes.values()):
+    if any(codes.values()):  # Code.NONE is 0
         code = Code.OPERATION_NOT_ATTEMPTED
     else:
         code = await _outcome(request, request.broker.producers.add_partitions(key, list(codes)))
@@ -136,6 +139,7 @@ async def _find(request: Request, transactional_id: str, name: str, right: Right
     except (errors.PlaitError, KafkaError) as error:
         code = request.code(error, Scope.TOPIC)
         return Code.COORDINATOR_NOT_AVAILABLE if code == Code.LEADER_NOT_AVAILABLE else code
+    # "read" is asked for to commit offsets, which a queue does not have.
     return Code.INVALID_TOPIC_EXCEPTION if right == "read" and topic.kind != "topic" else topic
 
 

@@ -1,6 +1,9 @@
 """The consumers of one connection, identified by tag: CONSUME, DELIVER, SETTLE, FLOW, CLAIM and CANCEL.
 
 All consumers pause while the write buffer is full. However a consumer ends, its leases are requeued.
+
+An `Attachment` is the broker's handle for a consumer. Records arrive in *runs*, each a range of consecutive
+offsets under one lease.
 """
 
 from __future__ import annotations
@@ -166,6 +169,7 @@ class SessionConsumers:
         """End a consumer, and reply once its leases are requeued. Raises NotFound."""
         consumer = self._find(request.tag)
         self.forget(consumer)
+        # The last record that the application saw in each partition. Later ones keep their delivery count.
         seen = None
         if request.seen is not None:
             seen = {partition: (lease_id, offset) for partition, lease_id, offset in request.seen}
@@ -199,10 +203,10 @@ class SessionConsumers:
             self._session.fail(unexpected)
 
     def stall(self, consumer: _Consumer, attachment: Attachment) -> bool:
-        """Return whether to pause a consumer whose lease timed out, until its client sends a request.
+        """Handle a lease timeout. Return True to pause the consumer until `on_request` sees a sign of life.
 
-        A client without liveness probes may be silent until its next PING, so it is paused only if further
-        timeouts could use up its messages' `max_deliveries`.
+        A client that supports probes is sent one, and is always paused. Any other may be silent until its next
+        PING, so it is paused only if further timeouts could use up its messages' `max_deliveries`.
         """
         if consumer.probe:
             self._session.write_buffer.append(responses.deliver(consumer.tag, 0, []))
@@ -294,6 +298,7 @@ def split_run(leased: Leased, max_bytes: int) -> Iterator[Leased]:
     first = 0
     while first < run.count:
         last = first
+        # Add the next record, which ends at starts[last + 2], while the part still fits.
         while last + 1 < run.count and starts[last + 2] - starts[first] <= max_bytes:
             last += 1
         chunk = RecordRun(

@@ -61,6 +61,7 @@ class PublishPipeline:
         self._queues: dict[tuple[str, int], _ResponseQueue] = {}
         self.in_flight_bytes = 0
         self.pending = 0
+        """The number of publishes that have no response yet."""
         self.entry_node = 0
         """On a client's extra connection to a partition's leader: the node of its main connection. Otherwise 0."""
         self.leader_hints = False

@@ -3,6 +3,9 @@
 A failed request gets an ERROR with its correlation id, and the connection continues. Bad framing, a missing
 correlation id or a failed handshake gets an ERROR with correlation 0, and the connection closes. The driver
 (gateways/common/connection.py) does the I/O and obeys `reading_paused` and `throttle_ms`.
+
+An OK with correlation 0 answers no request: it is a heartbeat, or asks the client to move to another host. While
+the client is over its publish quota, its publishes are *deferred* in `_pause`, and its other requests go on.
 """
 
 from __future__ import annotations
@@ -190,13 +193,14 @@ class Session:
             self._suggest_move(responses.NEARER_HOST, address)
 
     def nearer_address(self) -> str:
+        """Return the address of a host in the client's rack that it should use instead, or an empty string."""
         return self.broker.topology.nearer_address(self.client_rack, self.client) if self.client_rack else ""
 
     def may_move(self) -> bool:
         """Return whether the client can be asked to use another host."""
         if self._has_queues or not self.consumers.may_reattach():  # a reconnect could delete a queue
             return False
-        return bool(self.heartbeat_timeout_s)  # only then does the client expect a pushed OK
+        return bool(self.heartbeat_timeout_s)  # a client without heartbeats expects no unrequested OK
 
     def _suggest_move(self, *fields: str) -> None:
         if self.may_move():
@@ -205,6 +209,7 @@ class Session:
     def take_throttle_ms(self) -> int:
         """Return and reset the requested pause in reading."""
         throttle_ms = self.throttle_ms
+        # While no more publishes can be deferred, each pause is followed by another.
         self.throttle_ms = FULL_POLL_MS if self._pause.is_full else 0
         return throttle_ms
 
@@ -224,6 +229,7 @@ class Session:
         self.counters.count_error(error.code)
         self.write_buffer.append(connection_error(self.broker.names.error(error)))
         self.closing = True
+        # If the broker is the cause, as in a shutdown, the requeued messages do not use up `max_deliveries`.
         self.consumers.detach_all(excused=isinstance(error, Unavailable))
         self.close()
         self._driver.session_closing()
@@ -407,7 +413,7 @@ class Session:
             if payload and not request.HAS_PAYLOAD:
                 raise BadRequest(f"a request of kind {kind} must have no payload")
             if self._pause.until_ns and kind in PUBLISH_KINDS:
-                self._pause.defer((head, bytes(payload)), len(payload) + len(str(head)))
+                self._pause.defer((head, bytes(payload)), len(payload) + len(str(head)))  # a rough size
                 self.throttle(FULL_POLL_MS if self._pause.is_full else 0)
                 return
             self.consumers.on_request(request)

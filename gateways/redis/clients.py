@@ -1,4 +1,8 @@
-"""CLIENT. A client sees and controls only the connections that its own user has to this host."""
+"""CLIENT. A client sees and controls only the connections that its own user has to this host.
+
+A host may run several processes (*shards*). `on_every_shard` runs a function in each, and passes the list of
+their results to `then`.
+"""
 
 from __future__ import annotations
 
@@ -61,9 +65,10 @@ def reply_mode(request: Request) -> Reply:
     count = _REPLIES_TO_DROP.get(request.args[2].upper())
     if count is None:
         raise RedisError(SYNTAX)
-    if not request.may_block:
+    if not request.may_block:  # only a command inside MULTI may not block
         raise RedisError("CLIENT REPLY is not allowed inside MULTI")
     session = request.session
+    # SKIP must not end an earlier OFF. Only ON does.
     session.replies_to_drop = max(count, session.replies_to_drop) if count else 0
     return OK
 

@@ -34,5 +34,5 @@ def encode_entries(entries: Sequence[StreamEntry]) -> bytes:
         if key is None and body is not None and headers == NO_HEADERS:
             parts.append(_BODY_ONLY % (len(text), text, len(body), body))
         else:
-            parts.append(encode([text, to_fields(key, body, headers)], 2))
+            parts.append(encode([text, to_fields(key, body, headers)], 2))  # as RESP2
     return b"".join(parts)

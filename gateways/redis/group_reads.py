@@ -1,4 +1,7 @@
-"""XREADGROUP."""
+"""XREADGROUP.
+
+The handler starts without a task of its own (`in_turn`), which is faster. It moves to one before it blocks.
+"""
 
 from __future__ import annotations
 
@@ -61,7 +64,7 @@ async def read_group(request: Request) -> Reply:
         access = GroupAccess(request, key, name, missing_text(key, name) + " in XREADGROUP with GROUP option")
         if stream_count > 1:  # a missing group must fail the command before any stream delivers
             await access.require()
-        async with access.parsing():
+        async with access.parsing():  # reports a missing group in preference to an invalid ID
             sources.append(_Source(access, _parse_position(position)))
     clock = request.session.env.clock
     deadline_s = clock.monotonic_ns() / 1e9 + (block_ms / 1_000 if block_ms else float("inf"))
@@ -97,13 +100,15 @@ async def read_group(request: Request) -> Reply:
 
 
 def delivery_reply(delivery: Delivery) -> Reply:
+    """Build the reply for one entry. A pending entry that has been deleted has only its ID."""
     return [format_id(delivery.id), NULL_ARRAY] if delivery.entry is None else entry_reply(delivery.entry)
 
 
 async def _read_all(sources: list[_Source], read: GroupRead) -> Pairs:
     by_stream = Pairs()
     for source in sources:
-        if source.after_id is not None:  # Redis then ignores CLAIM for the later streams too
+        # CLAIM does not apply to a read of pending entries. Redis then ignores it for the later streams too.
+        if source.after_id is not None:
             read = read._replace(min_idle_ms=None)
         try:
             entries = await source.access.run(partial(source.read, read))

@@ -35,7 +35,7 @@ class Keys:
         return self._session.broker.keys.peek(self.name(key))
 
     async def refresh(self) -> None:
-        await move_to_task()
+        await move_to_task()  # a handler may have started without a task, which this wait needs
         await self._session.broker.keys.refresh()
 
     def cached(self, key: bytes) -> TopicView | None:
@@ -80,7 +80,10 @@ class Keys:
     async def run(
         self, key: bytes, operation: Callable[[TopicView], Awaitable[T]], create: bool = False
     ) -> T | None:
-        """Run an operation on the key's stream, and again if that is deleted meanwhile. None if there is none."""
+        """Run an operation on the key's stream. Return None if there is no stream.
+
+        If the stream is deleted meanwhile, look the key up again and retry.
+        """
         while True:
             stream = await self.create(key) if create else await self.find(key)
             if stream is None:
@@ -90,7 +93,7 @@ class Keys:
             except NotFound:
                 await self.refresh()
                 current = self.cached(key)
-                if current is not None and current.topic_id == stream.topic_id:
+                if current is not None and current.topic_id == stream.topic_id:  # something else is missing
                     raise
 
     async def created(self, keys: Sequence[bytes]) -> None:
@@ -100,7 +103,7 @@ class Keys:
 
 
 def type_of(state: KeyState | None) -> str:
-    """Return the reply to TYPE for a topic or queue. Only a topic with one partition is a key."""
+    """Return the reply to TYPE: "stream" for a topic with one partition (Raft group), and otherwise "none"."""
     if state is None:
         return "none"
     return "stream" if state.topic.kind == "topic" and len(state.topic.groups) == 1 else "none"

@@ -33,19 +33,21 @@ KEYS_PER_STEP = 1_000
 SCAN_COUNT_MIN = 100
 """SCAN looks at this many keys even if COUNT is lower, because each call may be a request to another node."""
 STRING_CURSORS = 1 << 16
-"""A scan lists streams, whose cursors are multiples of this, and then strings, whose cursors are below it."""
+"""A scan lists streams and then strings. A stream's cursor is its topic id times this; a string's is lower."""
 
 
 class _Key(NamedTuple):
     key: bytes
     name: str
     stream: KeyState | None
+    """None for a string."""
 
 
 def delete(request: Request) -> Reply:
     names = Keys(request.session).names(request.args[1:])
 
     async def alone() -> Reply:
+        # `peek` finds only topics and queues, so a name without a state may be a string.
         states = {name: request.broker.keys.peek(name) for name in names}
         keys = [
             _Key(b"", name, state) for name, state in states.items() if not state or type_of(state) == "stream"
@@ -95,11 +97,12 @@ class _StreamCounts:
 async def dbsize(request: Request) -> Reply:
     session = request.session
     broker = request.broker
+    # The cached counts cover all keys, so they suit only an unrestricted user in the default namespace.
     if broker.names.name or not broker.keys.is_unrestricted:
         return sum([len(page) async for page in _pages(request, [session.database])])
     await broker.keys.refresh()
     cached = session.shared(_StreamCounts)
-    version = session.node.keys.changed
+    version = session.node.keys.changed  # an event that is replaced whenever the catalogue changes
     if cached.version is not version:
         counts: Counter[int] = Counter()
         for number, (name, state) in enumerate(broker.keys.topics_from(0), 1):
@@ -148,7 +151,7 @@ async def _flush(request: Request, databases: Container[int]) -> Reply:
     def flushed(page: list[_Key]) -> list[_Key]:
         return [entry for entry in page if entry.stream is None or is_created_by_redis(entry.stream)]
 
-    if not request.broker.keys.is_unrestricted:
+    if not request.broker.keys.is_unrestricted:  # check every key first, so that a refusal deletes nothing
         async for page in _pages(request, databases):
             _require_delete(request, flushed(page))
     with request.broker.audit("flush", databases):
@@ -183,7 +186,7 @@ async def _page(request: Request, databases: Container[int], cursor: int, count:
                 return state.topic.topic_id * STRING_CURSORS, list(in_databases())
             if type_of(state) == "stream":
                 states.append((name, state))
-        cursor = 0
+        cursor = 0  # the streams are done, so begin with the strings
     cursor, names = await keys.scan(cursor, count)
     states += [(name, None) for name in names]
     return cursor, list(in_databases())
@@ -200,6 +203,7 @@ async def _delete(request: Request, entries: list[_Key]) -> int:
     keys = request.broker.keys
     for start in range(0, len(entries), KEYS_PER_STEP):
         step = entries[start : start + KEYS_PER_STEP]
+        assert all(type_of(entry.stream) == "stream" for entry in step if entry.stream), "only streams are keys"
         streams = [keys.delete_topic(entry.name, entry.stream.topic.topic_id) for entry in step if entry.stream]
         strings = await run_now(request, Operation("delete", [entry.name for entry in step if not entry.stream]))
         deleted += strings.matched + sum([await deletion.wait() for deletion in streams])

@@ -30,6 +30,7 @@ class Subscriber:
         events = Several(
             self._event(kind, b"subscribe", name, count) for name, count in zip(names, counts, strict=True)
         )
+        # If the subscription is not in effect everywhere yet, the reply waits for this promise.
         subscribed = self._session.broker.pubsub.when_subscribed()
         return events if subscribed is None else subscribed.map(lambda _: events)
 
@@ -51,7 +52,8 @@ class Subscriber:
     def _event(self, kind: SubscriptionKind, verb: bytes, name: bytes | None, count: int) -> Push:
         """Build the confirmation of a subscribe or unsubscribe.
 
-        Redis counts channels and patterns together, and shard channels separately.
+        `count` is the number of subscriptions of this kind. Redis reports channels and patterns together, so the
+        other kind's are added. It counts shard channels separately.
         """
         if kind is not SHARD:
             count += len(self._session.broker.pubsub.subscriptions[PATTERN if kind is CHANNEL else CHANNEL])

@@ -3,6 +3,8 @@
 Input moves through three queues: `_unparsed` (bytes that were read ahead), `_waiting` (parsed commands) and
 `_running` (started commands, whose replies are sent in order). `Overlap` decides whether a command may start
 while others run. A client that sends similar XADDs one at a time takes a faster path; see `Session.repeat`.
+
+While authentication is on, only the commands in BEFORE_LOGIN run before a login.
 """
 
 from __future__ import annotations
@@ -68,7 +70,9 @@ class Context(Struct):
     unread_bytes: int = 0
     """The output that waits in full write buffers."""
     trailing_commands: int = 0
+    """How many commands, such as XACK, run in the background of their pipelines. `Overlap` limits them."""
     large_transactions: WeakKeyDictionary[Transaction, int] = msgspec.field(default_factory=WeakKeyDictionary)
+    """The size in bytes of each open MULTI that has reached LARGE_TRANSACTION_BYTES."""
 
 
 class Request:
@@ -82,6 +86,7 @@ class Request:
         self.size_bytes = size_bytes
         self.command: Command | None = None
         self.may_block = True
+        """False inside MULTI."""
         self.waits = False
         """Whether a blocking read has fixed its position and found nothing, so that it gets any later entry."""
         self.cancel: Callable[[], None] | None = None
@@ -161,16 +166,16 @@ class Session(PipelinedSession[Parsed, Request]):
         self._is_parsing = False
         self._parsed_at_bytes = 0  # `bytes_received` when `_parse_next` last looked
         self._on_proceed: trio.Event | None = None
-        self._is_pipelining = False  # whether a command has had to wait for `_start_repeat`
+        self._is_pipelining = False  # set once a command has waited behind `repeat`, which turns that off
         self._must_wait = False
         """Whether the first waiting command has been found not to overlap with the running ones."""
         self._overlap = Overlap(context, self.error_reply)
         self.executing: deque[Request] = deque()
         """The commands that EXEC has yet to start."""
         self.queued_unsent = 0
-        """The QUEUED replies that are held back, so that a slow EXEC can show progress."""
+        """The QUEUED replies that are held back. A slow EXEC sends them bit by bit, against client timeouts."""
         self.deferred = bytearray()
-        """Pushes that follow the next reply."""
+        """Encoded pub/sub messages that wait for the running command's reply."""
         self._protocol_error: RedisError | None = None
         """Sent after the replies to the commands before it."""
         self._unread_bytes = 0
@@ -187,7 +192,7 @@ class Session(PipelinedSession[Parsed, Request]):
         self._is_undisturbed = False
         """Whether nothing has happened on the connection since a repeated command started."""
         context.sessions[number] = self
-        self.log_out()
+        self.log_out()  # the initial state, which admits a client that needs no password
 
     # called by the driver
 
@@ -330,6 +335,7 @@ class Session(PipelinedSession[Parsed, Request]):
         return True
 
     def answer_repeat(self, reply: bytes | Promise[Reply]) -> None:
+        """Send the reply to a command that `repeat` has started."""
         if self.closing:
             return
         has_nothing_else_to_do = self._is_undisturbed and not self.deferred and not self.reading_paused
@@ -378,6 +384,7 @@ class Session(PipelinedSession[Parsed, Request]):
         if self.closing:  # the client left during its login
             login.close()
             return
+        assert login.principal.user or not login.required, "an anonymous client needs authentication off"
         if not self.established or login.principal.user != self.login.principal.user:
             broker = BrokerSession(self.node, login.principal, login.principal.namespace)
             try:
@@ -479,6 +486,11 @@ class Session(PipelinedSession[Parsed, Request]):
         self._count_unparsed(-self._unparsed_bytes)
 
     def _is_input_full(self) -> bool:
+        """Return whether to stop reading.
+
+        The base class's limit only stops parsing. Input is then read ahead into `_unparsed`, within the node's
+        budget.
+        """
         if not (super()._is_input_full() or self._unparsed):
             return False
         budget = self.node.pressure.input
@@ -529,14 +541,14 @@ class Session(PipelinedSession[Parsed, Request]):
             if self.repeat is not None:
                 self._is_pipelining = True
             return False
-        self._must_wait = True
+        self._must_wait = True  # stays set if the command turns out not to overlap
         self.repeat = None
         self._awaited_pause = None
         request = Request(self, *self._waiting[0])
         try:
             command = request.command = self.context.table.find(request.args)
             pause = self._publish_pause if command.name in PUBLISHES else self._read_pause
-            if pause.until_ns and (command.name in PUBLISHES or command.name in READS):
+            if pause.until_ns and (command.name in PUBLISHES or command.name in READS):  # over its quota
                 self._awaited_pause = pause
                 self._must_wait = False
                 return False

@@ -1,4 +1,10 @@
-"""XADD, XDEL, XTRIM and XSETID."""
+"""XADD, XDEL, XTRIM and XSETID.
+
+XADD has three paths. `_resolve_and_add` is the general one, which looks up or creates the stream. If this node
+knows the stream, `add` writes at once, and keeps a `_Plan` so that similar commands need no parsing of options.
+`_repeat` uses that plan without the session's dispatch. The *outcome* of an append is the new ID if it is
+positive, and otherwise a code for the refusal.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +46,7 @@ _SET_ID_ERRORS = {
 
 
 class _Plan:
-    """What was parsed and checked for one XADD. It holds for those that differ only in their fields."""
+    """What was parsed and checked for one XADD. Later ones reuse it if only their fields differ."""
 
     __slots__ = ("_keys", "_options", "_rest", "_version", "create", "key", "writer")
 
@@ -49,10 +55,12 @@ class _Plan:
         self.create = create
         self.writer = session.broker.streams.writer(name, append)
         self._options = options
+        """The arguments before the first field, including the command's name and the key."""
         self._rest = append[3:]
         """The fields of `Append` after the record's key, value and headers."""
         self._keys = session.node.keys
         self._version = self._keys.changed
+        """An object that is replaced whenever the catalogue changes, which outdates the plan."""
 
     def parse(self, args: list[bytes]) -> Append | None:
         """Return a command's entry, or None if the plan does not apply to it."""
@@ -73,6 +81,8 @@ class Adder:
         self._session = session
         self._keys = Keys(session)
         self._last_retry: Promise[Reply] | None = None
+        """The reply of the latest XADD that is retried because its stream was deleted. Retries keep their order.
+        """
         self._plan: _Plan | None = None
         self._planned_for: tuple[BrokerSession, int] | None = None
         """The user and the database of the plan."""
@@ -94,12 +104,15 @@ class Adder:
             if state is None or state.is_expired or type_of(state) != "stream":
                 return self._resolve_and_add(args[1], append, create, previous=None)
             plan = _Plan(session, args[:fields_at], append, create, self._keys.name(args[1]))
+            # A plan is not kept for a stream that expires, or for an idempotent XADD, whose token differs each
+            # time.
             is_reusable = state.deadline_ms is None and not append.producer and fields_at <= _PLAN_ARGUMENTS_MAX
             self._plan = plan if is_reusable else None
             self._planned_for = session.broker, session.database
         reply: Promise[Reply] = Promise()
         plan.writer.add(append, partial(self._on_added, plan, append, reply))
-        if plan is self._plan and request.may_block:  # inside EXEC, a later command could outdate it unnoticed
+        # `may_block` is False inside EXEC, where a later command could outdate the plan unnoticed.
+        if plan is self._plan and request.may_block:
             session.repeat = self._repeat
         return reply
 
@@ -112,7 +125,7 @@ class Adder:
             return False
         try:
             plan.writer.add(append, partial(self._on_repeated, plan, append))
-        except PlaitError:  # `add` reports it
+        except PlaitError:  # the normal dispatch then runs the command, and reports the error
             return False
         return True
 
@@ -171,6 +184,7 @@ class Adder:
 
 
 def _is_atomic(append: Append) -> bool:
+    """Return whether the entry and any trim fit in one log entry, so that later commands cannot come between."""
     return append.trim is None or append.trim.is_atomic
 
 
@@ -216,7 +230,7 @@ def _parse_add(args: list[bytes]) -> tuple[Append, bool, int]:
         raise RedisError("The ID specified in XADD must be greater than 0-0")
     producer = b""
     token = b""
-    if options.producer:
+    if options.producer:  # IDMP gives a deduplication token, and IDMPAUTO derives one from the fields
         content = options.token or msgpack.encode(sorted(zip(fields[::2], fields[1::2], strict=True)))
         producer = _digest(options.producer)
         token = _digest(content)

@@ -1,4 +1,4 @@
-"""Sends a connection's commands on strings in order, as many in one request as have arrived."""
+"""Batches a connection's commands on strings, such as GET and SET, into requests to the broker, in order."""
 
 from __future__ import annotations
 
@@ -30,6 +30,7 @@ _REFUSALS = {
 ToReply = Callable[[Outcome, int], Reply]
 """Takes the outcome, and the time at which the operation ran."""
 Alone = Callable[[], Awaitable[Reply]]
+"""Runs a command that cannot be part of a batch."""
 
 
 class _Waiting(NamedTuple):
@@ -90,7 +91,7 @@ class _StringQueue:
 
     async def _run(self) -> None:
         while self._waiting:
-            if self._waiting[0].request.may_block:
+            if self._waiting[0].request.may_block:  # outside MULTI, let the client catch up with its replies
                 await self._session.wait_for_reader()
             batch = list(islice(self._waiting, COMMANDS_PER_REQUEST))
             try:
@@ -125,10 +126,11 @@ class _StringQueue:
     async def _send(self, batch: list[_Waiting]) -> None:
         try:
             outcomes = await self._session.broker.keys.run([waiting.operation for waiting in batch])
-        except (StorageFull, LimitReached, BadRequest, NameInvalid, WrongKind):  # only some of them are refused
+        except (StorageFull, LimitReached, BadRequest, NameInvalid, WrongKind):  # may concern only some commands
             for waiting in batch:
                 await self._run_alone(waiting)
             return
+        # The broker may run only the first operations. The others stay queued for the next request.
         for waiting, outcome in zip(batch, outcomes.items, strict=False):
             self._waiting.popleft()
             try:

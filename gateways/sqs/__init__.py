@@ -21,4 +21,8 @@ The result is a dict with the names of AWS's JSON protocol and values of the sam
 A handler returns the result, a Promise of it (which needs no task), or a coroutine. If the client disconnects,
 the promise is abandoned or the coroutine is cancelled. It may raise AwsError or PlaitError (see errors.py).
 `request.failure(entry_id, error)` builds an entry of a batch's `Failed` list from either.
+
+A received message is *leased* for its visibility timeout. The *catalogue* is the cluster's replicated metadata,
+and `topology.refresh` updates this node's copy of it. A *stored name* includes the client's region, if
+`--sqs-region` keeps regions apart. `retrying` repeats a handler during a leader election.
 """

@@ -74,6 +74,7 @@ class Authenticator:
             if len(sessions) >= SESSIONS_MAX:
                 oldest = next(iter(sessions))
                 sessions.pop(oldest).close()
+            assert principal.user or not self._auth.required, "an anonymous request needs authentication off"
             sessions[key] = BrokerSession(self._node, _client(request, principal), principal.namespace)
         request.principal = principal
         request.broker = sessions[key]

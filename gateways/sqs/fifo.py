@@ -1,4 +1,8 @@
-"""FIFO queues: SQS's group and deduplication ids become Plait's message groups and deduplication ids."""
+"""FIFO queues: SQS's group and deduplication ids become Plait's message groups and deduplication ids.
+
+The header DEDUP_ID has the id that SQS clients see. `delivery.DEDUP` has the id by which the queue deduplicates,
+which also depends on the group if the DeduplicationScope is messageGroup.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +30,7 @@ def ordering_headers(
     if attributes.get("FifoQueue") != "true":
         if dedup_id:
             raise _invalid("MessageDeduplicationId", dedup_id, _WRONG_QUEUE_TYPE)
-        return []  # here a group names a tenant, and orders nothing
+        return []  # in a standard queue, a group id only names a tenant for fair delivery
     if not group_id:
         raise AwsError("MissingParameter", "The request must contain the parameter MessageGroupId.")
     if delay_s:
@@ -77,6 +81,7 @@ async def match_earlier_scope(
         if earlier not in remembered:
             continue
         _, message_id = remembered[earlier]
+        # Tagging an id again leaves it unchanged only if it already has this group's hash.
         is_same_group = message_id == tagged_message_id(message_id, group_id)
         if is_same_group:
             headers[:] = [(name, earlier.encode() if name == delivery.DEDUP else value) for name, value in headers]
@@ -129,7 +134,7 @@ def _id_in_group(group_id: str, dedup_id: str) -> str:
 def _check_id(parameter: str, value: str) -> None:
     if not _ID.fullmatch(value):
         reason = f"{parameter} can only include alphanumeric and punctuation characters. 1 to 128 in length."
-        raise _invalid(parameter, ascii(value[:200])[1:-1], reason)
+        raise _invalid(parameter, ascii(value[:200])[1:-1], reason)  # escaped, without the quotes
 
 
 def _invalid(parameter: str, value: object, reason: str) -> AwsError:

@@ -1,7 +1,7 @@
 """A Plait queue as SQS sees it: lookup by name, and atomic updates.
 
-What has no Plait setting is text in the queue's `attributes`, under "sqs.NAME". Any client can write those, so a
-value that makes no sense reads as the default.
+An SQS attribute that has no Plait setting is stored as text in the queue's `attributes`, under "sqs.NAME". Clients
+of any protocol can write those, so a value that makes no sense reads as the default.
 """
 
 from __future__ import annotations
@@ -53,12 +53,15 @@ class SqsQueue:
         return self.topic or self.name, self.subscription
 
     def receipt_scope(self, cluster_id: str) -> str:
-        """Return where a receipt handle is valid. All subscriptions of a topic issue the same lease ids."""
+        """Return the text that ties a receipt handle to this cluster and subscription.
+
+        The subscription is needed because different subscriptions of a topic issue the same lease ids.
+        """
         return f"{cluster_id} {self.subscription_id}" if self.subscription else cluster_id
 
     @cached_property
     def visibility_ms(self) -> int:
-        """The default visibility timeout. A lease cannot be empty, so the shortest one stands for 0."""
+        """The default visibility timeout. Plait has no lease of 0 ms, so 0 is stored as LEASE_MS_MIN."""
         lease_ms = self.policy_lease_ms or self.settings.lease_ms
         return lease_ms if lease_ms > LEASE_MS_MIN else 0
 
@@ -158,7 +161,7 @@ def _queue(session: BrokerSession, view: TopicView) -> SqsQueue:
         name = session.names.unqualify(settings.dead_letter)
         if name != settings.dead_letter:
             settings = replace(settings, dead_letter=name)
-    lease_ms = view.settings.lease_ms if view.declared else 0
+    lease_ms = view.settings.lease_ms if view.declared else 0  # `declared` is set only if a policy applies
     return SqsQueue(
         view.name, view.topic_id, len(view.groups), settings, view.created_ms, policy_lease_ms=lease_ms
     )

@@ -77,13 +77,14 @@ class Attributes(Struct, frozen=True):
         )
         settings |= {setting: int(values[name]) * 1_000 for name, setting in _SETTINGS.items() if name in values}
         if settings.get("lease_ms") == 0:
-            settings["lease_ms"] = LEASE_MS_MIN
+            settings["lease_ms"] = LEASE_MS_MIN  # the shortest lease stands for a visibility timeout of 0
         if self.redrive:
+            # As in SQS, messages at their receive limit then stay if the dead-letter queue is gone or unset.
             settings["attributes"][KEEPS_UNMOVED] = "true"
         return settings | self.redrive
 
     def differences(self, queue: SqsQueue) -> list[str]:
-        """Return the names of those that have another value on a queue."""
+        """Return the names of the given attributes whose values differ from the queue's."""
         current = stored_attributes(queue)
         names = [
             name for name, text in self.values.items() if name != REDRIVE_POLICY and current.get(name, "") != text
@@ -137,6 +138,7 @@ def stored_attributes(queue: SqsQueue) -> dict[str, str]:
         "MaximumMessageSize": str(queue.max_message_bytes),
         "MessageRetentionPeriod": _seconds(settings.max_age_ms or RETENTION_S_MAX * 1_000),
         "ReceiveMessageWaitTimeSeconds": str(queue.wait_s),
+        # Report the queue's own timeout, even if a policy overrides it.
         "VisibilityTimeout": _seconds(replace(queue, policy_lease_ms=0).visibility_ms),
         _SSE: queue.attribute(_SSE) or ("false" if queue.attribute(_KMS_KEY) else "true"),
         _KMS_REUSE: _KMS_REUSE_DEFAULT,

@@ -1,4 +1,9 @@
-"""Actions that create, list, configure and delete queues."""
+"""Actions that create, list, configure and delete queues.
+
+The name TOPIC:NAME stands for a topic's shared subscription, which is consumed like a queue. PurgeQueue and
+DeleteQueue act on a queue or such a subscription, and never on a topic: `check_can_receive` refuses that.
+`cooldowns` imitates AWS's waits after those two actions, if `--sqs-cooldowns` is on.
+"""
 
 from __future__ import annotations
 
@@ -86,6 +91,7 @@ async def _create(request: Request, params: CreateQueue) -> Result:
             return await _subscribe(request, params, topic.name, subscription)
     fifo = params.attributes.get("FifoQueue", "").lower() == "true"
     _check_name(params.queue_name, fifo)
+    # A blank queue, to which the request's tags and attributes are applied to get the settings.
     new = SqsQueue(name, id=0, partitions=1, settings=QueueSettings(), created_ms=0)
     attributes = await parse_attributes(request, new, params.attributes)
     if not is_known(broker, name):
@@ -197,6 +203,7 @@ async def _counts(request: Request, queue: SqsQueue) -> tuple[int, int, int]:
                 leased = subscription.leased or 0
                 return (subscription.backlog_records or 0) - leased, leased, 0
     elif status := await request.broker.declared.status(queue.name, "").wait():
+        # `ready` includes delayed messages. Those on their way to the dead-letter queue count as not visible.
         return status.ready - status.delayed, status.leased + status.dead_letters, status.delayed
     raise no_such_queue()
 

@@ -60,20 +60,21 @@ def _receive(request: Request, params: ReceiveMessage, queue: SqsQueue) -> Pendi
     visibility_ms = queue.visibility_ms if params.visibility_timeout is None else params.visibility_timeout * 1_000
     wait_s = queue.wait_s if params.wait_time_seconds is None else params.wait_time_seconds
     options = ReceiveOptions(
-        request_id=COUNTED_REQUEST + request_id,
-        attempt=request.env.clock.wall_ms() if attempt_id else 0,
+        request_id=COUNTED_REQUEST + request_id,  # with this prefix, every timeout counts toward maxReceiveCount
+        attempt=request.env.clock.wall_ms() if attempt_id else 0,  # must be higher for each retry
         max_records=params.max_number_of_messages,
         lease_ms=visibility_ms or BRIEF_LEASE_MS,
         wait_ms=wait_s * 1_000,
         client=f"sqs/{request.http.peer_host}",
-        whole_groups=queue.fifo,
-        mergeable=not queue.fifo,
+        whole_groups=queue.fifo,  # may get several messages of one message group
+        mergeable=not queue.fifo,  # the broker may combine it with concurrent requests
     )
     leased = request.broker.receiver.receive(*queue.source, options)
 
     def respond() -> Result | Promise[Result]:
         if isinstance(leased.error, PlaitError) and (leased.error.retriable or isinstance(leased.error, Closed)):
-            if not wait_s:  # not a throttling error, which kombu does not retry
+            if not wait_s:
+                # Use this code even for an overload, because Celery's kombu does not retry a throttling error.
                 raise AwsError("ServiceUnavailable", leased.error.message)
             return _empty_after_pause(request)
         received = leased.result()
@@ -83,7 +84,9 @@ def _receive(request: Request, params: ReceiveMessage, queue: SqsQueue) -> Pendi
         result = {"Messages": _by_group(list(messages)) if queue.fifo else [message for _, _, message in messages]}
         if visibility_ms and not attempt_id:
             return result
-        action = "extend" if visibility_ms else "return"  # a repeated attempt restarts the timeout
+        # A timeout of 0 requeues the messages now. Otherwise this may be a repeated attempt, which gets the same
+        # messages again and restarts their timeout.
+        action = "extend" if visibility_ms else "return"
         return when_done(_settle_all(request, queue, received, action, visibility_ms), lambda: result)
 
     return when_done([leased], respond)
@@ -181,7 +184,7 @@ def _system_attributes(
     if queue.fifo:
         attributes["SequenceNumber"] = fifo.sequence_number(record.offset)
     deaths = read_deaths(record.headers, request.broker.names.name)
-    if deaths:
+    if deaths:  # the message has been dead-lettered
         attributes["DeadLetterQueueSourceArn"] = request.arn(SQS, deaths[0].queue)
         attributes["ApproximateReceiveCount"] = str(deliveries + sum(death.deliveries for death in deaths))
         if queue.fifo:

@@ -1,4 +1,8 @@
-"""Actions on dead-letter queues and message move tasks. A move task is a redrive that renews its messages."""
+"""Actions on dead-letter queues and message move tasks.
+
+A move task is a Plait *redrive*, which moves messages out of a dead-letter queue, and here also gives them new
+ids. Each partition keeps its own record of a task, under the task's *token*, or id.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +23,7 @@ from plait.wire.errors import InUse
 
 SOURCES_MAX = 1_000
 _STATUSES = {"stopping": "CANCELLING", "running": "RUNNING", "stopped": "CANCELLED", "done": "COMPLETED"}
-"""A task has the first status that any of its partitions has."""
+"""SQS's status for each state of a partition. If a task's partitions differ, the earliest in this table wins."""
 _MISSING_QUEUE = "AWS.SimpleQueueService.NonExistentQueue"
 
 

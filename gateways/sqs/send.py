@@ -85,7 +85,7 @@ def send_message_batch(request: Request, params: SendMessageBatch) -> Pending:
         for entry in params.entries:
             if queue.fifo:  # as in AWS, an entry with wrong ids fails the whole request
                 try:
-                    _ordering_headers(queue, entry, b"")
+                    _ordering_headers(queue, entry, b"")  # only validates, so the body does not matter
                 except AwsError as error:
                     raise invalid_parameter(SQS, error.message) from None
             try:
@@ -174,6 +174,8 @@ def _publish(
     """Publish the valid messages in order, then call `respond` with the outcome of each."""
     publish = request.broker.exchanges.publish
     client = f"sqs/{request.http.peer_host}"
+    # Publishing goes through the default exchange (""), and gives the number of copies stored: 1, or 0 if the
+    # queue is gone.
     copies: list[Promise[int]] = [
         rejected(message)
         if isinstance(message, AwsError)
@@ -184,6 +186,7 @@ def _publish(
         return when_done(copies, lambda: respond(list(map(_outcome, messages, copies))))
 
     async def respond_with_originals() -> Result:
+        """Look up the ids to report, since a duplicate must get those of the message that it repeats."""
         await when_done(copies, dict).wait()  # only waits: the result is an unused empty dict
         stored = [
             message

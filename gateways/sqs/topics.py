@@ -1,6 +1,7 @@
 """Plait topics under queue names. Clients send to TOPIC, and receive from the shared subscription TOPIC:NAME.
 
-A queue or topic that has the whole name comes first. The rights on the topic apply to its subscriptions.
+A *shared subscription* delivers a topic's records like a queue. If a queue or topic is itself named "TOPIC:NAME",
+the name refers to that instead. The rights on the topic apply to its subscriptions.
 """
 
 from __future__ import annotations
@@ -76,6 +77,7 @@ def check_can_receive(queue: SqsQueue) -> None:
 
 
 def _visible(session: BrokerSession, name: str) -> TopicView | None:
+    """Look up a queue or topic. One that the user may not see gives None, and not PermissionDenied."""
     return session.topology.topic(name) if session.topology.rights(name) else session.topology.listed(name)
 
 

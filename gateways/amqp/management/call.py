@@ -158,7 +158,7 @@ class Call:
         return host
 
     async def scope(self, vhost: str) -> Scope:
-        """Open a virtual host. Raises 404 or 401."""
+        """Return the user's session in a virtual host. Raises 404 or 401."""
         if vhost not in self._scopes:
             host = await self.find_host(vhost)
             namespace = host.namespace if host else vhost.removeprefix(ROOT)
@@ -166,7 +166,8 @@ class Call:
                 session = self._open(namespace)
             except NameInvalid:
                 raise not_found() from None
-            # Without authentication, AMQP clients use a virtual host without creating it.
+            # Without authentication, AMQP clients can use a virtual host that nobody has created. Such an
+            # implicit host counts as existing while it has queues or streams.
             may_be_implicit = self._is_open_broker and not self.around.broker.access.is_registered(namespace)
             if host is None and not (may_be_implicit and _is_in_use(session)):
                 raise not_found()
@@ -184,7 +185,7 @@ class Call:
     def node_names(self) -> dict[int, str]:
         """The name of each node's host, in the form that RabbitMQ's tools expect."""
         hosts = self.cluster.topology.hosts()
-        return {node: f"plait-{host}@{name or 'localhost'}" for node, (host, name) in hosts.items()}
+        return {node: f"plait-{host_id}@{name or 'localhost'}" for node, (host_id, name) in hosts.items()}
 
     @property
     def _is_open_broker(self) -> bool:
@@ -203,6 +204,7 @@ class Call:
 
 
 def _is_in_use(session: BrokerSession) -> bool:
+    """Return whether the session's namespace is not the default one, and has queues or topics."""
     return bool(session.names.name and session.topology.has_topics())
 
 

@@ -37,7 +37,7 @@ async def enable_feature_flag(call: Call, name: str) -> None:
 
 
 async def overview(call: Call) -> Json:
-    """Sum what the user may see."""
+    """Describe the cluster. The totals cover only the queues and connections that the user may see."""
     figures = await call.rates.figures()
     visible = await queues.find_all(call, None)
     queue_figures = [figures.get(queue.key) for queue in visible]
@@ -123,7 +123,7 @@ def _row(call: Call, status: NodeStatus) -> Json:
     row = {
         "name": call.node_names.get(status.node),
         "type": "disc",
-        "running": status.heard,
+        "running": status.heard,  # whether the node has responded
         "being_drained": status.state == "draining",
         "mem_used": status.memory_bytes,
         "mem_limit": status.memory_bytes_max,

@@ -72,13 +72,13 @@ async def describe_channel(call: Call, name: str) -> Json:
     channel = first_or_404(
         [channel for channel in connection.details["channels"] if _channel_name(connection, channel) == name]
     )
-    await call.rates.figures()
+    await call.rates.figures()  # updates `call.rates.latest` for `consumer_row`
     consumers = [consumer_row(call, connection, channel, consumer) for consumer in channel["consumers"]]
     return selector(call)(_channel_row(call, connection, channel) | {"consumer_details": consumers})
 
 
 async def search_consumers(call: Call, vhost: str | None = None) -> object:
-    await call.rates.figures()  # `consumer_row` reads from these which consumer is active
+    await call.rates.figures()  # updates `call.rates.latest` for `consumer_row`
     consumers = [consumer async for consumer in paced(call.env.clock, _consumers(await find_all(call, vhost)))]
     return await lazy_listing(
         call,
@@ -159,6 +159,7 @@ def _channel_row(call: Call, connection: ConnectionDetails, channel: Json) -> Js
 
 
 def consumer_row(call: Call, connection: ConnectionDetails, channel: Json, consumer: Json) -> Json:
+    """Describe a consumer. If its queue has a single active consumer, the queue's statistics say which one."""
     figures = call.rates.latest.get(consumer["key"])
     active_id = figures.traffic.active_consumer if figures else None
     if active_id is None:

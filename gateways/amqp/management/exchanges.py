@@ -61,6 +61,7 @@ async def search(call: Call, vhost: str | None = None) -> object:
 
 async def describe(call: Call, vhost: str, name: str) -> Json:
     scope = await call.scope(vhost)
+    # Try this node's metadata first, which works without a quorum.
     exchange = await _find(scope, real_name(name), local=True) or await _find(scope, real_name(name))
     if exchange is None:
         raise not_found()
@@ -111,7 +112,7 @@ async def _find(scope: Scope, name: str, local: bool = False) -> ExchangeInfo | 
 async def find_bindings(
     call: Call, vhost: str | None, source: str | None = None, to: str = "", destination: str | None = None
 ) -> AsyncIterator[HostBinding]:
-    """Yield declared bindings with their virtual host. None stands for any."""
+    """Yield declared bindings with their virtual host. A filter of None matches everything."""
     for scope in await call.scopes(vhost):
         async for binding in paced(call.env.clock, scope.broker.exchanges.find_bindings(source, to, destination)):
             yield HostBinding(scope.virtual_host, binding)
@@ -129,7 +130,7 @@ async def search_bindings(
     if source:
         source = real_name(source)
     bindings = []
-    if not source and to != "exchange":
+    if not source and to != "exchange":  # the source is any exchange (None), or the default one ("")
         if destination is None:
             names = [(queue.vhost, queue.name) for queue in await queues.find_all(call, vhost)]
         else:

@@ -55,6 +55,7 @@ async def _quorum_critical(call: Call) -> Status:
         nodes = topology.replicas(group)
         others = [node for node in nodes if hosts.get(node) != own]
         has_replica_here = len(others) < len(nodes)
+        # A partition that has replicas only on this host is not replicated, and does not count.
         if not others or not has_replica_here:
             return False
         others_up = [node for node in others if topology.is_up(node)]

@@ -37,9 +37,12 @@ _ACTIONS = {
     "reject_requeue_true": "return",
     "reject_requeue_false": "reject",
 }
+"""The broker's action for each ackmode. "return" requeues a message, and counts the delivery."""
 
 
 class Route(Struct):
+    """The only field that is decoded before the user's permission has been checked."""
+
     routing_key: str
 
 
@@ -96,7 +99,7 @@ async def get(call: Call, vhost: str, queue: str) -> list[Json]:
     rows: list[Json] = []
     count = min(request.count, GET_MESSAGES_MAX)
     size_bytes = 0
-    action = "release"
+    action = "release"  # requeues the messages without counting a delivery
     try:
         while len(rows) < count and size_bytes < GET_BYTES_MAX:
             wanted = count - len(rows)
@@ -108,11 +111,12 @@ async def get(call: Call, vhost: str, queue: str) -> list[Json]:
                 lease_ms=0,
                 wait_ms=0,
                 client=scope.client,
-                hold=True,
+                hold=True,  # the leases have no deadline
             )
             received = await scope.broker.receiver.receive(queue, "", options).wait()
             held.append(received)
             leased = [lease for runs in received.runs.values() for lease in runs]
+            # Each message reports how many remain after it, including the later ones of this receive.
             left = received.ready + sum(lease.run.count for lease in leased)
             records = ((lease.deliveries, record) for lease in leased for record in iterate_run(lease.run))
             async for deliveries, record in paced(call.env.clock, records):
@@ -157,7 +161,7 @@ def _row(scope: Scope, record: Record, queue: str, deliveries: int, request: Get
         "redelivered": redelivered,
         "exchange": envelope.exchange,
         "routing_key": envelope.routing_key,
-        "properties": properties or [],
+        "properties": properties or [],  # RabbitMQ shows an empty table as []
         "payload": payload if encoding == "string" else base64.b64encode(shown).decode(),
         "payload_encoding": encoding,
     }

@@ -45,6 +45,7 @@ async def find_all(call: Call, vhost: str | None) -> list[Queue]:
     for kind in ("queue", "topic"):
         async for view in paced(call.env.clock, await session.topology.topics(kind)):
             key = session.names.qualify(view.name)
+            # The cluster-wide session's names include the namespace, and those of one virtual host do not.
             namespace, name = session.names.owner(key) if vhost is None else (vhost, view.name)
             queues.append(Queue(vhost or call.vhost_of(namespace), name, key, view))
     return sorted(queues, key=lambda queue: (queue.vhost, queue.name))
@@ -81,6 +82,7 @@ async def describe(call: Call, vhost: str, name: str) -> Json:
     figures = await call.rates.figures()
     consumers = (await connections.consumers_by_queue(call, vhost)).get(queue.key, [])
     row = _row(call, queue, figures, consumers)
+    # Replace the cached counts with current ones, if the user may ask the queue's leaders.
     if view.kind == "queue" and not row["exclusive"] and scope.broker.topology.rights(name):
         with suppress(PlaitError), trio.move_on_after(CURRENT_S):
             status = await scope.broker.declared.status(name, scope.client).wait()
@@ -120,7 +122,10 @@ async def purge(call: Call, vhost: str, name: str) -> None:
 
 
 def declaration(queue: Queue) -> Json:
-    """Describe a queue as it was declared, without policies. One of another protocol counts as a quorum queue."""
+    """Describe a queue as it was declared, without policies.
+
+    A queue that another protocol created has no x-queue-type, so its type is inferred.
+    """
     settings = queue.view.declared or queue.view.settings
     arguments = given_arguments(settings.attributes)
     auto_delete = getattr(settings, "auto_delete", False)
@@ -154,6 +159,7 @@ def totals(queue_figures: Iterable[Figures | None]) -> tuple[Json, Json]:
     known_rates = [queue.rates for queue in available if queue.rates]
     for counter in range(len(Counts._fields)):
         counts.append(sum([queue.counts[counter] for queue in available]))
+        # After a change of leader, a queue has only the first rate, that of publishes.
         rate = sum([of_queue[counter] for of_queue in known_rates if counter < len(of_queue)])
         rates.append(round(rate, 1))
     return _messages(ready, leased), _message_stats(counts, rates)

@@ -35,7 +35,10 @@ class Figures(NamedTuple):
     traffic: Traffic
     counts: Counts
     rates: tuple[float, ...] | None
-    """The change of `counts` per second, in the same order. Only the publish rate after a change of leader."""
+    """The change of `counts` per second, in the same order.
+
+    A new leader restarts the other counters, so after a change of leader this has only the publish rate.
+    """
 
 
 class _Sample(NamedTuple):
@@ -68,7 +71,7 @@ class Rates:
             await self._clock.sleep_ms(max(SAMPLE_MS, partitions * SAMPLE_MS_PER_PARTITION))
 
     async def figures(self) -> dict[str, Figures]:
-        """Return the figures of older available queue and topic, by key. The caller decides who may see them."""
+        """Return the figures of each available queue and topic, by key. The caller decides who may see them."""
         async with self._lock:
             overview = await self._overviews.get().wait()
             if overview is not self._overview:
@@ -100,6 +103,7 @@ class Rates:
 
 
 def _rates(key: str, traffic: Traffic, counts: Counts, earlier: _Sample, now_ns: int) -> tuple[float, ...] | None:
+    # A queue that the earlier sample lacks is new, so its counters began at 0.
     before = earlier.counts.get(key, (traffic.term, _ZERO_COUNTS))
     if before is None or now_ns <= earlier.time_ns:
         return None

@@ -43,6 +43,7 @@ def _lists(name: str, search: Handler) -> dict[str, Methods]:
 
 
 def _bindings(letter: str, to: str) -> dict[str, Methods]:
+    """Return the routes of the bindings to a queue or an exchange, which the path marks with the letter q or e."""
     search = partial(exchanges.search_bindings, to=to)
     bind = partial(exchanges.bind, to=to)
     describe = partial(exchanges.describe_binding, to=to)
@@ -160,7 +161,7 @@ def _unknown_path_error(method: str, segments: list[str]) -> ApiError:
     """Build the error for a path without a route. It names the feature if Plait is known to lack it."""
     if segments[0] == "parameters":
         name = segments[1]
-    elif segments[-1] == "sessions":
+    elif segments[-1] == "sessions":  # only AMQP 1.0 connections have sessions
         name = "amqp10"
     else:
         name = segments[0]

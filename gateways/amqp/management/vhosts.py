@@ -38,7 +38,7 @@ async def put(call: Call, name: str) -> Status:
 async def delete(call: Call, name: str) -> None:
     """Delete a virtual host with everything in it, and close its AMQP connections."""
     host = await call.host(name)
-    if host.vhost != name:
+    if host.vhost != name:  # "shop" and "/shop" can name the same virtual host
         raise BadRequest(f"{name} is another spelling of the virtual host {host.vhost}; delete it by that name")
     if host.protected_from_deletion:
         reason = f"Refusing to delete virtual host '{name}' because it is protected from deletion"
@@ -82,6 +82,7 @@ def declaration(call: Call, name: str) -> Json:
 
 
 async def _rows(call: Call, names: list[str], only: str | None) -> list[Json]:
+    """Describe virtual hosts with their queues' totals. With `only`, look up just that host's queues."""
     figures = await call.rates.figures()
     by_host: defaultdict[str, list[Figures | None]] = defaultdict(list)
     for queue in await queues.find_all(call, only):

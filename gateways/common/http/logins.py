@@ -67,6 +67,7 @@ class Logins:
         oldest = own[:-kept_count]
         for key in expired + oldest:
             self._revoke(key)
+        assert login.principal.user, "a token is issued only while authentication is on, and so for a user"
         self._tokens[digest] = _Token(login, now_ns + TOKEN_LIFETIME_S * 1_000_000_000)
         return login.principal, token
 

@@ -1,4 +1,8 @@
-"""Decides whether the console is served, and refuses requests made by other web pages. Does no I/O."""
+"""Decides whether the console is served, and refuses requests made by other web pages. Does no I/O.
+
+Without a login, other machines get the console only if the operator has set it to "on" or "view". With logins,
+they get it only over TLS, unless the operator has accepted plaintext.
+"""
 
 from __future__ import annotations
 
@@ -47,8 +51,9 @@ class ConsolePolicy(Struct, frozen=True):
 
         Scrapers are exempt, because they use host names that no setting lists.
         """
-        # A web page cannot remove Accept-Language. Node.js sends it too, but adds Sec-Fetch-Mode, which a browser
-        # sends only together with Sec-Fetch-Site.
+        # Browsers send Accept-Language, and a web page cannot remove it. Scrapers in Node.js send it too, and are
+        # told apart by their Sec-Fetch-Mode. A browser that sends Sec-Fetch-Mode also sends Sec-Fetch-Site, so
+        # `is_from_page` catches it.
         has_browser_language = b"accept-language" in headers and b"sec-fetch-mode" not in headers
         has_browser_agent = headers.get(b"user-agent", b"").startswith(b"Mozilla/")
         is_from_page = b"origin" in headers or b"sec-fetch-site" in headers

@@ -46,6 +46,8 @@ class HttpSession:
         self.reading_paused = False
         self.throttle_ms = 0
         self.bytes_received = 0
+        # The driver closes a connection that is silent for its heartbeat timeout, which serves as the idle
+        # timeout.
         self.heartbeat_timeout_s = IDLE_TIMEOUT_S
         high = limits.outbox_bytes_high
         low = limits.outbox_bytes_low
@@ -142,7 +144,7 @@ class HttpSession:
 
     def _start(self, request: HttpRequest) -> None:
         self._running = request
-        self.heartbeat_timeout_s = 0.0
+        self.heartbeat_timeout_s = 0.0  # no idle timeout while a request runs
         self.user_agent = request.headers.get(b"user-agent", b"")
         request.peer_host = self._peer_host
         request.respond = partial(self._respond, request)
@@ -161,7 +163,7 @@ class HttpSession:
         # Break the reference cycles through these callbacks.
         request.cancel = None
         request.respond = _discard
-        # Reading is paused if a pipelined request waits, which closing would lose.
+        # Paused reading means that a pipelined request is waiting. Closing now would lose that request.
         if self.closes_after_response and not self.reading_paused:
             request.keep_alive = False
         if not request.keep_alive:

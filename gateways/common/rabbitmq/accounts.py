@@ -19,7 +19,7 @@ RIGHTS = ("configure", "write", "read")
 
 
 def exported_login(user: StoredUser) -> dict[str, str]:
-    if is_imported(user.password):
+    if is_imported(user.password):  # the user still has the hash that came from RabbitMQ
         digest_name, _, _ = parse_imported(user.password)
         algorithm = f"rabbit_password_hashing_{digest_name}"
         return {"hashing_algorithm": algorithm, "password_hash": user.password.removeprefix(IMPORTED)}
@@ -72,7 +72,8 @@ def grant_of(session: BrokerSession, namespace: str, permission: Permission) -> 
         stored = [*getattr(held, right, ())]
         is_same = expression_of(stored) == expression
         rules[right] = stored if is_same else rules_of(expression, session.topology.features >= LEVEL_8)
-    # Monitoring users often have a permission that matches nothing. It needs some rule, or it would not be stored.
+    # Monitoring users often have a permission that matches nothing, which only admits them to the virtual host.
+    # Plait stores no permission without rules, so they get NO_NAME, a rule that gives no right on any name.
     matches_nothing = all(getattr(permission, right) in ("", "^$") for right in RIGHTS)
     has_view_rules = held is not None and bool(held.view)
     if matches_nothing and not has_view_rules:

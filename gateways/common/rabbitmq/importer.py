@@ -1,4 +1,8 @@
-"""Imports RabbitMQ's definitions. As there, existing queues and exchanges are kept, and the rest is updated."""
+"""Imports RabbitMQ's definitions.
+
+As in RabbitMQ, existing queues and exchanges are kept, and the rest is updated. A virtual host becomes a Plait
+namespace.
+"""
 
 from __future__ import annotations
 
@@ -137,7 +141,7 @@ class Importer:
         limits = msgspec.convert(given.value or {}, dict[str, int])
         quotas_of(limits)  # raises if a limit is invalid
         if not self._dry_run and self._outcome(session.hosts.limits(host) or None, limits or None) != "existing":
-            await session.hosts.set_limits(host, dict.fromkeys(LIMITS) | limits)
+            await session.hosts.set_limits(host, dict.fromkeys(LIMITS) | limits)  # None removes an unlisted limit
 
     def _given_policies(self, vhost: str, definitions: file.Definitions) -> list[_GivenPolicy]:
         """Return the policies and operator policies of a virtual host, the highest priority first."""
@@ -153,7 +157,10 @@ class Importer:
     def _valid_policies(
         self, session: BrokerSession, vhost: str, definitions: file.Definitions
     ) -> list[tuple[Policy, Outcome]]:
-        """Check a host's policies. Those below an invalid one fail too, because they could apply in its place."""
+        """Return a virtual host's valid policies, each with what importing it would do.
+
+        If a policy is invalid, those of lower priority fail too, because they could apply to its queues instead.
+        """
         stored = {(policy.name, policy.operator): policy for policy in session.policies.list()}
         highest_failed: dict[bool, file.Policy] = {}  # by whether it is an operator policy
         valid = []
@@ -187,12 +194,14 @@ class Importer:
                 self._count("policy", outcome)
 
     def _definition(self, policy: file.Policy) -> file.Table:
+        """Return a policy's definition to store. IMPORTED_KEYS, such as ha-mode, are accepted but do nothing."""
         unused = [key for key in policy.definition if key in IMPORTED_KEYS]
         if unused:
             self._note("policy", policy.vhost, policy.name, f"these keys have no effect: {', '.join(unused)}")
         if not unused or self._admin.topology.features >= LEVEL_8:
             return policy.definition
-        # Older nodes refuse these keys. The stand-in has no effect either, and selects the same queue types.
+        # Older nodes refuse these keys. But a policy's keys decide to which queue types it applies, so they are
+        # replaced with another key that does nothing, and applies to the same types.
         stand_in: file.Table = (
             {"queue-master-locator": "balanced"} if "ha-mode" in unused else {"queue-version": 2}
         )
@@ -255,7 +264,8 @@ class Importer:
             self._note("user", None, name, "its limits were left out; see `plait quota set`")
         if old is not None and self._keep:
             return "existing"
-        # The management API answers with an error for a "login" note, and only logs a "user" note.
+        # The note's kind decides how serious a missing password is. The management API answers with an error for
+        # the kind "login", and only logs the kind "user".
         kind = "user" if _wants_no_password(user, definitions) else "login"
         try:
             if user.hashing_algorithm != accounts.SCRAM and not user.password:
@@ -263,7 +273,8 @@ class Importer:
             may_have_password = old or user.password or user.password_hash
             problem = "" if may_have_password else "it has no password"
         except BadRequest as error:
-            # A new user gets no password. An existing one passes only if an earlier import left it so.
+            # The hash is unusable, so a new user is created without a password. For an existing user that is an
+            # error, unless it has no password and the same tags, as after an earlier import of this file.
             if old is not None and (old.password or [*old.tags] != user.tag_list):
                 raise
             problem = error.message
@@ -399,4 +410,5 @@ def _wants_no_password(user: file.User, definitions: file.Definitions) -> bool:
         return user.password_hash == ""
     if definitions.product_name == "Plait":  # version 0.2 exported no hashes
         return False
-    return user.tags is not msgspec.UNSET  # RabbitMQ refuses a user without tags
+    # RabbitMQ refuses a user without the field `tags`, so an entry that lacks both is taken to be incomplete.
+    return user.tags is not msgspec.UNSET

@@ -1,4 +1,8 @@
-"""Commands for exchanges and bindings, which include SNS topics and subscriptions."""
+"""Commands for exchanges and bindings, which include SNS topics and subscriptions.
+
+An SNS topic is a fanout exchange. An SNS subscription is a binding to a queue, without a routing key or
+arguments. Both keep their SNS settings as *attributes*.
+"""
 
 from __future__ import annotations
 
@@ -40,9 +44,10 @@ def put_exchange(state: State, place: Place, body: Any) -> Iterator[Command]:
         given.arguments,
     )
     old = state.tables.exchanges.get(host, name)
+    # An exchange cannot be changed, only replaced. The alternate exchange from a policy is not compared.
     if old is not None and old != Exchange(*fields, old.policy_alternate):
         yield DeleteExchange(host, name, if_unused=False, log_time_ms=0)
-    yield DeclareExchange(*fields, 0)
+    yield DeclareExchange(*fields, log_time_ms=0)
     attributes = {
         key: text if key.startswith(TAG_PREFIX) else checked_attribute(name, key, text)
         for key, text in as_texts(given.sns).items()
@@ -67,6 +72,7 @@ def put_binding(state: State, place: Place, body: Any) -> Iterator[Command]:
     elif may_have_attributes:
         old = state.tables.exchanges.attributes.get((host, source, destination))
         attributes = _subscription_attributes(as_texts(with_dead_letter_key(state, place, given.sns)), old)
+        # The first command creates a missing subscription, and the second updates an existing one.
         yield ConfigureFanout(host, source, destination, create=True, attributes=attributes, log_time_ms=0)
         yield from _replace_attributes(state, host, source, destination, attributes)
     else:

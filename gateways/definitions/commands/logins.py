@@ -1,4 +1,7 @@
-"""Commands for users and token issuers."""
+"""Commands for users and token issuers.
+
+A changed password is *rotated*: the old one stays valid for `keep_old_ms`, so that running programs can switch.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +38,8 @@ def put_user(state: State, place: Place, body: Any) -> Iterator[Command]:
         check_new_name(name)
     if state.tables.hosts.of_namespace(new.namespace) is None:
         raise NotFound(f"there is no namespace {new.namespace!r:.100}; list it under `namespaces`")
-    # A pair has the password's SCRAM verifiers for SHA-256 and SHA-512, as far as all nodes can read them.
+    # `pair` is one string with the password's SCRAM verifiers for SHA-256 and SHA-512. The second is left out
+    # while the cluster has nodes that cannot read it.
     pair = readable_at(state.catalogue.features, new.password_hash) if new.password_hash else ""
     has_password = old is not None and bool(old.password or old.password_sha512)
     if pair and not has_password:
@@ -52,7 +56,10 @@ def put_user(state: State, place: Place, body: Any) -> Iterator[Command]:
 
 
 def _end_rotation(state: State, user: str) -> Iterator[Command]:
-    """End the old password of an earlier rotation, which would also block the next one."""
+    """Invalidate the password that an earlier rotation replaced. While it is valid, it blocks another rotation.
+
+    Rotating to the current password with `keep_old_ms=0` does that.
+    """
     accounts = state.catalogue.accounts
     if user in accounts.old_passwords:
         yield RotatePassword(user, accounts.password_hash(user), keep_old_ms=0, log_time_ms=state.clock.wall_ms())

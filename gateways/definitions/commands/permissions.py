@@ -25,7 +25,10 @@ _LATER_RIGHTS = ("view", "group", "create")
 
 
 def parse_permissions(state: State, place: Place, body: Any) -> Permissions | None:
-    """Return the permissions to store. Rules that exist keep their order, which has no meaning."""
+    """Return the permissions to store, or None to remove the entry.
+
+    Existing rules keep their stored order, so that reordering them in the file is not a change.
+    """
     if place.name != EVERY_USER and not state.catalogue.accounts.exists(place.name):
         raise NotFound(f"there is no user {place.name!r:.100}; list it under `users`")
     old = state.tables.users.permissions(place.user, state.names.host_at(place)) or NO_PERMISSIONS
@@ -37,7 +40,7 @@ def parse_permissions(state: State, place: Place, body: Any) -> Permissions | No
         elif rules and place.name == EVERY_USER:
             raise BadRequest(f"'{EVERY_USER}' stands for every Kafka user, and takes only `acls`")
         kept = [rule for rule in split_rules(getattr(old, right)) if rule in rules]
-        patterns[right] = join_rules(kept + rules)
+        patterns[right] = join_rules(kept + rules)  # drops the repeats
     new = Permissions(**patterns)
     check_lengths(new)
     if place.name == EVERY_USER and not new.acls:
@@ -79,5 +82,6 @@ def _put_gradually(state: State, host: str, user: str, new: Permissions) -> Iter
         yield ChangeRights(host, user, remove=True, patterns=unwanted, log_time_ms=0)
     if removed("acls"):
         yield ChangeAcls(host, user, remove=True, acls=removed("acls"), log_time_ms=0)
-    if new == NO_PERMISSIONS:  # removing the last rule has removed the whole entry
+    # The file lists the user without rules. Removing the last rule has removed its entry, so add an empty one.
+    if new == NO_PERMISSIONS:
         yield SetPermissions(host, user, "", "", "", 0)

@@ -24,6 +24,7 @@ def remove_item(state: State, place: Place, entry: entries.Entry) -> Iterator[Co
 
     Users and namespaces are never deleted, and `put_permissions` removes permissions.
     """
+    assert place.kind not in ("users", "namespaces", "permissions"), place
     match entry:
         case entries.SettingEntry():
             yield ChangeClusterSettings({}, [entry.name], 0)
@@ -60,7 +61,7 @@ def dependents(state: State, items: Items) -> defaultdict[str, list[entries.Entr
             auto_delete_exchanges[entry.host, entry.name] = entry
         elif isinstance(entry, entries.BindingEntry):
             source = auto_delete_exchanges.get((entry.host, entry.source))
-            if source is not None:
+            if source is not None:  # an auto-delete exchange goes with its last binding
                 by_name[entry.destination].append(source)
             by_name[entry.destination].append(entry)
             by_name[entry.source].append(entry)

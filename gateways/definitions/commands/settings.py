@@ -29,6 +29,7 @@ def put_setting(state: State, place: Place, value: Any) -> Iterator[Command]:
 
 
 def put_namespace(state: State, place: Place, body: Any) -> Iterator[Command]:
+    """Update or create a namespace. `vhost` is the name by which AMQP clients open it, if that differs."""
     name = place.name
     fields = asdict(convert(body, schema.Host))
     vhost = fields.pop("vhost")
@@ -37,7 +38,7 @@ def put_namespace(state: State, place: Place, body: Any) -> Iterator[Command]:
         yield PutVirtualHost(vhost or old.vhost, name, fields, 0)
         return
     check_new_namespace(state.catalogue, name)
-    if not vhost:
+    if not vhost:  # with a `vhost`, PutVirtualHost creates the namespace under that name
         yield CreateVirtualHost(name, name, 0)
     yield PutVirtualHost(vhost or name, name, fields, 0)
 

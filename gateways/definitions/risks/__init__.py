@@ -11,6 +11,9 @@ A plan without risks keeps these promises:
 
 The comparisons use the settings in effect, so it does not matter which edit causes a difference. In doubt, they
 report a risk.
+
+A risk is a `Note` at a *place*, the path of an item in the file. In the catalogue, a `Topic` is a topic or a
+queue. Its `declared` settings are its own, and its `settings` are those in effect under policies.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Finds the clients whose declarations, publishes or connections would be refused."""
+"""Finds the clients whose declarations, publishes or connections would be refused.
+
+Many clients declare their queues at every start, and are refused if the stored settings differ. `usage` has the
+cluster's current figures, in which None means unknown, and counts as a risk.
+"""
 
 from __future__ import annotations
 
@@ -63,7 +67,8 @@ def _refused_declarations(before: State, place: Place, old: Topic, new: Topic, u
 
 def _refuses_amqp_declaration(before: State, place: Place, old: Topic, new: Topic) -> bool:
     new_settings = settings_to_mapping(new.declared)
-    arguments = given_arguments(old.declared.attributes)  # any other queue accepts a plain declaration
+    arguments = given_arguments(old.declared.attributes)
+    # A queue that has no AMQP arguments, before or after, keeps accepting a plain declaration.
     if not arguments and not declared_arguments(new_settings):
         return False
     auto_delete = isinstance(old.declared, QueueSettings) and old.declared.auto_delete
@@ -150,6 +155,7 @@ def _changed_exchanges(before: State, after: State) -> Iterator[Note]:
         if after.tables.exchanges.get(exchange.host, exchange.name) is None:
             yield Note(place, "would be deleted, which refuses its publishers")
             continue
+        # An exchange can be an SNS topic, whose own attributes are stored with an empty queue name.
         old = before.tables.exchanges.attributes.get((exchange.host, exchange.name, ""))
         new = after.tables.exchanges.attributes.get((exchange.host, exchange.name, ""))
         changed = [name for name, text in old.items() if not is_same(new.get(name), text)]
@@ -187,6 +193,7 @@ def _reached_quotas(before: State, after: State, usage: Usage) -> Iterator[Note]
             if new is not None and is_lowered(old, new) and used[quota] >= new:
                 change = describe_change(quota, old, new)
                 yield Note(place, f"would refuse clients at once, with {used[quota]:,} in use ({change})")
+            # A quota of 0 is a ban. Giving it another value is deliberate, but merely removing it is a risk.
             if old == 0 and new != 0 and quota not in after.tables.quotas.limits.get(holder, ()):
                 yield Note(place, f"would allow what its quota {quota}=0 forbids")
 

@@ -1,4 +1,8 @@
-"""Finds the logins that would fail, or would select another user or role."""
+"""Finds the logins that would fail, or would select another user or role.
+
+An *issuer* is a trusted source of tokens. Its `users` are *mappings*, ordered pairs of a claim's value and a
+user, of which the first that matches a token applies. Without mappings, the claim itself names the user.
+"""
 
 from __future__ import annotations
 
@@ -36,6 +40,7 @@ def changed_logins(plan: Plan) -> Iterator[Note]:
         place = Place.of("issuers", name)
         for problem in _compare_issuer(old_issuer, new_issuers.get(name)):
             yield Note(place, problem)
+        # Later issuers of the same provider would take over the tokens of a deleted one.
         remaining = [other for other in successors(old_issuer, old_issuers.values()) if other in new_issuers]
         if remaining and name not in new_issuers:
             yield Note(place, f"would leave its tokens to {listing(remaining)}, if they have that audience too")
@@ -49,9 +54,10 @@ def lost_own_login(plan: Plan, login: Login) -> Iterator[Note]:
     before = plan.before.catalogue.accounts
     after = plan.after.catalogue.accounts
     user = login.principal.user
-    if not login.survives(before):
+    if not login.survives(before):  # its credential is already outdated, so the plan is not the cause
         return
     has_new_password = before.password_hash(user) != after.password_hash(user)
+    # An external login used a token or certificate, so the password does not matter to it.
     if not login.survives(after) or (has_new_password and not login.principal.is_external):
         yield Note(Place.of("users", user), "would lose the login with which it applies this file")
 

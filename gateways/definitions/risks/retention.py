@@ -46,7 +46,7 @@ def _stored_messages(before: State, usage: Usage) -> Iterator[Note]:
         cause = effect.note or ", ".join(effect.changes)
         if effect.removed is None:
             worst[place] = "is unavailable, so the messages that it would lose cannot be counted"
-        elif effect.at_risk:
+        elif effect.at_risk:  # further messages could go soon afterwards
             worst[place] = f"would lose up to {plural(effect.removed + effect.at_risk, 'message')} ({cause})"
         elif effect.removed:
             worst[place] = f"would lose {plural(effect.removed, 'message')} ({cause})"
@@ -68,6 +68,7 @@ def _future_messages(plan: Plan) -> Iterator[Note]:
         if causes:
             yield Note(place, f"would keep messages for less time ({', '.join(causes)})")
             continue
+        # The final settings are safe. Check those that apply only between two steps of the plan.
         for interim in plan.interim_settings.get(old_topic.topic_id, ()):
             causes += shorter_keeping(old, interim)
             if has_dead_letter_target(old) and has_dead_letter_target(new) and not has_dead_letter_target(interim):
@@ -82,7 +83,7 @@ def _replicas(state: State, topic: Topic) -> int:
 
 
 def shorter_keeping(old: Settings, new: Settings) -> list[str]:
-    """Describe each difference by which a message can go earlier without a delivery."""
+    """Describe each change of settings that can remove an undelivered message sooner."""
     if isinstance(old, QueueSettings):
         assert isinstance(new, QueueSettings)
         return _shorter_in_queue(old, new)
@@ -121,6 +122,7 @@ def _shorter_in_queue(old: QueueSettings, new: QueueSettings) -> list[str]:
     if evicts or new.rules.by_amqp:  # a full queue drops the AMQP publishes that have no confirms
         causes += lowered(old, new, *_LENGTH_LIMITS)
     has_limit = new.max_backlog_records or new.max_backlog_bytes
+    # Leaving "drop-oldest" is never a risk, because that policy loses the most.
     if evicts and has_limit and old.overflow not in (new.overflow, "drop-oldest"):
         causes.append(describe_change("overflow", old.overflow, new.overflow))
     return causes
@@ -138,6 +140,7 @@ def _fewer_deliveries(plan: Plan) -> Iterator[Note]:
     for place, old, new in kept_topics(before, after):
         for cause in lowered(old.settings, new.settings, "max_deliveries"):
             route = routes.of(new)
+            # A route is certain if every dead letter reaches all of its targets.
             if not (route.is_certain and any(_keeps_everything(after, key) for key in route.targets)):
                 yield Note(place, f"{problem} ({cause})")
     for place, old_settings, new_settings in kept_subscriptions(before, after):

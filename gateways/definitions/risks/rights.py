@@ -3,6 +3,9 @@
 A user loses a right if one of its allow rules goes, a deny rule comes, or a group is reserved for others. For each
 such rule, the broker's own checks are asked about sample names, before and after. A user gains a right from a
 removal only if a deny rule goes, or a group is no longer reserved.
+
+A consumer group is *reserved* once a user's `group` rule matches it, which excludes users without one. A
+*sample name* is a made-up name that matches a rule's glob. A regular expression has none.
 """
 
 from __future__ import annotations
@@ -122,6 +125,7 @@ class RuleChange:
         if with_sample:
             names.append(sample_name(rule.glob) or rule.glob)
         for name in names:
+            # Without a sample, the expression itself stands for the groups that it reserves.
             is_expression = name == rule.glob and sample_name(rule.glob) is None
             is_reserved = is_expression or reserved.access.is_reserved(namespace, name)
             if not is_reserved or opened.access.is_reserved(namespace, name):
@@ -143,6 +147,7 @@ class RuleChange:
         if old.unrestricted or new.unrestricted or not self._before.catalogue.accounts.exists(user):
             return ""  # `logins` reports a demotion
         held = _rules(self._before, self._place, user) + _rules(self._before, self._place, EVERYONE)
+        # The samples of the user's other rules find the names on which they overlap with this rule.
         samples = [sample_name(other.glob) for other in [rule, *held] if other.resource == rule.resource]
         samples += [shortest_name(sample) for sample in samples if sample]
         for name in existing + _matching(rule, filter(None, samples)):
@@ -153,6 +158,7 @@ class RuleChange:
                     return f"{operation} on {kind}{shown_name(name)!r}"
         if self._before.access.is_member(user, namespace) and not self._after.access.is_member(user, namespace):
             return "the right to connect"
+        # A rule without a sample cannot be tried, so assume a loss unless another rule covers it.
         has_no_sample = sample_name(rule.glob) is None and rule.glob != NO_NAME
         if has_no_sample and not any(_covers(other, rule) for other in self._new if other != rule):
             return f"{rule.operation} on {rule.glob!r}"

@@ -56,6 +56,7 @@ def lost_routes(before: State, after: State) -> Iterator[Note]:
     hosts |= {exchange.host for exchange in before.tables.exchanges.declared()}
     for host in sorted(hosts):
         for exchange in before.tables.exchanges.all(host):
+            # Unlike `all`, `find` includes an alternate exchange that a policy gives.
             with_policy = before.tables.exchanges.find(host, exchange.name)
             yield from _compare_alternate(before, after, with_policy)
 
@@ -79,7 +80,7 @@ def _compare_binding(before: State, after: State, binding: Binding) -> Iterator[
     if not _has_destination(after, binding) or not _exists_or_is_covered(after, binding):
         key = f" with the key {binding.routing_key!r}" if binding.routing_key else ""
         yield Note(place, f"would no longer route messages{key} to {destination}")
-    elif binding.is_plain:
+    elif binding.is_plain:  # a binding to a queue without a key or arguments can be an SNS subscription
         for problem in _compare_sns_attributes(before, after, binding):
             yield Note(place, f"would {problem} for {destination}")
 
@@ -169,6 +170,7 @@ def _compare_alternate(before: State, after: State, old: Exchange) -> Iterator[N
     if new.alternate != old.alternate or not reachable_queues(after, place.namespace, new.alternate):
         yield Note(place, f"would drop or divert what it sends to its alternate exchange {old.alternate!r}")
         return
+    # A new binding to another exchange takes messages from the alternate, so they must reach a queue.
     for binding in exchanges.bindings.from_exchange(new.host, new.name):
         if binding.to == "exchange" and not before.tables.exchanges.bindings.has(binding):
             routes = [route(exchanges, new, [key], headers) for key, headers in _samples(new, binding)]
@@ -229,7 +231,8 @@ class DeadLetterRoutes:
 
         namespace, name = exchange_owner(catalogue, queue.name)
         keys = [settings.dead_letter_routing_key or ""]
-        if settings.dead_letter_routing_key is None:  # a dead letter keeps the key with which it came
+        if settings.dead_letter_routing_key is None:  # a dead letter keeps its original routing key
+            # That is the queue's name if it came through the default exchange, or else matches a binding's key.
             keys = [
                 name,
                 *(binding.routing_key for binding in self._state.tables.exchanges.bindings.to_queue(queue.name)),
@@ -259,7 +262,8 @@ def _compare_dead_letters(
     if lost:
         yield Note(place, f"would no longer send all its dead letters to {listing(sorted(lost))}")
         return
-    # Dead letters wait for a `dead_letter` that is missing, and are kept meanwhile.
+    # If the queue that `dead_letter` names does not exist, dead letters are kept until it does. So even such a
+    # setting must not be removed, unless another route is sure to take them.
     are_all_kept = new.settings.dead_letter or (new_route.targets and new_route.is_certain)
     if old.settings.dead_letter and not are_all_kept:
         yield Note(place, f"would drop the dead letters that now wait for {old.settings.dead_letter!r}")

@@ -70,6 +70,7 @@ async def create_user(call: Call) -> Json:
 
 async def change_user(call: Call, name: str) -> Json:
     request = call.body(ChangeUser)
+    # A change of only the password skips `_find`, which needs the right to list users.
     if request.password and request.tags is UNSET and request.default_namespace is UNSET:
         await call.broker.users.set_plain_password(name, request.password)
         return {}
@@ -101,7 +102,11 @@ async def audit(call: Call) -> Json:
 
 
 async def set_permissions(call: Call, name: str) -> Json:
-    """Grants before it revokes, so that a consumer whom both the old and the new patterns allow stays attached."""
+    """Replace a user's permissions in one namespace.
+
+    Granting comes before revoking, so that a consumer whom both the old and the new patterns allow stays
+    attached.
+    """
     wanted = fields_of(call.body(SetPermissions))
     namespace = wanted.pop("namespace")
     service = call.broker.permissions

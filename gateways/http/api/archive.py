@@ -1,4 +1,8 @@
-"""The state of the continuous backup, and restores from it. Names include their namespace."""
+"""The state of the continuous backup, and restores from it. Names include their namespace.
+
+The *archive* is the object storage that holds the backup. A queue or topic is *loading* while a restore fills it.
+A restore can leave the expiry of its messages paused, so that old ones are not deleted at once.
+"""
 
 from __future__ import annotations
 
@@ -53,4 +57,5 @@ async def resume_expiry(call: Call) -> Json:
 
 
 def _cluster(call: Call) -> Cluster:
+    """Return the client through which a restore works on its *target*, which here is this cluster."""
     return Cluster(lambda operation: call.broker.backup.run(operation).wait())

@@ -1,4 +1,7 @@
-"""Reads messages, their history and their leases without consuming anything."""
+"""Reads messages, their history and their leases without consuming anything.
+
+A `subscription` of "" reads a queue, and None reads a topic's own log.
+"""
 
 from __future__ import annotations
 
@@ -64,6 +67,7 @@ async def pending(call: Call, name: str, subscription: str = "") -> Json:
     view = await call.find("topic" if subscription else "queue", name)
     partitions = view.partitions
     unavailable = call.broker.topology.unavailable(view)
+    # Unavailable partitions are skipped and reported, unless the request asks for one partition.
     left_out = unavailable if query.partition is None else []
     last = partitions - 1 if query.partition is None else query.partition
     first, offset = parse_place(query.after) if query.after else (query.partition or 0, 0)
@@ -78,6 +82,7 @@ async def pending(call: Call, name: str, subscription: str = "") -> Json:
         if partition in left_out:
             offset = 0
             continue
+        # Only the first partition starts at the cursor's offset.
         request = PendingQuery(subscription, offset or 0, query.limit - len(ranges), "", 0)
         page = await call.broker.reader.pending(name, partition, request).wait()
         ranges += ({"partition": partition} | fields_of(leased) for leased in page.ranges)

@@ -52,12 +52,13 @@ async def add_holders(call: Call, name: str, subscription: str, leases: list[Jso
     leases = [lease for lease in leases if lease.get("consumer")]
     if leases:
         consumers = await _consumers(call, name, subscription)
-        clients = {owner: client for client, consumer in consumers for owner in consumer.ids}
+        clients = {consumer_id: client for client, consumer in consumers for consumer_id in consumer.ids}
         for lease in leases:
             lease["connection"] = clients.get(lease["consumer"])
 
 
 async def _consumers(call: Call, name: str, subscription: str) -> list[tuple[Json, ConsumerInfo]]:
+    """Return each consumer of a queue or subscription, after the description of its connection."""
     source = call.broker.names.qualify(name), call.broker.names.qualify(subscription)
     consumers = []
     for connection in await call.broker.overview.connections().wait():

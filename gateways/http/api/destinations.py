@@ -75,7 +75,7 @@ async def change(call: Call, name: str, *, kind: str) -> Configured:
         steps.append(await admin.change(name, settings).wait())
     if size:
         replicas = size.get("replicas", 0)  # 0 keeps the current number
-        if replicas is None:
+        if replicas is None:  # null asks for the cluster's default
             replicas = call.broker.topology.default_replicas()
         steps.append(await admin.resize(name, size.get("partitions", 0), replicas).wait())
     if not steps:
@@ -91,7 +91,7 @@ async def preview(call: Call, name: str, *, kind: str) -> Preview:
 async def _checked_change(call: Call, name: str, kind: str) -> tuple[Json, Json]:
     """Validate a change. Return its ordinary settings, and separately its `partitions` and `replicas`."""
     view = await call.find(kind, name)
-    call.broker.topology.check_settings(view.kind, name, {})
+    call.broker.topology.check_settings(view.kind, name, {})  # checks the permission before the body
     settings = _offered((call.body(ChangeQueue) if kind == "queue" else call.body(ChangeTopic)).settings)
     size: Json = {name: settings.pop(name) for name in ("partitions", "replicas") if name in settings}
     call.broker.topology.check_settings(view.kind, name, size)
@@ -129,14 +129,14 @@ async def delete_subscription(call: Call, topic: str, name: str) -> Json:
 
 
 async def pause_subscription(call: Call, topic: str, name: str, *, paused: bool) -> Json:
-    call.body(Params)
+    call.body(Params)  # refuses a body that has fields
     await call.find("topic", topic)
     await call.broker.subscriptions.change(topic, name, {"paused": paused}).wait()
     return {"paused": paused}
 
 
 async def purge_subscription(call: Call, topic: str, name: str) -> Json:
-    call.body(Params)
+    call.body(Params)  # refuses a body that has fields
     await call.find("topic", topic)
     before = await call.broker.admin.subscriptions(topic, available=True).wait()
     await call.broker.subscriptions.seek(

@@ -19,6 +19,7 @@ async def search(call: Call) -> Json:
 
 
 async def find_group(call: Call, name: str) -> Json:
+    """Return a group's row of the overview. A missing one is NotFound only if all coordinators have reported."""
     return await find_row(
         call,
         "group",

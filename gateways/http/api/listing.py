@@ -25,6 +25,7 @@ class ListQuery(Params, frozen=True):
 
 
 def is_stuck(reasons: Sequence[Stuck]) -> bool:
+    """Return whether any of the broker's reasons why a backlog is not moving needs attention."""
     return any(reason.severity == "warning" for reason in reasons)
 
 
@@ -35,7 +36,10 @@ def _is_sortable(field: str, value: object) -> bool:
 async def page_of(
     call: Call, rows: Sequence[Any], time_ms: int, names: Sequence[str] = ("name",), *, complete: bool = True
 ) -> Json:
-    """Return the requested page of dicts or objects. `q` searches the fields `names`, which also break ties."""
+    """Return the requested page of dicts or objects.
+
+    `names` are the fields in which the parameter `q` searches. They also give the default order, and break ties.
+    """
     query = call.query(ListQuery)
     clock = call.env.clock
     # Reads a field of a row, as in get(row, name, default).

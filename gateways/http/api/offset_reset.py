@@ -90,6 +90,7 @@ async def _require_empty(call: Call, group: str) -> None:
 async def _plan(
     call: Call, group: str, topic: str, request: ResetOffsets, exact: dict[int, int]
 ) -> list[OffsetChange]:
+    """Compute one topic's new offsets, within each partition's bounds. `exact` has given offsets by partition."""
     count = (await call.find("topic", topic)).partitions
     numbers = sorted(set(exact or request.partitions)) or range(count)
     if numbers[-1] >= count:
@@ -115,7 +116,7 @@ async def _plan(
             wanted = value
         elif request.to == "shift":
             wanted = committed.get(number, 0) + value
-        else:
+        else:  # "earliest" or "time"
             wanted = located.offset
         offset = min(max(wanted, located.start), located.end)
         changes.append(OffsetChange(topic, number, committed.get(number), offset, located.end - offset))

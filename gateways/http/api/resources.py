@@ -1,6 +1,7 @@
 """Lists and details of nodes, queues, topics, subscriptions, groups, exchanges and connections.
 
-Figures come from the broker's overview, which needs no quorum. Details that need one are null without it.
+Figures come from the broker's overview, which needs no quorum. Details that do need a quorum are null while there
+is none. `stable_kind` reports a consumer group as a "stream" subscription, whether or not it has members.
 """
 
 from __future__ import annotations

@@ -103,6 +103,7 @@ class Api:
         if endpoint.is_public:
             return await endpoint.handler(request)
         principal = await self._logins.authenticate(request)
+        # A preview may use POST, but changes nothing, so a read-only console allows it.
         if request.method not in (b"GET", b"HEAD") and endpoint.response is not Preview:
             self._policy.check_may_change()
         self._history.note_request()
@@ -112,7 +113,7 @@ class Api:
             try:
                 return to_json(await endpoint.handler(call, *arguments))
             except PlaitError as error:
-                raise session.names.error(error) from None
+                raise session.names.error(error) from None  # with the names that the client uses
 
     async def _openapi(self, request: HttpRequest) -> Json:
         if not self._description:
@@ -171,7 +172,7 @@ def _route(routes: Routes, method: bytes, path: str) -> tuple[Endpoint, list[str
 def _name(segment: str) -> str:
     """Decode a name in a path.
 
-    Browsers drop the segments "." and "..", even if percent-encoded, so these names may follow a "=".
+    Browsers drop the segments "." and "..", even if percent-encoded, so a client writes them as "=." and "=..".
     """
     return segment[1:] if segment in ("=.", "=..") else unquote(segment, errors="strict")
 

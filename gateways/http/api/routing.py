@@ -96,6 +96,7 @@ async def policies(call: Call) -> Json:
 
 
 async def set_policy(call: Call) -> Json:
+    # Refuse other users before the body is parsed. `put` checks the further right for an operator policy.
     call.broker.policies.require_manager(operator=False)
     await call.broker.policies.put(Policy(**fields_of(call.body(SetPolicy)))).wait()
     return {}

@@ -73,7 +73,7 @@ class TestingApi:
     async def _inject(self, call: Call) -> Json:
         fault = call.body(Fault)
         fault.namespace = call.broker.names.name
-        fault.injected = 0
+        fault.injected = 0  # the broker's count, which the client may not set
         self._controls.inject(fault)
         return {}
 
@@ -93,6 +93,7 @@ class TestingApi:
         return {}
 
     async def _published(self, call: Call, name: str) -> Json:
+        """List the messages in the test journal. "forgotten" counts those that it no longer keeps."""
         controls = self._controls
         keys = controls.find(call.broker.names.name, name)
         messages = [

@@ -1,4 +1,7 @@
-"""Transactions and their administration. Version 5 of EndTxn and TxnOffsetCommit is transaction protocol 2."""
+"""Transactions and their administration. Version 5 of EndTxn and TxnOffsetCommit is transaction protocol 2.
+
+A field is `NAME TYPE [VERSIONS] [=DEFAULT]`. `?` marks a nullable type, and `[]` an array; see `kafka/schema.py`.
+"""
 
 from gateways.kafka.errors import Scope
 from gateways.kafka.schema import Api

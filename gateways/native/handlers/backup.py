@@ -1,4 +1,8 @@
-"""Handlers for a backup's definitions, offsets and strings."""
+"""Handlers for a backup's definitions, offsets and strings.
+
+The *strings* are Redis's string keys. Offsets and strings come in pages, whose `after` is the cursor for the
+next.
+"""
 
 from __future__ import annotations
 

@@ -23,13 +23,13 @@ from replication.runtime.promise import Promise
 @handles(core.Ping)
 def ping(session: Session, request: core.Ping, _: memoryview) -> None:
     session.write_buffer.append(responses.ok(request.correlation))
-    session.suggest_nearer_host()  # the client's rack may have a healthy host again
+    session.suggest_nearer_host()  # a periodic chance to send the client back to a host in its own rack
 
 
 @handles(core.Create)
 def create(session: Session, request: core.Create, _: memoryview) -> None:
     settings = request.settings
-    if settings.get("exclusive") is True:
+    if settings.get("exclusive") is True:  # the stored setting is the id of the owning connection
         settings = {**settings, "exclusive": session.register_owner()}
     promise = session.broker.admin.create(request.kind, request.name, settings)
     session.broker.note_declaration(request.name, "", settings, promise)
@@ -138,6 +138,7 @@ def fetch(session: Session, request: core.Fetch | FetchMatching, _: memoryview) 
             request.name, request.partition, offset, max_bytes, wait_ms, request.nearest
         )
 
+    # Calling `fetch_from` reads within the connection's memory budget, and occupies it until `release`.
     fetch_from = Fetch(session.fetch_budget, read_batches, limit_bytes)
     if isinstance(request, FetchMatching):
         record_filter = filter_from(request.filter)
@@ -206,7 +207,7 @@ def committed(session: Session, request: core.Committed, _: memoryview) -> None:
 @handles(core.Consume)
 def consume(session: Session, request: core.Consume, _: memoryview) -> None:
     session.consumers.consume(request)
-    session.cover_lease(request.lease_ms)
+    session.cover_lease(request.lease_ms)  # the heartbeat timeout must not be shorter than a lease
 
 
 @handles(core.Settle)

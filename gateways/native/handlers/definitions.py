@@ -93,6 +93,7 @@ def _reply(session: Session, request: Request, work: Awaitable[bytes]) -> None:
 
 @handles(PreviewRequest)
 def preview(session: Session, request: PreviewRequest, payload: memoryview) -> None:
+    """Report what another request would do. The payload is that request's encoded *head*: its kind and fields."""
     head = decode_plain(bytes(payload)) if len(payload) <= HEAD_BYTES_MAX else None
     tried = parse_request(head if isinstance(head, list) else [])
     session.reply(request.correlation, spawn(session.node.tasks, "preview", _preview(session.broker, tried)))
@@ -106,6 +107,7 @@ async def _preview(broker: BrokerSession, request: Request) -> Preview | dict[st
         case ChangeClusterSettings(_, values, reset):
             return await previews.of_cluster_settings(values, reset)
         case ChangeRights(user=user, namespace=namespace, group=group, remove=remove):
+            # Only rules for consumer groups affect other users, so the other rights stay empty.
             grant = Grant(namespace, (), (), (), group=group)
             return {"effects": broker.permissions.effects_on_others(user, grant, remove, everything=False)}
         case RevokePermissions(user=user, namespace=namespace, everything=everything):

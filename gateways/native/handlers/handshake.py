@@ -64,6 +64,7 @@ def hello(session: Session, request: core.Hello, _: memoryview) -> None:
     elif session.login.required and session.certificate_names:
         _welcome_after(session, request, session.login.check_certificate(session.certificate_names))
     else:
+        # An SDK that supports logins sends the SCRAM option even without a password, but empty.
         _admit_anonymous(session, knows_login=client_first is not None)
         _welcome(session, request)
 
@@ -133,6 +134,7 @@ def _welcome(session: Session, request: core.Hello) -> None:
             f"this broker supports protocol versions {VERSION_MIN} to {VERSION_MAX}, "
             f"the client {request.min_version} to {request.max_version}; upgrade the older one"
         )
+    assert session.login.principal.user or not session.login.required, "the client must have logged in"
     session.establish(request.namespace)
     session.client_name = request.client
     session.publishing.leader_hints = request.options.get(OPTION_LEADERS) is True
@@ -173,6 +175,7 @@ def _welcome(session: Session, request: core.Hello) -> None:
     rack = request.options.get(OPTION_RACK)
     if isinstance(rack, str):
         session.client_rack = rack
+    # On a client's extra connection to a partition's leader, this names the node of its main connection.
     entry = request.options.get(OPTION_ENTRY)
     if isinstance(entry, int):
         session.publishing.set_entry_node(entry)

@@ -1,4 +1,4 @@
-"""The handler for MIRROR."""
+"""The handler for MIRROR, whose payload is an operation of `plait mirror`. The broker decodes it."""
 
 from __future__ import annotations
 

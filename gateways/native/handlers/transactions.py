@@ -24,6 +24,7 @@ def begin(session: Session, request: transactions.BeginTransaction, _: memoryvie
             reason="connection_transactions",
             limit=limit,
         )
+    # The entry counts against the limit at once. Its value is None until the broker assigns an id and epoch.
     session.transactions.setdefault(request.transaction)
 
     def track(promise: Promise[ProducerEpoch]) -> None:

@@ -157,7 +157,7 @@ def notification_of(
 
 
 def format_time(time_ms: int) -> str:
-    """Format Unix milliseconds as ISO 8601 in UTC."""
+    """Format Unix milliseconds as ISO 8601 in UTC, without `datetime`, which server code may not import."""
     days, ms = divmod(time_ms, 86_400_000)
     year = 1970
     while True:

@@ -1,4 +1,8 @@
-"""Publish and PublishBatch. A message is acknowledged once every matching queue has stored its copy."""
+"""Publish and PublishBatch. A message is acknowledged once every matching queue has stored its copy.
+
+`subscriber.topic` is the subscribed Plait queue or topic, not the SNS topic. A notification has a `dedup_id` only
+if its SNS topic is a FIFO topic.
+"""
 
 from __future__ import annotations
 
@@ -142,7 +146,9 @@ def _send(request: Request, topic: Topic, notification: Notification) -> Promise
         result["SequenceNumber"] = notification.sequence_number = request.context.state(Sequence).next()
     orphans = [orphan for orphan in topic.orphans if _accepts(orphan, notification)]
     receivers = [subscriber for subscriber in topic.subscribers if _accepts(subscriber, notification)]
-    receivers += [Subscriber(name, target, attributes) for name, target, attributes in orphans if target]
+    receivers += [
+        Subscriber(name, dead_letter, attributes) for name, dead_letter, attributes in orphans if dead_letter
+    ]
     receivers = [subscriber for subscriber in receivers if subscriber.topic.topic_id not in attempt.stored]
     copies = [_copy(request, topic, notification, subscriber) for subscriber in receivers]
     stored = request.broker.fanouts.publish(topic.name, copies, f"sqs/{request.http.peer_host}")
@@ -183,6 +189,7 @@ def _copy(
     message = Message(request.context.new_id(), notification.body, notification.attributes)
     message.sender = request.principal.user
     message.trace_header = request.trace_header
+    # The ids are passed on, except from a FIFO topic to a standard queue.
     if subscriber.topic.name.endswith(FIFO_SUFFIX) or not notification.dedup_id:
         message.group_id = notification.group_id or ""
         message.dedup_id = notification.dedup_id or ""
@@ -209,7 +216,8 @@ def _fifo_headers(topic: Topic, subscriber: Subscriber, group_id: str, dedup_id:
         return [(delivery.DEDUP, key)]
     stored = getattr(subscriber.topic.settings, "attributes", None) or {}
     scope = stored.get(ATTRIBUTE_PREFIX + "DeduplicationScope", "")
-    if scope == "messageGroup" and not by_group:  # the queue's own key would let the topic's duplicates through
+    if scope == "messageGroup" and not by_group:
+        # The queue would deduplicate only within a group, but the topic must do so across all groups.
         return [(delivery.GROUP, group_id.encode()), (delivery.DEDUP, key)]
     return fifo.ordering_headers({"FifoQueue": "true", "DeduplicationScope": scope}, b"", group_id, dedup_id, None)
 

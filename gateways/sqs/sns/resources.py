@@ -40,6 +40,7 @@ def no_such_topic() -> AwsError:
 def topic_name(request: Request, arn: str) -> str:
     name = resource_of(request, "TopicArn", arn)
     regions = request.context.regions
+    # With `--sqs-region` (`home`), the ARN must be of the request's own region.
     if regions.home and not regions.are_same(arn_region(arn), request.region):
         raise invalid("TopicArn")
     return name

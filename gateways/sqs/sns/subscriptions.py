@@ -98,6 +98,7 @@ async def subscribe(request: Request, params: Subscribe) -> Result:
         await request.broker.fanouts.configure(topic, attributes, queue=queue, create=True).wait()
     except LimitReached as error:
         raise AwsError("SubscriptionLimitExceeded", error.message) from None
+    # `create` leaves an existing subscription as it is, so compare what is stored with what was asked for.
     current = {RAW: "true", SCOPE: ATTRIBUTES_SCOPE, **request.broker.fanouts.bindings(topic).get(queue, {})}
     if not all(is_same(current.get(name), value) for name, value in given.items()):
         raise invalid("Attributes Reason: Subscription already exists with different attributes")
@@ -126,7 +127,7 @@ async def list_subscriptions(request: Request, params: ListSubscriptions) -> Res
 
 async def list_subscriptions_by_topic(request: Request, params: ListSubscriptionsByTopic) -> Result:
     topic, _ = await find_topic(request, params.topic_arn)
-    await request.broker.topology.pacer().admit(ITEMS_PER_CHECK)
+    await request.broker.topology.pacer().admit(ITEMS_PER_CHECK)  # may let other tasks run before a long listing
     return _listing(request, _subscriptions_of(request, topic), params.next_token)
 
 

@@ -97,6 +97,7 @@ async def create_topic(request: Request, params: CreateTopic) -> Result:
         await request.broker.fanouts.configure(name, attributes | tags, create=True).wait()
     except LimitReached as error:
         raise AwsError("TopicLimitExceeded", error.message) from None
+    # `create` leaves an existing topic as it is, so compare what is stored with what was asked for.
     current = _attributes(request, name)
     stored = request.broker.fanouts.attributes(name)
     for key, text in attributes.items():
@@ -157,12 +158,13 @@ async def remove_permission(request: Request, params: RemovePermission) -> Resul
 
 
 def _split_policy(request: Request, name: str, label: str) -> tuple[dict[str, Any], list[Any], list[Any]]:
+    """Return a topic's policy, its statements with the label, and its other statements."""
     document = json_object(_attributes(request, name)["Policy"]) or {}
     return document, *split_statements(document, label)
 
 
 async def _set_policy(request: Request, name: str, document: dict[str, Any] | None) -> Result:
-    """With None, keep the policy and only check the user's permission."""
+    """Store a topic's policy. With None, keep the current one, and only check the user's permission."""
     changes = {} if document is None else {"Policy": msgspec.json.encode(document).decode()}
     await request.broker.fanouts.configure(name, changes).wait()
     return {}
