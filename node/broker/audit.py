@@ -43,7 +43,7 @@ class AuditEntry(Struct):
     refused: bool
     details: str
     subject: str = ""
-    """The holder of the client's token."""
+    """Who the client's login token was issued to, if it used one."""
     outcome: str = ""
     """RUNNING, DONE, REFUSED or an error's code. Empty from an older node."""
 
@@ -174,7 +174,10 @@ class AuditLog:
         )
 
     def _count_refusal(self, kind: object) -> int | None:
-        """Return None if a refusal is not to be logged, and otherwise how many were left out before it."""
+        """Count a refusal against the rate limit of its `kind`. Return None if it must not be logged.
+
+        Otherwise return how many refusals of that kind were left out since the last one that was logged.
+        """
         now_ns = self._clock.monotonic_ns()
         suppressed = 0
         until_ns, count = self._windows.get(kind, (0, 0))

@@ -3,6 +3,8 @@
 A *mirror* is a `plait mirror` process, which copies queues and topics from or to another broker. One *run* of it
 first *claims* each name in the cluster's metadata, and gets an epoch that fences earlier runs. A topic that it
 copies into is *locked* against other publishers until the mirror *finishes*.
+
+`visibility.wait` waits until the other connected nodes have applied a change too.
 """
 
 from __future__ import annotations
@@ -94,7 +96,7 @@ class MirrorOperations(BrokerService):
 
     def _list(self, known_version: int) -> ops.Listing:
         if known_version == self._catalogue.version:
-            return ops.Listing(known_version, None)
+            return ops.Listing(known_version, None)  # the caller's list is still current
         mirrors = self._catalogue.mirrors
         now_ms = self._clock.wall_ms()
         names = list(mirrors.names.values())
@@ -114,7 +116,7 @@ class MirrorOperations(BrokerService):
         if topic.is_loading or self._catalogue.is_restoring:
             raise InUse(f"{claim.name} is being restored from a backup; wait for `plait restore`")
         self._catalogue.mirrors.check_route(claim)
-        locks = topic.kind == "topic" and claim.route.direction == "from"
+        locks = topic.kind == "topic" and claim.route.direction == "from"  # from the other broker into Plait
         if locks:
             # Refuse a topic that has records of its own, before any of its partitions is locked.
             partitions = await self._inspect(topic)
@@ -158,6 +160,7 @@ class MirrorOperations(BrokerService):
 
 
 async def _failure(call: Promise[Any]) -> ops.Failure | None:
+    """Wait for a call, and return its error, or None if it succeeded."""
     try:
         await call.wait()
     except PlaitError as error:
@@ -166,6 +169,7 @@ async def _failure(call: Promise[Any]) -> ops.Failure | None:
 
 
 def _local(topic: Topic) -> ops.Local:
+    """Describe one of this cluster's queues or topics to a mirror."""
     settings = topic.settings
     created_by = _protocol_of(topic)
     return ops.Local(
@@ -179,6 +183,7 @@ def _local(topic: Topic) -> ops.Local:
 
 
 def _protocol_of(topic: Topic) -> str:
+    """Return the protocol over which a queue or topic was created, or "" if nothing shows that."""
     rules = topic.settings.rules
     if rules.by_amqp:
         return "amqp"

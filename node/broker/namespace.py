@@ -106,7 +106,8 @@ class Namespace:
     def error(self, error: PlaitError) -> PlaitError:
         """Copy an error for the client, with namespace prefixes removed and details made serializable.
 
-        Every error for a client passes here, so this also records the limits that no partition has recorded.
+        Every error for a client passes here. So this also counts the refusals by a limit, for the metrics, unless
+        a partition has already `counted` them.
         """
         if self._limits is not None and not error.counted:
             self._limits.refused(error)

@@ -90,7 +90,10 @@ class Publisher(BrokerService):
         return (leader, node.native) if node is not None and node.native else (0, "")
 
     def set_entry_node(self, client: str, node: int) -> None:
-        """Until `client_gone`, count the client's publishes as traffic of the node that sent it to this one."""
+        """Record the node that a client first connected to, and that redirected it here.
+
+        Until `client_gone`, the client's publishes count as that node's traffic.
+        """
         if self._catalogue.node(node) is not None:
             self._merger.entry_nodes[client] = node
 
@@ -117,12 +120,14 @@ class Publisher(BrokerService):
                 raise BatchInvalid(
                     "cannot publish a control batch, or a transactional batch without a producer id"
                 )
-            if header.producer_id >= OUTBOX_PRODUCERS:
+            if header.producer_id >= OUTBOX_PRODUCERS:  # the ids with which the broker moves dead letters
                 raise BatchInvalid(f"producer id {header.producer_id} is reserved; request an id from the broker")
         except PlaitError as error:
             return rejected(error)
         timestamps = valid_timestamps(topic.settings, self._forwarder.host.clock.wall_ms)
         features = self._catalogue.features
+        # The leader refuses records without a key. The check of timestamps only needs to know that, to skip them:
+        # Kafka reports a missing key first.
         needs_keys = timestamps is not None and is_compacted(topic.settings)
         check = partial(check_batch, batch, header, limits, features, timestamps=timestamps, needs_keys=needs_keys)
         checked: Promise[Buffer] = self._validator.validate(client, len(batch), header.count, check)

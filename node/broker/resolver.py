@@ -55,7 +55,8 @@ class NameResolver:
         topic = self.find(name, kind)
         count = len(topic.groups)
         if not 0 <= partition < count:
-            # a reader with a pinned name may have learned of the partition from a node that is ahead of this one
+            # A reader with a pinned name may have learned of the partition from a node that is ahead of this one.
+            # TopicMissing makes `retry_if_stale` catch up and try again.
             is_pinned = name != topic.name
             error = TopicMissing if is_pinned else NotFound
             raise error(f"{topic.name} has the partitions 0 to {count - 1}, not {partition}; nothing was done")

@@ -1,4 +1,7 @@
-"""The base of the broker facade's services: their shared dependencies, and how they run requests."""
+"""The base of the broker facade's services: their shared dependencies, and how they run requests.
+
+A topic's `groups` are the Raft groups of its partitions. The *catalogue* is the cluster's replicated metadata.
+"""
 
 from __future__ import annotations
 
@@ -71,7 +74,8 @@ class BrokerService:
     async def _ask_available(self, topic: Topic, request: Rpc[T], needed: int = 0) -> dict[int, T]:
         """Send a request to a topic's partitions, and return the answers by partition.
 
-        Unavailable partitions are left out. But the first `needed` must answer, and so must at least one.
+        Unavailable partitions are left out. But the partitions numbered below `needed` must answer, and in any
+        case at least one must. Otherwise this raises the error.
         """
         skipped = {number for number in self._unavailable(topic) if number >= needed}
         groups = paced(self._clock, enumerate(topic.groups))

@@ -96,15 +96,24 @@ class Topology(BrokerService):
         placements = list(assignment.placements)
         if nodes is not None:
             placements = ReplicaPlans(self._catalogue, self._peers.is_up).requested_placement(assignment, nodes)
-        places = [[node, int(votes)] for node, votes in placements]
+        places = [[node, int(is_voter)] for node, is_voter in placements]
+        # `replicas=0` is what cancels a move. The epoch makes the command fail if the assignment has changed.
         await self._metadata.submit(
-            RequestMove(group, assignment.epoch, places, [], self._clock.wall_ms(), replicas=len(nodes or ()))
+            RequestMove(
+                group,
+                assignment.epoch,
+                places,
+                renew=[],
+                log_time_ms=self._clock.wall_ms(),
+                replicas=len(nodes or ()),
+            )
         )
 
     def endpoints(self, listener: str) -> list[Endpoint]:
         """List the nodes that have a listener and are up, or were a moment ago, by node id.
 
-        A node without a catalogue leader may be cut off. It also lists unreachable nodes, so clients can leave it.
+        If this node knows no leader of the catalogue, it may be the one that is cut off. It then also lists the
+        nodes that it cannot reach, so that clients can move to them.
         """
         announcements = self._announcements
         is_connected = announcements.leader(METADATA_GROUP).node_id != 0

@@ -4,6 +4,8 @@ Transactional batches use the normal publish path. The coordinator records a par
 there, so it can end the transaction everywhere after any crash.
 
 A transaction's *participants* (`groups`) are the Raft groups of its partitions, and of its offsets' coordinators.
+
+A *seek epoch* identifies the latest reset of a subscription's offsets.
 """
 
 from __future__ import annotations
@@ -69,8 +71,8 @@ class BrokerTransactions(BrokerService):
     async def new_producer_id(self, user: str) -> int:
         """Allocate a producer id that only `user` may use.
 
-        While older nodes run, any user may: their coordinators keep the id when a transactional id changes its
-        user.
+        Below feature level 7, the id is bound to no user. Older coordinators keep the producer id when another
+        user takes over a transactional id, and that user could not use a bound one.
         """
         producer_id, _ = await self._metadata.new_producer()
         return bind_producer_id(producer_id, user) if self._catalogue.features >= LEVEL_7 else producer_id
@@ -184,7 +186,10 @@ class BrokerTransactions(BrokerService):
             )
 
     def begin_request(self, producer_id: int, serial: int, until_ms: int) -> Rpc[Any]:
-        """Build the request that opens a transaction in a partition."""
+        """Build the request that opens a transaction in a partition.
+
+        A `serial` orders one producer's transactions. For Plait's own clients it is the producer's epoch.
+        """
         has_level_7 = self._catalogue.features >= LEVEL_7
         if has_level_7:
             return TransactionalCommandRpc(transactions.begin(producer_id, serial, until_ms, has_level_7))

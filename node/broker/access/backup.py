@@ -1,4 +1,8 @@
-"""A session's access to backup and restore, which only administrators have."""
+"""A session's access to backup and restore, which only administrators have.
+
+An *archive* is a continuous backup in object storage, and a *cut* is a consistent snapshot of the cluster. The
+*definitions* are its queues, users and other metadata. They include secrets, so reading them is audited.
+"""
 
 from __future__ import annotations
 
@@ -62,6 +66,7 @@ class SessionBackup(GuardedService):
         """Begin the audit entry for an operation. Return None for the many that are only steps of another."""
         match operation:
             case TakeCut():
+                # A caller that has the definitions of an earlier cut is continuing a backup.
                 is_incremental = operation.known_version >= 0
                 return self._guard.log("back up the cluster", "", routine=is_incremental)
             case DescribeTarget(with_entries=True):

@@ -54,6 +54,7 @@ class SessionCluster(GuardedService):
         )
 
     def log_refused_file(self, errors: int, risks: int) -> None:
+        """Audit a refused `plait apply`. `risks` counts the risky changes that the user has not forced."""
         refusal = BadRequest(f"the file has {plural(errors, 'error')} and {plural(risks, 'unforced risk')}")
         self._guard.log("apply definitions", "").end(refusal)
 
@@ -288,7 +289,11 @@ class SessionPermissions(GuardedService):
             return audited.follow(self._broker.permissions.revoke(user, grant, everything))
 
     def by_principal(self, to_change: bool) -> Promise[dict[str, Grant]]:
-        """Return the permissions of each user in its default namespace, and of EVERYONE in the session's."""
+        """Return each user's permissions in its default namespace, by user, for Kafka's ACL requests.
+
+        EVERYONE (Kafka's `User:*`) has no default namespace, so the session's is used. `to_change` says that the
+        request will change ACLs, and not only list them.
+        """
         self._guard.require_administrator("change ACLs" if to_change else "list ACLs")
 
         def grants() -> Promise[dict[str, Grant]]:
@@ -306,15 +311,19 @@ class SessionPermissions(GuardedService):
         return self._broker.when_current(grants)
 
     def acl_editor(self) -> AclEditor:
-        """Return a function that adds an ACL, or removes a rule of any right, for the length of one request.
+        """Return a function with which one Kafka request creates or deletes ACLs.
 
-        The permission is checked once, because the request may remove the user's own.
+        Its `right` names a field of `Grant`. New rules always go into "acls". But Kafka clients also see the other
+        rights, such as "read", as ACLs, and so can remove a rule from any field.
+
+        The caller's permission is checked only once, here, because the request may delete the ACL that gives it.
         """
         guard = self._guard
         permissions = self._broker.permissions
         guard.require_administrator("change ACLs")
 
         def change(user: str, right: str, rule: str, remove: bool) -> Promise[Any]:
+            assert remove or right == "acls", f"a Kafka request cannot add a {right} rule"
             # An empty `user` is EVERYONE, whose rules go into the caller's own default namespace.
             namespace = guard.catalogue.accounts.principal(user or guard.user).namespace
             rules: dict[str, list[str]] = {"read": [], "write": [], "configure": []}
@@ -323,9 +332,9 @@ class SessionPermissions(GuardedService):
             action = "revoke permissions" if remove else "grant permissions"
             with guard.log(action, user or "*", **to_builtins(grant)) as audited:
                 self._log_effects(user, grant, remove)
-                if right == "acls":
-                    return audited.follow(permissions.change_acl(user, namespace, rule, remove))
-                return audited.follow(permissions.revoke(user, grant, everything=False))
+                if remove and right != "acls":
+                    return audited.follow(permissions.revoke(user, grant, everything=False))
+                return audited.follow(permissions.change_acl(user, namespace, rule, remove))
 
         return change
 

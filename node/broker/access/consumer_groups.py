@@ -32,7 +32,11 @@ class SessionOffsets(GuardedService):
 
 
 class SessionGroups(GuardedService):
-    """After joining, a member is identified by its random id, which only its topics' readers and viewers see."""
+    """The consumer groups of native clients.
+
+    `heartbeat` and `leave` trust the member id. It is random, and only users who may read or view the group's
+    topics can look it up.
+    """
 
     def join(
         self, group: str, member: str, client: str, topics: Sequence[str], session_ms: int

@@ -45,7 +45,7 @@ class SessionDeclaredQueues(MeteredService):
     def defer(self, name: str, create: Callable[[], Awaitable[None]]) -> bool:
         """Try to put off the call of `create`, and return whether it was deferred.
 
-        // Only a queue that the user may create, and that no quota counts, is deferred.
+        Only a queue that the user may create, and that no quota counts, is deferred.
         """
         key = self._guard.visible_key(name)
         self._guard.require_host()
@@ -60,12 +60,14 @@ class SessionDeclaredQueues(MeteredService):
         self._broker.temporary.forget(self._guard.names.qualify(name))
 
     def receive_directly(self, name: str, receive: Receive) -> Callable[[], object] | None:
-        """Register the first consumer of the client's temporary queue, and return the function that ends this.
+        """Let messages for a temporary queue go straight to its consumer's `receive`, without being stored.
 
-        Return None if the queue already has such a consumer, or is not temporary.
+        Return the function that unregisters it, or None if the queue already has such a consumer or is not
+        temporary.
         """
         key = self._guard.key("read", name)
         receivers = self._broker.temporary.receivers
+        # Only a temporary queue's name includes a node.
         if key in receivers or not node_of_queue(key):
             return None
 

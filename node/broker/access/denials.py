@@ -15,7 +15,7 @@ from node.broker.auth.rights import Right
 from node.broker.exchanges.admin import BindingInfo
 
 BINDINGS_MAX = 500
-"""As many as the console shows."""
+"""The most bindings that `unbind` checks. The console shows no more."""
 Denied = dict[str, str]
 """The refusal's message, by action. An action that is missing can still be refused for its arguments."""
 
@@ -32,6 +32,7 @@ class Denials:
         def administrator(action: str) -> Callable[[], None]:
             return partial(guard.require_administrator, action)
 
+        # From the default namespace, a name with a prefix reaches any other namespace.
         create = partial(guard.require_some, "create", anywhere=not guard.names.name)
         return self._refusals(
             create_queue=create,
@@ -81,7 +82,7 @@ class Denials:
         read_keys = self._session.subscriptions.read_keys
         reset_refusals = [self._refusals(reset=partial(read_keys, topic, name)) for topic in topics]
         denied = self._refusals(delete=delete)
-        # Offsets can be reset for a single topic, so the action is refused only if it is for all of them.
+        # Offsets can be reset for a single topic, so the action is refused only if every topic refuses it.
         if reset_refusals and all(reset_refusals):
             denied |= reset_refusals[0]
         return denied

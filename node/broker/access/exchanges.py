@@ -149,6 +149,7 @@ class SessionExchanges(MeteredService):
                 plan = self._plan(exchange, routing_key, more_keys, headers)
             if plan is not None and client not in publisher.held:  # a held client has earlier messages waiting
                 # A message without destinations may only lack a binding that this node has not seen yet.
+                # Such a message is routed again below, unless this node's catalogue is known to be current.
                 is_certain = plan.targets or not publisher.may_be_behind()
                 if is_certain and self._meter.limits:
                     return self._store_within_quotas(plan, value, key, headers, client, flow)
@@ -233,6 +234,7 @@ class SessionExchanges(MeteredService):
         """Authorize and route. Return None if a name is unknown and the local catalogue may be behind."""
         routing_keys = [routing_key, *more_keys]
         if exchange == DEFAULT_EXCHANGE:
+            # The default exchange routes to the queues that the routing keys name. This is an ordered set.
             keys = {self._default_destination(name): None for name in routing_keys}
             # Temporary queues that their node has not created yet are missing from the catalogue.
             deferred = [key for key in keys if node_of_queue(key) and self._catalogue.topic(key) is None]
@@ -246,10 +248,11 @@ class SessionExchanges(MeteredService):
                     raise NotFound(f"there is no exchange {exchange!r:.300}; nothing was stored: declare it first")
                 return None
             destinations = routed
-        if self._guard.checks_routes:
+        if self._guard.checks_routes:  # an ACL may deny the user one of the destinations
             self._guard.check_routed(destinations.topics)
-        is_routed = exchange or more_keys  # otherwise the routing key is just the queue's name
-        plan = self._broker.exchange_publisher.plan(destinations, exchange, routing_key if is_routed else None)
+        # The message records its routing key in a header, unless that key is just its queue's name.
+        recorded_key = routing_key if exchange or more_keys else None
+        plan = self._broker.exchange_publisher.plan(destinations, exchange, recorded_key)
         depends_on_message = more_keys or destinations.reads_headers
         lacks_queue = not exchange and not destinations.topics
         if not depends_on_message and not lacks_queue:

@@ -1,6 +1,9 @@
 """A session's fanout exchanges with their attributes, for publishers that give each queue its own copy (SNS).
 
 Lookups read this node's copy of the metadata. Call `topology.refresh` first where a stale answer would do harm.
+
+An SNS topic is a fanout exchange, and an SNS subscription is a *plain* binding: one to a queue, without a routing
+key or arguments. Publishing needs write permission on the exchange. A `host` is a virtual host.
 """
 
 from __future__ import annotations
@@ -22,7 +25,7 @@ from plait.wire.native.requests.exchanges import PREDECLARED
 from replication.runtime.promise import Promise
 
 DEAD_LETTER = "dead_letter"
-"""The attribute of a binding that names the queue for its copies while the bound queue does not exist."""
+"""A binding's attribute that names a dead-letter queue, which gets the messages if the bound queue is missing."""
 
 
 class Subscriber(NamedTuple):

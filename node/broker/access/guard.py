@@ -11,6 +11,11 @@ The rules:
 - Only successful checks are cached, and `reconcile` drops them whenever permissions change.
 
 A *key* is a name with its namespace's prefix, as the cluster's metadata (the *catalogue*) stores it.
+
+Besides the granted rights there are derived ones (`auth/rights.py`). Any grant on a name gives "any", with which
+the user sees the name, and "use", with which a gateway may look it up. The two differ when an ACL denies
+describing the name: that removes only "any". A *monitor* is a user with RabbitMQ's monitoring tag. A *reply queue*
+receives the responses to an SDK client's requests, and its name has a tag of the user who owns it.
 """
 
 from __future__ import annotations
@@ -76,14 +81,14 @@ class Guard:
         """False once the user is known to have no deny rule for writes, which saves publishes a call."""
         self.mirror_run = ""
         """If the client is `plait mirror`, the id of its run."""
-        self._producer_tag = owner_tag(who.user)
+        self._producer_tag = owner_tag(who.user)  # marks the producer ids that were issued to this user
         self._polls: dict[Promise[Any], str] = {}
         """The key that each waiting read is for."""
         self._attachments: dict[Attachment, tuple[str, str]] = {}
         """The keys of each attached consumer's queue or topic, and of its group."""
         self._host_is_gone = False
         self._is_dry_run = False
-        self._predates_logins = not control.enforced()
+        self._predates_logins = not control.enforced()  # the session began while authentication was off
         self._follow_host()
 
     @property
@@ -115,7 +120,11 @@ class Guard:
         return key
 
     def changed_stream_key(self, right: Right, name: str) -> str:
-        """Like `key`, for a change to a Redis stream or its groups, which a mirror would overwrite."""
+        """Like `key`, for a change to a Redis stream or its groups.
+
+        While `plait mirror` copies into the stream, only the mirror may change it. It would overwrite other
+        changes.
+        """
         key = self.key(right, name)
         mirrored = self.catalogue.mirrors.names.get(key)
         if mirrored is not None and mirrored.is_locked and mirrored.run != self.mirror_run:
@@ -173,6 +182,7 @@ class Guard:
     def require_group_topics(self, key: str, topics: Iterable[str]) -> None:
         """Check that the user may see a description of a group that names these topics."""
         if not self.may_view_group(key, topics):
+            # If an ACL allows the group, Kafka's error must blame the topics.
             resource = "topic" if self.acl("group", "describe", key) else "group"
             _, group = self._split_key(key)
             self.refuse(f"read permission on every topic of group {group!r}", resource=resource)
@@ -196,7 +206,7 @@ class Guard:
     def transaction_owner(self, name: str) -> tuple[str, str | None]:
         """Return a transaction's key, and the user who must own it, or None if its owner does not matter.
 
-        The result is cached, because each transactional publish needs it.
+        The latest result is cached, because each transactional publish needs it.
         """
         if name not in self._transactions:
             key = self.transaction_key(name)
@@ -205,6 +215,11 @@ class Guard:
         return self._transactions[name]
 
     def may_use_transaction(self, key: str, owner: str | None, operation: str = "write") -> bool:
+        """Return whether the user may use a transactional id that belongs to the user `owner`.
+
+        An ACL decides first. Otherwise the owner needs write permission on any name in the namespace, and other
+        users need it on the id itself. With None, the user is not taken to be the owner.
+        """
         allowed = self.acl("transactional_id", operation, key)
         if allowed is not None:
             return allowed
@@ -305,7 +320,10 @@ class Guard:
             self.refuse(f"right to producer id {producer_id}, which is another user's", "request a new id")
 
     def publish_key(self, name: str, batch: Buffer) -> str:
-        """Return the key to publish a batch to. The broker refuses a batch that is too short for the check."""
+        """Return the key to publish a batch to, after checking that its producer id is not another user's.
+
+        A batch that is too short to have a producer id passes here, and fails validation later.
+        """
         if self.user and len(batch) >= _PRODUCER_ID.size:
             self.require_own_producer(_PRODUCER_ID.unpack_from(batch)[0])
         return self.key("write", name)
@@ -394,7 +412,7 @@ class Guard:
             raise AuthenticationFailed(f"user {self.user!r} was deleted; connect as another user")
         if self.user:
             if not self._is_dry_run:
-                self._control.check_current()
+                self._control.check_current()  # raises Unavailable if this node may have missed a grant
             reason = f"user {self.user!r} has no {missing}; {advice}"
         elif self._predates_logins:  # the client may have credentials, which nobody has checked yet
             raise Unavailable("authentication was turned on; connect and log in again")
@@ -464,7 +482,10 @@ class Guard:
             raise InUse(f"namespace {self.names.name!r} was deleted; nothing was created: create it again first")
 
     def _follow_host(self) -> None:
-        """Note whether the session's virtual host is being deleted. The note outlasts the host's record."""
+        """Note whether the session's virtual host is being deleted.
+
+        Once the deletion has removed the host from the catalogue, `_host_is_gone` keeps its last value.
+        """
         if not self.names.name:
             return
         host = self.catalogue.definitions.hosts.of_namespace(self.names.name)
@@ -496,6 +517,7 @@ class Guard:
         return self.names.owner(key if pinned is None else pinned.name)
 
     def _refuse_name(self, right: Right, key: str) -> NoReturn:
+        # The user's own reply queue needs no grant, only the right to send requests. Name that right instead.
         if reply_queue_owner(key) == user_tag(self.user) and not self.may_share("write", key):
             self.refuse(f"write permission in {self._describe_namespace(key)}, which a request needs")
         shown_right: str = right

@@ -1,4 +1,7 @@
-"""Replaces the keys in the broker's results with the client's names."""
+"""Replaces the keys in the broker's results with the client's names.
+
+A *key* is a name with its namespace's prefix: a client in the namespace "shop" knows "shop.orders" as "orders".
+"""
 
 from __future__ import annotations
 
@@ -25,16 +28,18 @@ from node.broker.results import (
 
 def localize(result: object, namespace: Namespace) -> Any:
     short = namespace.unqualify
-    text = namespace.text
+    text = namespace.text  # removes the prefix from the names in a message
 
     def nested(items: list[Any]) -> list[Any]:
-        return [localize(each, namespace) for each in items]
+        return [localize(item, namespace) for item in items]
 
+    # `field and convert(field)` leaves an optional field as it is if it is empty or UNSET.
     match result:
         case list():
             return nested(result)
         case GroupAssignment():
-            return replace(result, partitions={short(name): each for name, each in result.partitions.items()})
+            partitions = {short(name): numbers for name, numbers in result.partitions.items()}
+            return replace(result, partitions=partitions)
         case TopicInfo():
             return replace(
                 result,
@@ -63,7 +68,7 @@ def localize(result: object, namespace: Namespace) -> Any:
                 to=short(result.to),
                 from_=short(result.from_),
                 waiting=waiting,
-                tasks=result.tasks and [each._replace(target=short(each.target)) for each in result.tasks],
+                tasks=result.tasks and [task._replace(target=short(task.target)) for task in result.tasks],
                 problem=text(result.problem),
             )
         case MessageTrace():

@@ -166,7 +166,10 @@ class SessionReceiver(MeteredService):
         super().__init__(broker, guard, meter)
         self._holders = holders
         self._metered: dict[Promise[ReceivedRecords], tuple[str, str]] = {}
-        """The key and request id of each receive that may wait for a quota, where its leader cannot cancel it."""
+        """The key and request id of each receive that may be waiting for a quota.
+
+        The partition's leader has not seen such a request yet, so `cancel` must end it here.
+        """
 
     def receive(self, name: str, subscription: str, options: ReceiveOptions) -> Promise[ReceivedRecords]:
         key = self._guard.key("read", name)

@@ -31,7 +31,7 @@ from replication.runtime.promise import Promise, rejected, resolved
 
 T = TypeVar("T")
 MESSAGE_BYTES = 64
-"""What a message that is not in a batch counts in addition to its content. A batch has a header of that size."""
+"""The overhead that a single message counts besides its content. It is about the size of a batch's header."""
 WAIT_NS_MAX = 5_000 * NS_PER_MS
 """The longest that a request waits here. It is well below the clients' timeouts."""
 RECHECK_NS = 1_000 * NS_PER_MS
@@ -43,7 +43,7 @@ NO_DEADLINE_NS = 1 << 63
 
 
 class Meter:
-    """Callers skip it while `limits` is empty. Its methods take the keys of queues and topics."""
+    """Counts one session's traffic. Callers skip it while `limits`, the cluster's table of quotas, is empty."""
 
     def __init__(self, broker: Broker, guard: Guard) -> None:
         self._broker = broker
@@ -59,7 +59,9 @@ class Meter:
         self._paused: tuple[int, str] | None = None  # (until when, the key of the last publish)
         self._rates: dict[tuple[str, str], list[tuple[Holder, Rate]]] = {}  # by (quota, key)
         self._revision = -1
-        self._waiting: deque[tuple[int, Promise[None]]] | None = None  # (when, the turn of a publish)
+        # The publishes that wait out a debt, as (when each may start, the promise that starts it). It is None
+        # while no `_release` task runs.
+        self._waiting: deque[tuple[int, Promise[None]]] | None = None
 
     def connect(
         self, slow_down: Callable[[int], None], abort: Callable[[], None], slow_reads: Callable[[int], None] | None
@@ -70,7 +72,8 @@ class Meter:
         """
         user = self._guard.user
         usage = self._usage
-        # Those who can raise the quota must be able to connect.
+        # Those who can raise the quota must be able to connect: administrators or, while authentication is off,
+        # the clients of the default namespace.
         is_in_default_namespace = not self._guard.names.name
         is_exempt = self._broker.access.is_administrator(user) if user else is_in_default_namespace
         if not is_exempt:
@@ -130,8 +133,10 @@ class Meter:
         error = next(filter(None, refusals), None)  # the first refusal, if any
         if error is not None:
             kept = [target for target, refusal in zip(plan.targets, refusals, strict=True) if refusal is None]
+            # `only` is the plan's shortcut that stores every copy, so it must go too.
             plan = plan._replace(targets=kept, only=None, limit_bytes=lowest_limit_bytes(kept))
         stored = self._pace(keys or [""], size_bytes + MESSAGE_BYTES, partial(store, plan))
+        # Report a refusal only after the other copies are stored.
         return stored if error is None else stored.and_then(lambda _: rejected(error))
 
     def route_each(
@@ -157,7 +162,7 @@ class Meter:
         ]
 
     def admit(self, key: str, size_bytes: int) -> None:
-        """Count a message of a connection. Raises LimitReached."""
+        """Count a single message, and raise LimitReached if its destination is over a storage quota."""
         self.count_message(key, size_bytes)
         error = self._refusal(key)
         if error:
@@ -187,7 +192,7 @@ class Meter:
         """Prolong a pause in overlapping steps, so that it ends if the quota is raised."""
         while True:
             await self._clock.sleep_ms(RECHECK_NS // 4 // NS_PER_MS)
-            until_ns, key = self._paused or (0, "")
+            until_ns, key = self._paused or (0, "")  # None once the session has closed
             pause_left_ns = until_ns - self._clock.monotonic_ns()
             debt_ns, _, _ = self._debt(PUBLISH_RATE, key)
             left_ns = min(pause_left_ns, debt_ns, RECHECK_NS)

@@ -1,4 +1,7 @@
-"""A session's overview of queues, topics, groups and connections, limited to what the user may see."""
+"""A session's overview of queues, topics, groups and connections, limited to what the user may see.
+
+The session's `Guard` checks its rights, and turns a client's name into a *key*, which includes the namespace.
+"""
 
 from __future__ import annotations
 

@@ -44,7 +44,7 @@ class SessionPolicies(GuardedService):
         return self._broker.when_current(lambda: resolved(self.list()))
 
     def list(self) -> list[Policy]:
-        """Return the policies by name, and then the operator policies."""
+        """Return the ordinary policies, sorted by name, followed by the operator policies."""
         self._require_member()
         return self._definitions.policies.all(self._host)
 
@@ -70,7 +70,8 @@ class SessionPolicies(GuardedService):
         self.require_manager(operator)
 
         async def delete() -> bool:
-            if not self._guard.may_all("configure"):  # a stricter policy may take its place
+            # A stricter policy may take the deleted one's place, so check the right on each affected queue.
+            if not self._guard.may_all("configure"):
                 await self.changes(deleted=(name, operator))
             with self._log("delete policy", name, operator):
                 return await self._broker.policies.delete(self._guard.names.name, name, operator).wait()
@@ -89,9 +90,9 @@ class SessionPolicies(GuardedService):
     ) -> Sequence[Change]:
         """Return how the queues would change with the policies `put`, or without the `deleted` (name, operator).
 
-        Raises the errors of the real change. An affected queue needs configure permission if a policy has Plait's
-        own settings, or if the queue was not declared over AMQP and may lose messages. Otherwise none is needed,
-        as in RabbitMQ.
+        Raises the errors of the real change. As in RabbitMQ, the user needs no right on the affected queues. But
+        it needs configure permission on one in two cases: a new policy has settings that only Plait knows, or the
+        queue was not declared over AMQP and may lose messages.
         """
         guard = self._guard
         broker = self._broker

@@ -1,4 +1,8 @@
-"""A client's only way to the broker."""
+"""A client's only way to the broker.
+
+The session has one attribute for each group of operations. All share one `Guard`, which checks the user's rights,
+and those that move messages share one `Meter`, which applies quotas.
+"""
 
 from __future__ import annotations
 
@@ -139,9 +143,9 @@ class BrokerSession:
         self._declarations.note(self, qualify(name), qualify(subscription), settings, outcome)
 
     def note_declared_queue(self, name: str) -> None:
-        """Record that this client relies on a queue, so that `plait apply` can warn before it deletes that.
+        """Record that this client relies on a queue, so that `plait apply` can warn before deleting the queue.
 
-        The client's publishes would otherwise be dropped without an error.
+        After such a deletion, the client's publishes would be dropped without an error.
         """
         self._declarations.add(self, Declared(self.names.qualify(name), "", ()))
 

@@ -43,6 +43,7 @@ class SessionAdmin(GuardedService):
         key = guard.key(right, name)
         settings = guard.names.qualify_settings(settings)
         guard.require_host()
+        # An SDK client's queue for the replies to its requests needs no create permission.
         is_reply_queue = kind == "queue" and settings == REPLY_QUEUE_SETTINGS and reply_queue_owner(key)
         if is_reply_queue and guard.may(key, "read"):
             return guard.localized(self._broker.admin.create(kind, key, settings, guard.user))
@@ -73,6 +74,7 @@ class SessionAdmin(GuardedService):
         return self._guard.localized(self._broker.admin.describe(self._guard.visible_key(name), local, available))
 
     def resize(self, name: str, partitions: int, replicas: int) -> Promise[TopicInfo]:
+        # `replicas` is 0 if only partitions are added, for which Kafka's Alter operation is enough.
         key = self._guard.key("configure" if replicas else "alter", name)
         topic = self._guard.catalogue.topic(key)
         was = _old_values(topic.declared if topic else None, ("partitions", "replicas"))
@@ -91,6 +93,7 @@ class SessionAdmin(GuardedService):
 
     def delete_key(self, name: str) -> str:
         """Check that the user may delete a queue or topic, and return its key."""
+        # An ACL that allows Delete on the cluster gives "delete_any", a right on every topic.
         return self._guard.key("delete_any" if self._guard.acl("cluster", "delete") else "delete", name)
 
     def delete(self, name: str, topic_id: int = 0) -> Promise[None]:
@@ -137,7 +140,7 @@ class SessionQueues(GuardedService):
         await self._broker.queues.forget_dedup_ids(self._guard.key("read", name))
 
     def redrive(self, name: str, spec: RedriveSpec) -> Promise[list[RedriveProgress]]:
-        """Start a redrive. The session sets `spec.namespace`."""
+        """Start a *redrive*, which moves messages out of a dead-letter queue. This sets `spec.namespace`."""
         guard = self._guard
         qualify = self._guard.names.qualify
         key = guard.key("read", name)
@@ -191,9 +194,11 @@ class SessionQueues(GuardedService):
 
 class SessionSubscriptions(GuardedService):
     def read_keys(self, topic: str, name: str) -> tuple[str, str]:
+        """Check that the user may consume through a subscription. Return the keys of (topic, subscription)."""
         return self._guard.key("read", topic), self._guard.group_key(name)
 
     def configure_keys(self, topic: str, name: str, operation: str) -> tuple[str, str]:
+        """Like `read_keys`, for a change or deletion. `operation` is its name in Kafka's ACLs."""
         return self._guard.key("configure", topic), self._guard.subscription_key(name, operation)
 
     def subscribe(self, topic: str, name: str, settings: dict[str, Any]) -> Promise[SubscriptionInfo]:
@@ -262,7 +267,8 @@ class SessionSubscriptions(GuardedService):
         """Set the (partition, offset) pairs of a group without members. Raises PlaitError."""
         key, name = self.read_keys(topic, name)
         with self._guard.log("reset offsets", key, group=name, offsets=offsets):
-            # Unlike a seek, a commit is refused if a member has joined. The seek moves readers that never join.
+            # Commit first, because that is refused if the group has members. Then seek to the same offsets, which
+            # moves the running readers that use the name without joining the group.
             await self._broker.offsets.commit(name, key, offsets).wait()
             await self._broker.subscriptions.seek_offsets(key, name, offsets).wait()
 
@@ -321,7 +327,8 @@ def _exchange_key(guard: Guard, source: str, settings: dict[str, Any]) -> str | 
         return None
     name = exchange or DEFAULT_EXCHANGE_ALIAS
 
-    # The exchange is in the source's namespace. An unregistered namespace is known only from a setting.
+    # The exchange is in the source's namespace. If that namespace is not registered, the source's key does
+    # not show it, so the setting EXCHANGE_NAMESPACE records it.
     namespace, _ = guard.names.owner(source)
     if not namespace:
         namespace = settings.get(EXCHANGE_NAMESPACE, getattr(current, EXCHANGE_NAMESPACE, ""))

@@ -130,7 +130,10 @@ class SessionTopology(GuardedService):
         return view
 
     def rules(self, name: str) -> Rules | None:
-        """Return the current rules of a queue or topic that the caller has already been allowed to use."""
+        """Return the protocol-specific behaviour of a queue or topic, such as its AMQP arguments.
+
+        The caller has already checked the user's rights.
+        """
         topic = self._guard.catalogue.topic(self._guard.names.qualify(name))
         return None if topic is None else topic.settings.rules
 
@@ -161,7 +164,7 @@ class SessionTopology(GuardedService):
         return any(self._if_visible(topic, "any") for topic in self._guard.catalogue.topics())
 
     def subscription(self, topic: TopicView, name: str) -> Subscription | None:
-        """Look up a shared subscription. Its names have their namespace prefix."""
+        """Look up a shared subscription. The names in the result keep their namespace's prefix."""
         return self._guard.catalogue.subscriptions.get(topic.topic_id, self._guard.names.qualify(name))
 
     def rights(self, name: str, among: Sequence[Right] = RIGHTS) -> list[Right]:
@@ -177,7 +180,10 @@ class SessionTopology(GuardedService):
         self._guard.visible_key(name)
 
     def check_cluster(self, operation: str, by_default: bool = False) -> None:
-        """Raise PermissionDenied unless the user may do one of Kafka's operations on the cluster."""
+        """Raise PermissionDenied unless the user may do one of Kafka's operations on the cluster.
+
+        With `by_default`, the operation is allowed unless an ACL denies it.
+        """
         if not (self._guard.check_acl("cluster", operation) or by_default):
             self._guard.require_administrator(f"do this without an ACL for {operation} on the cluster")
 
@@ -263,7 +269,7 @@ class SessionTopology(GuardedService):
         self._guard.require_login()
         catalogue = self._guard.catalogue
         moving = []
-        for group in catalogue.assignments.unsettled:
+        for group in catalogue.assignments.unsettled:  # the Raft groups with a move in progress
             partition = catalogue.partition_of(group)
             if partition is None:
                 continue

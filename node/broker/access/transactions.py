@@ -50,6 +50,7 @@ class SessionTransactions(GuardedService):
         guard = self._guard
         joined = [(guard.names.qualify(name), number) for name, number in partitions]
         for name in dict(joined):  # each name once
+            # Either right is enough.
             if not guard.may(name, "read"):
                 guard.require("write", name)
         return self._run_in_transaction(key, lambda stored: self._broker.transactions.join(stored, joined))

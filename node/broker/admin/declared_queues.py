@@ -1,4 +1,11 @@
-"""Queue lookup with current counts, and conditional deletion, for protocols whose clients declare queues."""
+"""Queue lookup with current counts, and conditional deletion, for protocols whose clients declare queues.
+
+An *exclusive* queue belongs to one connection, its *owner*, and is deleted when that closes. A message is *leased*
+while a consumer holds it unacknowledged. The *catalogue* is the cluster's replicated metadata, and a *read
+barrier* waits until this node's copy is current.
+
+`delete` removes only the queue with the given id, so it spares a newer one of the same name.
+"""
 
 from __future__ import annotations
 
@@ -81,7 +88,7 @@ class DeclaredQueues(BrokerService):
         pause_ms = DELETION_POLL_MS
         until_ns = clock.monotonic_ns() + DELETION_WAIT_MS * 1_000_000
         check_features(LEVEL_6, self._catalogue.features)
-        await self._metadata.create_deferred(name)
+        await self._metadata.create_deferred(name)  # a broker-named queue may not be in the catalogue yet
         own = self._exclusives.owner_id(client)
         is_known = self._metadata.is_known_to_exist(self._catalogue.topic(name))
         while clock.monotonic_ns() < until_ns:
@@ -115,6 +122,7 @@ class DeclaredQueues(BrokerService):
         if topic is None or topic.name != name:
             return True
         with suppress(NotFound):  # a queue that is marked for deletion also deletes itself
+            # `expire_if_empty` marks an empty queue for deletion, and returns whether it did.
             if if_empty and topic.kind == "queue" and not await self._apply(topic, usage.expire_if_empty()):
                 return False
             await self._admin.delete(name, topic_id).wait()
@@ -133,7 +141,8 @@ class DeclaredQueues(BrokerService):
         try:
             head, _ = await self._peers.call(node, CHANNEL, AskOwner(owner).to_head(), timeout_ms=ASK_MS).wait()
         except PlaitError:
-            # The node may be stopping or starting, so the caller should ask again. Older versions never answer.
+            # The node may be stopping or starting, so return True, and the caller asks again. But nodes below
+            # level 7 never answer, so there the connection counts as open.
             return self._catalogue.features >= LEVEL_7
         return not OwnerState.from_head(head).is_open
 
@@ -169,13 +178,18 @@ class DeclaredQueues(BrokerService):
         )
 
     def _counts_request(self, topic: Topic) -> QueueCountsRpc:
-        """Include the local replica's Raft term if possible, which saves the leader a round of heartbeats."""
+        """Build the request for a partition's counts.
+
+        Before it answers, a leader must confirm that it still leads. If possible, the request includes the Raft
+        term of this node's replica as a *witness*, which saves the leader a round of heartbeats.
+        """
         if len(topic.groups) > 1 or self._catalogue.features < WitnessedCountsRpc.SINCE:
             return QueueCountsRpc()
         witness = witness_of(self._replicas.group(topic.groups[0]))
         return QueueCountsRpc() if witness is None else WitnessedCountsRpc(*witness)
 
     async def _apply(self, topic: Topic, command: list[Any]) -> bool:
+        """Apply a command in a queue's first partition, and return whether it succeeded."""
         return bool(await self._rpc.call(topic.groups[0], IdempotentCommandRpc(command)).wait())
 
 

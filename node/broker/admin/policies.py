@@ -66,9 +66,9 @@ class PolicyAdmin(BrokerService):
         return is_any_new
 
     async def tried(self, namespace: str, put: Sequence[Policy], deleted: tuple[str, bool] | None) -> Policies:
-        """Return a copy of the policies with `put`, and without the `deleted` (name, operator).
+        """Return the policies as they would be after a change, without making it. Raises like the method `put`.
 
-        Raises like `put`.
+        The change adds or replaces the policies `put`, and removes the `deleted` (name, is operator policy).
         """
         host = await self._host(namespace)
         table = self._definitions.policies.copy()
@@ -127,7 +127,8 @@ class PolicyAdmin(BrokerService):
         """
         before = {topic.topic_id: topic.settings for topic in self._catalogue.topics()}
         await self._metadata.submit_nowait(command).wait()
-        await self._visibility.wait()
+        await self._visibility.wait()  # until the other connected nodes have the change
+        # A partition answers this request once it uses the settings of this version of the catalogue.
         barrier = SettingsBarrierRpc(self._catalogue.version)
         groups: list[int] = []
         async for topic in paced(self._clock, list(self._catalogue.topics())):

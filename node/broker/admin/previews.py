@@ -1,4 +1,8 @@
-"""Works out what a change would do to queues and topics, without making it (`Broker.previews`)."""
+"""Works out what a change would do to queues and topics, without making it (`Broker.previews`).
+
+A queue's *declared* settings are its own. An *overlay* adds policies and the cluster's defaults, which gives its
+*effective* settings. `SharedSettings` are the cluster-wide ones.
+"""
 
 from __future__ import annotations
 
@@ -51,7 +55,7 @@ class Effect(Struct, frozen=True):
     """The stored messages that would go."""
     note: str
     at_risk: int = 0
-    """The other stored messages, if they can all go soon afterwards. `note` says why."""
+    """The messages that would stay at first, but that the new settings may remove later. `note` says how."""
 
 
 class Preview(Struct, frozen=True):
@@ -164,7 +168,7 @@ def with_limits(settings: Settings, shared: SharedSettings) -> Settings:
 def _shown(settings: Settings) -> dict[str, Any]:
     """Return the settings that a preview compares.
 
-    Of the gateways' attributes, only the consumer timeout counts.
+    The protocol-specific `attributes` are blanked out, except for AMQP's consumer timeout.
     """
     return settings_to_mapping(settings) | {
         "attributes": None,

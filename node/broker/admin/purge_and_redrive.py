@@ -35,7 +35,7 @@ class QueueAdmin(BrokerService):
 
         `before` gives an end offset for each partition to purge, so that a retry spares newer messages. None means
         the current ends. A nonzero `topic_id` must match, which protects a recreated queue.
-        Without `before`, it purges the partitions that have a leader, and then rejects if there are others.
+        Without `before`, it purges the partitions that have a leader, and then rejects if any had none.
         """
         queue = await self._queue(name)
         if topic_id not in (0, queue.topic_id):
@@ -52,7 +52,8 @@ class QueueAdmin(BrokerService):
             )
         purged = 0
         error = None
-        cursors = dict.fromkeys(before, 0)  # next offset of each unfinished partition
+        # One command purges only a part. These are the offsets at which the unfinished partitions continue.
+        cursors = dict.fromkeys(before, 0)
         while cursors:
             steps = {
                 number: IdempotentCommandRpc(queues.purge_step(QUEUE_SUBSCRIPTION, first, before[number], leased))
@@ -107,6 +108,9 @@ class QueueAdmin(BrokerService):
         # only, and each partition hands it over to the next.
         is_limited = spec.limit < NO_LIMIT or spec.rate_per_s > 0
         spec = spec._replace(shared_limit=is_limited and len(queue.groups) > 1)
+        # A redrive with an `id_header` is an SQS message move task. It records a Raft group of its target, and
+        # stops moving if that is deleted. In any other redrive into a queue, the messages that are not dead
+        # letters keep their schedule (their delay and TTL).
         if spec.id_header and spec.target:
             spec = spec._replace(target_group=target.groups[0])
         elif spec.target and isinstance(target.settings, QueueSettings) and self._catalogue.features >= LEVEL_9:
@@ -146,7 +150,8 @@ class QueueAdmin(BrokerService):
         statuses = await self._statuses(queue)
         for group in queue.groups:
             if statuses:
-                # A redrive of no messages records the token, so that the partition ignores a late handover.
+                # The previous partition may be about to hand the redrive over to this one. Run a redrive of no
+                # messages under the same token, so that this partition takes the handover for a retry.
                 empty_spec = RedriveSpec(statuses[0].token, limit=0)
                 empty_redrive = redrive.redrive(QUEUE_SUBSCRIPTION, empty_spec.to_list())
                 with suppress(InUse):

@@ -3,6 +3,9 @@
 The *catalogue* is the cluster's replicated metadata, and a *read barrier* waits until this node's copy is current.
 A `Topic` is a topic or a queue, and its `groups` are its partitions' Raft groups. A `Stuck` is a reason why
 messages are not being consumed. A field that is UNSET is left out of the response.
+
+A *shared* subscription consumes a topic like a queue, and a *stream* subscription is only committed offsets.
+`Pacer.admit` and `paced` let other tasks run during long work.
 """
 
 from __future__ import annotations
@@ -79,7 +82,10 @@ class TopicAdmin(BrokerService):
     async def create(
         self, kind: str, name: str, settings: dict[str, Any], user: str = "", is_local: bool = False
     ) -> TopicInfo:
-        """Create a topic or queue that `user` owns. Repeating the call is an error only if the settings differ."""
+        """Create a topic or queue that `user` owns. Repeating the call is an error only if the settings differ.
+
+        `is_local` asks for its leader to be on this host.
+        """
         if not settings.get("exclusive"):
             # A connection may own a temporary queue of this name that is not in the catalogue yet. Create that
             # first, or this request would take the name from it.
@@ -122,8 +128,10 @@ class TopicAdmin(BrokerService):
         info = convert(describe_topic(topic, stats) | warning, TopicInfo)
         left_out = [number for number, partition in enumerate(stats) if partition.is_unavailable]
         unavailable = left_out if available else self._unavailable(topic)
+        # A reader that starts at the end uses this time in place of the unavailable partitions' offsets.
         time_ms = self._clock.wall_ms() if unavailable and self._catalogue.features >= LEVEL_7 else UNSET
         warnings = self._rack_warnings(topic) or UNSET
+        # A partition's *home* is the host near its clients, or 0.
         homes = [self._catalogue.home_of(group) for group in topic.groups]
         if any(homes):
             info = replace(info, homes=homes)
@@ -158,9 +166,10 @@ class TopicAdmin(BrokerService):
         Pausing a queue waits for the unavailable partitions too.
 
         Rejects with OutcomeUnknown if a partition does not confirm the change, and with InUse if the
-        attributes are not the `expected` ones.
+        topic's protocol-specific attributes are not the `expected` ones, as after a concurrent change.
         """
         topic = await self._metadata.change(name, settings, self._limits.max_record_bytes, expected)
+        # A partition answers this request once it uses the settings of this version of the catalogue.
         barrier = SettingsBarrierRpc(self._catalogue.version)
         late = self._unavailable(topic, settings)
         needed = sorted(set(range(len(topic.groups))).difference(late))
@@ -219,7 +228,7 @@ class TopicAdmin(BrokerService):
                 page.append(topic)
                 partitions += len(topic.groups)
                 if partitions >= PAGE_PARTITIONS:
-                    if after_id >= 0:
+                    if after_id >= 0:  # the caller wants one page
                         break
                     described += await self._describe_page(page)
                     page = []
@@ -298,6 +307,7 @@ class TopicAdmin(BrokerService):
         if topic.kind != "queue" or all(reason.code != "no_consumers" for reason in reasons):
             return reasons
         purpose = (await self._overview.dead_letter_queues.codes()).get(topic.name, "")
+        # MAY_DELAY is a queue with a TTL and a dead-letter target. If it has had acks, it is a work queue.
         acked = await self._overview.acked(topic.name) if purpose == MAY_DELAY else None
         return with_purpose(reasons, purpose, acked)
 
@@ -376,7 +386,8 @@ class TopicAdmin(BrokerService):
                 )
             except AlreadyExists:
                 existing = self._catalogue.topic(name)
-                # The owner is None if the queue is not exclusive, and "" if it has just been deleted.
+                # Retry if another connection owns the queue, or if it has just been deleted (the owner "").
+                # A queue that is not exclusive has the owner None.
                 owner = getattr(existing.settings, "exclusive", None) if existing is not None else ""
                 is_worth_retrying = owner is not None and owner != settings.get("exclusive")
                 if not is_worth_retrying or clock.monotonic_ns() >= until_ns:

@@ -5,6 +5,8 @@ The queue "orders" of the namespace "shop" is stored under the *key* "shop.order
 such names *escaped*, with ESCAPE in front.
 
 Deleting a namespace deletes its queues only with `force`, and only after `check_delete` has passed.
+
+Clients can use a namespace before it is registered. Its keys then look like dotted names of the default namespace.
 """
 
 from __future__ import annotations
@@ -92,7 +94,10 @@ class HostAdmin(BrokerService):
 
     @spawned("create namespace")
     async def create_namespace(self, name: str, adopt: bool) -> list[str]:
-        """Register a namespace and return the first keys that it adopts. Rejects with InUse unless `adopt`."""
+        """Register a namespace, and return up to ADOPTED_LISTED of the keys that it adopts.
+
+        Rejects with InUse if it would adopt any, unless `adopt` allows that.
+        """
         _check_registrable(name)
         await self._metadata.read_barrier()
         host = self._hosts.of_namespace(name)
@@ -117,9 +122,11 @@ class HostAdmin(BrokerService):
                     await self.create_namespace(vhost.removeprefix("/"), adopt=False).wait()
                 return host is None
             if host is not None or not create:
+                # A command without a namespace only updates. If the host is missing, it fails with NotFound.
                 if host is None or host.changed(fields) != host:
                     await self._submit(PutVirtualHost(vhost, "", fields, log_time_ms=0))
                 return False
+            # Create the host, with the namespace of its own name if that is free.
             for namespace in (vhost.removeprefix("/"), _derived_namespace(vhost, attempt)):
                 with suppress(AlreadyExists, NameInvalid):
                     if await self._is_free(namespace):
@@ -165,6 +172,7 @@ class HostAdmin(BrokerService):
 
     async def _empty(self, host: VirtualHost) -> None:
         """Close a virtual host's AMQP connections, and delete its queues and topics."""
+        assert not host.protected_from_deletion, "`check_delete` must have passed"
         for connection in await self._overview.connections().wait():
             if connection.namespace == host.namespace and connection.protocol == "amqp":
                 await self._overview.close_connection(connection, f"vhost '{host.vhost:.100}' was deleted").wait()
@@ -175,7 +183,10 @@ class HostAdmin(BrokerService):
                 await deleting.wait()
 
     async def _is_free(self, namespace: str) -> bool:
-        """Return whether registering a namespace takes nothing from another host. Raises InUse if unclear."""
+        """Return whether a new virtual host may have this namespace, without taking another host's queues.
+
+        Raises InUse if queues have its prefix, and they are neither all its own nor all the default namespace's.
+        """
         _check_registrable(namespace)
         host = self._hosts.of_namespace(namespace)
         if host is not None:
@@ -198,7 +209,10 @@ class HostAdmin(BrokerService):
         return "" if by_other_gateway or self._catalogue.accounts.enabled else None
 
     async def _has_groups(self, prefix: str) -> bool:
-        """Return whether offsets or subscriptions have a prefix, so that a change of its owner would hide them."""
+        """Return whether the name of any consumer group or subscription has a prefix.
+
+        Registering or forgetting that prefix's namespace would hide such a group from its clients.
+        """
         catalogue = self._catalogue
         names: list[str] = []
         for topic in catalogue.topics("topic"):

@@ -78,6 +78,8 @@ class AccessControl:
         if host is not None:
             is_missing = host.state != "open"
         else:
+            # An unknown virtual host may be opened only without authentication, and only if its namespace is not
+            # registered. The default namespace always exists.
             is_missing = namespace != "" and (self.enforced() or self.is_registered(namespace))
         if is_missing:
             raise NotFound(f"vhost {virtual_host} not found")
@@ -104,13 +106,14 @@ class AccessControl:
             for namespace, granted in self._permissions(user):
                 acls[namespace] = compile_acls(split_rules(granted.acls))
                 for right, patterns in compile_rights(granted, acls[namespace]).items():
+                    assert patterns, "the presence of a right in `Rules` already gives access to the namespace"
                     rules[namespace, right] = patterns
             self._rules[user] = rules
             self._acls[user] = {namespace: compiled for namespace, compiled in acls.items() if compiled}
         return rules
 
     def acls(self, user: str) -> dict[str, Acls]:
-        """Return the ACLs that apply to a user, by namespace. None apply to an administrator."""
+        """Return the ACLs that apply to a user, by namespace. An administrator has none."""
         if user not in self._acls:
             self.rules(user)
         return self._acls[user]
@@ -118,7 +121,7 @@ class AccessControl:
     def _permissions(self, user: str) -> Iterator[tuple[str, Permissions]]:
         """Yield each namespace with the user's permissions there, including the ACLs of `User:*`.
 
-        Its deny rules apply to every user. Its allow rules apply only in the user's default namespace.
+        The deny rules of `User:*` apply in all of them, and its allow rules only in the user's default namespace.
         """
         users = self.catalogue.definitions.users
         hosts = self.catalogue.definitions.hosts
@@ -139,7 +142,7 @@ class AccessControl:
             yield namespace, replace(granted, acls="\n".join(split_rules(granted.acls) + shared))
 
     def is_reserved(self, namespace: str, group: str) -> bool:
-        """Return whether some user has a group pattern that matches."""
+        """Return whether some user's `group` pattern matches a consumer group, which closes it to other users."""
         rules = self._reserved.get(namespace)
         if rules is None:
             definitions = self.catalogue.definitions

@@ -1,6 +1,9 @@
 """Administration of token issuers, and the fetching of their keys (`Broker.issuers`).
 
 Fetched keys are committed to the cluster's metadata, so every node checks tokens while a provider is down.
+
+An *issuer* is an OpenID Connect provider whose tokens may log in. One claim of a token, the issuer's `user_claim`,
+selects the user: through the issuer's *mappings*, or without any, as the user's name.
 """
 
 from __future__ import annotations
@@ -49,7 +52,9 @@ class IssuerService(BrokerService):
     async def put(self, request: dict[str, Any], key_set: bytes) -> None:
         """Add or replace an issuer. Without `key_set`, its keys are fetched.
 
-        Beside the fields of an `Issuer`, a request may have the confirmations `claim_is_user` and `force`.
+        Besides the fields of an `Issuer`, a request may confirm two risky changes. `claim_is_user` allows removing
+        the last mapping. `force` allows a change of mappings after which an existing token could log in as a
+        different user.
         """
         fields = dict(request)
         claim_is_user = fields.pop("claim_is_user", False) is True
@@ -74,8 +79,8 @@ class IssuerService(BrokerService):
     async def with_keys(self, fields: dict[str, Any], key_set: bytes) -> dict[str, Any]:
         """Return an issuer's fields with its keys, from `key_set` or else from the provider.
 
-        If the fetch fails, keys that were fetched earlier from the same provider stay. Otherwise raises
-        BadRequest.
+        If the fetch fails, the keys that were fetched earlier from the same provider stay. Raises BadRequest if
+        there are none, or if `key_set` is invalid.
         """
         issuer = issuer_from(fields | {"fetches_keys": not key_set})
         if issuer.kubernetes and key_set:
@@ -140,6 +145,7 @@ class IssuerService(BrokerService):
             del self._fetch_limits[removed]
         limit = self._fetch_limits.setdefault(token.issuer.name, FetchLimit())
         now_ms = self._clock.monotonic_ns() // NS_PER_MS
+        # `token.keys` are the known keys that the token could have been signed with.
         return limit.admit_wrong_signature(now_ms) if token.keys else limit.admit_unknown_key(token.key_id, now_ms)
 
     def refresh_due(self) -> None:
@@ -171,7 +177,7 @@ class IssuerService(BrokerService):
             self._fetches.pop(issuer.name).set()
 
     async def _fetch(self, issuer: Issuer) -> list[Key]:
-        """Raises BadRequest."""
+        """Download and parse an issuer's signing keys. Raises BadRequest."""
         if not await self._load_library():
             raise BadRequest(NEEDS_EXTRA)
         return await self._parse(await download_key_set(issuer, self._download, self._download_from_kubernetes))

@@ -132,6 +132,7 @@ class Authenticator(BrokerService):
             await self._clock.sleep_ms(ENABLE_RETRY_MS)
 
     async def _submit(self, command: EnableAuthentication) -> bool:
+        # Store the hash in a form that the oldest node can read.
         readable = readable_at(self._catalogue.features_supported, command.password_hash)
         try:
             await self._metadata.submit(replace(command, password_hash=readable))
@@ -158,7 +159,8 @@ class Authenticator(BrokerService):
     async def catch_up(self) -> bool:
         """Wait for all committed changes to users. Return False if they cannot be confirmed.
 
-        Logins that arrive together share one barrier. They leave one at a time, so other clients run in between.
+        Logins that arrive together share one *read barrier*, the request that brings this node's metadata up to
+        date. They return one at a time, so other clients run in between.
         """
         self._arrivals += 1
         number = self._arrivals
@@ -183,7 +185,7 @@ class Authenticator(BrokerService):
             )
 
     async def verify(self, who: Principal, password: str, **details: str) -> tuple[str, ...]:
-        """Return the hashes that stand for `password`, or none if it is wrong. Raises LimitReached."""
+        """Return the user's hashes that match `password`, or () if it is wrong. Raises LimitReached."""
         async with self._hashing:  # one at a time, so that parallel connections get no extra guesses
             self.check_rate(who, **details)
             hashes = await self._passwords.verify(who.user, password)
@@ -216,7 +218,10 @@ class Authenticator(BrokerService):
         self._audit.refused_login(replace(who, user=user), reason, **details)
 
     def log_new_holder(self, before: Principal, who: Principal) -> None:
-        """Audit a renewal with another subject's token, because the session's entries keep the first subject."""
+        """Audit that a connection has renewed its login with a token that was issued to a different subject.
+
+        The connection's later audit entries still name the first subject, so this entry links the two.
+        """
         self._audit.request(who, "renew another subject's login", before.subject).end()
 
     def record_success(self, who: Principal) -> None:
@@ -346,7 +351,10 @@ class Login:
             raise self.refuse(why, self.principal.user)
 
     async def check_certificate(self, names: tuple[str, ...]) -> None:
-        """Log in as the first of a certificate's users. Raises AuthenticationFailed or Unavailable."""
+        """Log in as the first of a certificate's names that is a user.
+
+        Raises AuthenticationFailed or Unavailable.
+        """
         await self._catch_up()
         if not self.try_certificate(names):
             raise self.refuse_certificate(names)
@@ -392,9 +400,9 @@ class Login:
             self._on_revoked(reason)
 
     def survives(self, accounts: Accounts) -> bool:
-        """Return whether the same credential would log in as the same user with other `accounts`.
+        """Return whether this login's credential would still log in as its user if the users became `accounts`.
 
-        A connection can outlast its password or its token's key, so this can be False for the current ones too.
+        This can be False even for today's accounts: a connection may outlast its password or its token's key.
         """
         user = self.principal.user
         if not user:
@@ -451,7 +459,7 @@ class Login:
         return is_valid
 
     async def _try_token(self, text: str) -> str:
-        """Log in, or return why not."""
+        """Log in with a token. Return "" on success, and otherwise why it is refused."""
         try:
             token = await self._auth.issuers.read(text)
             expires_ms = token.verify(self._auth.clock.wall_ms())
@@ -485,7 +493,12 @@ class Login:
             self._auth.check_enabled()
 
     def _admit(self, user: str, credential: UsedPassword | UsedToken | None) -> None:
+        """Complete the login with a credential that the caller has verified. None stands for a certificate."""
         auth = self._auth
+        if isinstance(credential, UsedPassword):
+            assert credential.hashes, "a password must have matched a stored hash"
+        else:
+            assert auth.accounts.exists(user), "a token or certificate must select an existing user"
         if self._is_closed:
             raise Unavailable("the connection is closing")
         self.principal = replace(

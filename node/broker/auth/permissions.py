@@ -128,7 +128,7 @@ class PermissionAdmin(BrokerService):
         shared = self.grant_in(EVERYONE, host)
         everyone_has_rights = shared is not None and bool(_allow_rules(shared.acls))
         if held and everyone_has_rights and any(acl.startswith(DENY) for acl in held.acls):
-            # The user's deny rules stay, or the revocation would give it what `User:*` may do.
+            # Remove everything but the user's deny rules. Without them, it would gain what `User:*` may do.
             return await self._change(user, replace(held, acls=_allow_rules(held.acls)), remove=True)
         await self._metadata.submit_nowait(ClearPermissions(host, user, log_time_ms=0)).wait()
         return self.grants_of(user)

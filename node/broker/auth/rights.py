@@ -17,7 +17,11 @@ TopicOperation = Literal[
     "read", "write", "create", "delete", "alter", "describe", "describe_configs", "alter_configs"
 ]
 Right = TopicOperation | Literal["configure", "view", "any", "use", "group", "move", "delete_any"]
-"""With "any", a user sees a queue, topic or exchange. With "use", a gateway may look it up for the user."""
+"""With "any", a user sees a queue, topic or exchange. With "use", a gateway may look it up for the user.
+
+"view" shows consumers' progress but no messages, and "group" is a right on consumer groups. "move" (replicas and
+leaders) and "delete_any" come only from ACLs on the cluster.
+"""
 Acls = dict[tuple[str, str], list[tuple[bool, Rule]]]
 """(allows, rule) pairs by (resource, operation), with the deny rules first."""
 
@@ -110,13 +114,15 @@ def _deny_rules(right: Right, acls: Acls) -> list[Rule]:
 
 
 def _is_covered(rule: Rule, denied: list[Rule]) -> bool:
-    """Return whether a rule is for a plain name or a prefix, and a single deny rule removes all of it."""
-    resource = ("", True) if rule.text == "*" else resource_of(rule.text)
+    """Return whether one deny rule matches every name that `rule` does. Only names and prefixes are examined."""
+    resource = ("", True) if rule.text == "*" else resource_of(rule.text)  # "*" is the empty prefix
     if resource is None:
         return False
     name, is_prefix = resource
     if is_prefix:
-        name += "\0"  # only a wildcard matches this, and so matches every other name with the prefix too
+        # Test a made-up name with the prefix. No real name has this character, so only a deny rule with a wildcard
+        # can match, and that rule then matches every name with the prefix.
+        name += "\0"
     return any(deny_rule.matches(name) for deny_rule in denied)
 
 

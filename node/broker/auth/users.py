@@ -86,10 +86,11 @@ class UserAdmin(BrokerService):
         tags: Sequence[str],
         keeps_logins: bool = False,
     ) -> bool:
-        """Create or update a user, and return whether it is new. Without a password or hash, it keeps its own.
+        """Create or update a user, and return whether it is new.
 
-        An empty one disables password login. Fails with NameInvalid, BadRequest, LimitReached, or InUse for the
-        last administrator.
+        If `password` and `password_hash` are both None, the user keeps its password. An empty string disables
+        password login. With `keeps_logins`, a new password leaves the user's connections open. Fails with
+        NameInvalid, BadRequest, LimitReached, or InUse for the last administrator.
         """
         await self._metadata.read_barrier()
         is_new = not self._catalogue.accounts.exists(name)
@@ -202,14 +203,17 @@ class UserAdmin(BrokerService):
         accounts = self._catalogue.accounts
         stored = accounts.password_hash(name)
         current = accounts.saltings(name) if is_scram(stored) else None
+        # New salts are derived from a secret of the cluster (`decoy_key`), the name and the time.
         unique = f"{name} {self._clock.wall_ms()} {self._clock.monotonic_ns()}"
         sha256 = Salting(derived_salt(accounts.decoy_key, unique))
         sha512 = Salting(derived_salt(accounts.decoy_key, f"{unique} {SHA_512}"))
 
         def work() -> str:
+            # `completed_hash` is empty unless the password matches the stored hash.
             if current is None or not completed_hash(password, stored, sha256.salt):
                 return hash_pair(password, sha256, sha512)
             # The password is unchanged. Keep its SHA-256 hash, and compute the other with its current salt.
+            # The `spellings` are the password's Unicode forms.
             kept = current[SHA_512]
             return join_pair(stored, hash_spellings(spellings(password), kept.salt, kept.iterations, SHA_512))
 

@@ -29,7 +29,7 @@ from replication.runtime.promise import Promise, spawn
 
 
 class DeadLetterProbe:
-    """Asks partition leaders whether messages may still need dead-lettering. Assumes so if a request fails."""
+    """Asks partition leaders whether messages may still need dead-lettering. A failed request counts as yes."""
 
     def __init__(self, metadata: Metadata, rpc: RpcClient) -> None:
         self._metadata = metadata
@@ -82,6 +82,10 @@ class AutoDeleter:
 
     def delete(self, command: DeleteTopic | ExpireSubscription) -> Promise[Any]:
         """Submit a deletion. Rejects with Unavailable while dead letters are pending."""
+        if isinstance(command, DeleteTopic):
+            assert command.topic_id, (
+                "without an id, the checks would find no queue and the deletion would go ahead"
+            )
         drained = spawn(self._tasks, "auto-delete", self._require_drained(command))
         return drained.and_then(lambda _: self._submit(command))
 

@@ -128,6 +128,7 @@ class ExclusiveQueues(Actor):
                 self._delete(owner, topic, self._delete_if_drained if now_ns < until_ns else self._submit)
         for owner, since_ns in list(self._unreachable.items()):
             owned = self._catalogue.exclusive_queues.get(owner, {}).values()
+            # A *pinned* queue has its only replica on its owner's node.
             pinned = [topic for topic in owned if pinned_node(topic.settings)]
             if not pinned or not self._leads() or self._is_up(node_of_owner(owner)):
                 del self._unreachable[owner]
@@ -147,6 +148,7 @@ class ExclusiveQueues(Actor):
         return RESTART_MS if has_dead_letter_target(settings) else UNREACHABLE_MS
 
     def _delete(self, owner: str, topic: Topic, submit: Callable[[DeleteTopic], Promise[Any]]) -> None:
+        assert getattr(topic.settings, "exclusive", None) == owner, "only a connection's own queues end with it"
         is_next = topic.topic_id not in self._in_flight and topic.topic_id not in self._tried
         if is_next and len(self._in_flight) < DELETES_MAX:
             self._in_flight[topic.topic_id] = None
@@ -159,9 +161,10 @@ class ExclusiveQueues(Actor):
         if done.error is not None or owner not in self._catalogue.exclusive_queues:
             self._wake(owner)
         elif not self._in_flight:
-            self.post(None, always=True)
+            self.post(None, always=True)  # run `handle` for the next queues, without waiting for RETRY_MS
 
     def _wake(self, owner: str) -> None:
+        """Resolve the promise that `end` returned for a connection, if there is one."""
         waiter = self._waiters.pop(owner, None)
         if waiter is not None:
             waiter.resolve(None)

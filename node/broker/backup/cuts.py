@@ -4,6 +4,9 @@ This node asks the others to pause applying entries. When all have paused, no cl
 that is the cut's moment. They then resume, and save each state before it changes.
 
 The result lists a *part* for each partition: the node from which a backup can read the saved state.
+
+The *definitions* (the cluster's metadata, or *catalogue*) are one more part. A transaction may be committed on its
+coordinator but not yet in all its partitions, so the nodes are told of those, and save them as committed.
 """
 
 from __future__ import annotations
@@ -49,7 +52,10 @@ from replication.runtime.promise import Promise, all_of, resolved
 CHANNEL = "cut"
 WAIT_MS = 50
 WAIT_MS_MAX = 400
-"""The wait for the nodes to pause, which doubles after a timeout. They resume after twice as long."""
+"""How long this node waits for the others to pause: WAIT_MS, doubled after each timeout up to WAIT_MS_MAX.
+
+A paused node that hears nothing more resumes by itself after twice the wait.
+"""
 PING_MS = 1_000
 RETRY_MS = 50
 RETRY_MS_MAX = 1_000
@@ -134,7 +140,7 @@ class Cuts(BrokerService):
             except PlaitError:
                 self.keep(name, keeps=False)
                 raise
-            # A retry cannot help a partition that was omitted because its nodes are down.
+            # `omitted.nodes` are the partition's nodes that are down. If there are any, a retry cannot help it.
             is_final = all(omitted.nodes for omitted in cut.omitted)
             if is_final or self._clock.monotonic_ns() > until_ns:
                 return cut
@@ -225,12 +231,12 @@ class Cuts(BrokerService):
         self._local.begin(name, committed, after_pause=False)
         calls = self._ask(list(paused), BeginCut(name), committed)
         self._ask([node for node in others if node not in paused], KeepCut(name, keeps=False))
-        if catalogue.version != known_version:
+        if catalogue.version != known_version:  # otherwise the caller already has these definitions
             self._local.add_definitions(name)
         cut = self._new_cut(name)
         topics = list(catalogue.topics())
 
-        reports = {self._metadata.node_id: await self._local.report(name, 0)}
+        reports = {self._metadata.node_id: await self._local.report(name, pause_ms=0)}
         for node, answer in (await _answers(calls, READ_MS)).items():
             reports[node] = msgpack.decode(answer, type=Report)
         cut.pause_ms = max(report.pause_ms for report in reports.values())
@@ -256,8 +262,10 @@ class Cuts(BrokerService):
             if is_exclusive(topic) or topic.is_loading:
                 continue
             for number, group in enumerate(topic.groups):
-                if node := _leader_of(group, reports):
-                    if version := reports[node].replicas[group].version:
+                node = _leader_of(group, reports)
+                if node:
+                    version = reports[node].replicas[group].version
+                    if version:  # 0 means that there is nothing to copy
                         kind = _KINDS.get(topic.name, "messages")
                         cut.parts.append(
                             Part(kind, topic.name, number, group, node, version, local_retention(topic.settings))
@@ -271,7 +279,11 @@ class Cuts(BrokerService):
         ]
 
     def _is_unused(self, group: int, reports: dict[int, Report]) -> bool:
-        """Return whether a majority of a group's first replicas had stored nothing, so that none was committed."""
+        """Return whether a Raft group without a leader is certainly empty, so that the backup misses nothing.
+
+        That holds if it still has the replicas that it was created with, and a majority of them has stored no
+        request.
+        """
         assignment = self._catalogue.assignment(group)
         if assignment is None or not assignment.settled or not all(map(assignment.is_initial, assignment.voters)):
             return False
@@ -320,9 +332,10 @@ async def _answers(calls: dict[int, Promise[ReceivedResponse]], wait_ms: int) ->
 
 
 def _leader_of(group: int, reports: dict[int, Report]) -> int:
-    """Return the node of the leader whose term a majority still had after the cut, or 0.
+    """Return the node that certainly led a Raft group at the cut, or 0.
 
-    No later leader can have committed anything. Unlike ReadIndex, this wakes no idle group.
+    A leader is certain if a majority still had its term after the cut, because no later leader can then have
+    committed anything. Unlike Raft's ReadIndex, this check wakes no idle group.
     """
     replicas = {node: report.replicas[group] for node, report in reports.items() if group in report.replicas}
     for node, replica in replicas.items():

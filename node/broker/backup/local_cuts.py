@@ -39,13 +39,13 @@ from replication.runtime.pacing import paced
 CUTS_MAX = 8
 """A further cut replaces the one that has been idle for longest."""
 NEW_ENTRIES = 2
-"""A group's log begins with its members and its first leader's empty entry."""
+"""The entries in an unused group's log: its members, and its first leader's empty entry."""
 
 
 class Paused(Struct):
     catalogue_version: int
     committed: list[tuple[int, int]]
-    """The (producer id, serial) of each transaction that is being committed."""
+    """The (producer id, serial) of each transaction being committed. Serials order a producer's transactions."""
 
 
 class Replica(Struct, array_like=True, gc=False):
@@ -57,7 +57,11 @@ class Replica(Struct, array_like=True, gc=False):
     voters: list[list[int]] = []
     """From a leader only: the nodes of each set of voters."""
     version: int = 0
-    """The applied index, negated if the cut adds outcomes of transactions. 0 if there is nothing to copy."""
+    """Identifies the saved state, so that a backup can skip an unchanged one. 0 if there is nothing to copy.
+
+    It is the applied index. But the saved state may include commits of transactions that the group has not
+    applied yet. The index then does not identify the state, and is negated to show that.
+    """
 
 
 class Report(Struct):
@@ -160,8 +164,8 @@ class LocalCuts(BrokerService):
             self._gate.observer = self if self._shares else None
             for led in share.led.values():
                 if isinstance(led.state, SavedState) and led.state.live and not led.group.stopped:
-                    led.group.release()
-            self._groups.drop_postponed()
+                    led.group.release()  # lets it delete the entries that were pinned
+            self._groups.drop_postponed()  # deletes the removed replicas that were kept for a cut
 
     async def read(self, request: ReadState | ReadBatches | CountRecords) -> StateChunk | Batches | list[int]:
         part = request.part
@@ -190,6 +194,8 @@ class LocalCuts(BrokerService):
             self._saved(request.cut, part.group)  # raises if the real cause is that the cut was lost
             raise
         self._saved(request.cut, part.group)  # raises if the cut, and so its pins, ended during the read
+        # A tiered topic (one with `local_retention`) also needs the batches' latest log time, record timestamp and
+        # Redis stream ID.
         latest = latest_of(batches) if part.local_retention and batches else (0, 0, b"")
         return Batches(msgpack.encode(batches), request.end if is_complete else batches[-1].end, records, latest)
 
@@ -236,6 +242,7 @@ class LocalCuts(BrokerService):
         return any(group in share.led and share.led[group].saved().live for share in self._shares.values())
 
     def _resume(self, cut: str) -> float:
+        """End the pause for a cut, and return how long it was in milliseconds, or 0 if there was none."""
         now_ns = self._clock.monotonic_ns()
         self._gate.open(cut)
         return (now_ns - self._paused_ns.pop(cut, now_ns)) / NS_PER_MS
@@ -254,7 +261,11 @@ class LocalCuts(BrokerService):
         return led.saved()
 
     def _note(self, share: _Share, number: int) -> None:
-        """Record a replica's role. It has applied nothing since the cut, so a ready leader was ready then."""
+        """Record a replica's term for the report and, if it leads, how to save its state.
+
+        This runs after the cut, but before the replica applies another entry. A leader becomes `ready` by applying
+        one, so a leader that is ready now was ready at the cut.
+        """
         group = share.unreported.pop(number, None)
         replicas = self._replicas
         if group is None or group is not replicas.group(number):
@@ -267,16 +278,16 @@ class LocalCuts(BrokerService):
             return
         replica.voters = [list(voter_set.values()) for voter_set in group.membership.voter_sets()]
         # Committed transactions are added to the saved state, which the applied index then no longer identifies.
-        has_outcomes = bool(share.committed)
+        adds_commits = bool(share.committed)
         if partition is not None:
             if partition.state.imported.is_active or is_exclusive(partition.topic):
                 return
             if not partition.state.transactions.open:
-                has_outcomes = False
+                adds_commits = False
             share.led[number] = _Led(group, partial(partition.save, share.committed))
         elif (coordinator := replicas.coordinator(number)) is not None:
             share.led[number] = _Led(group, partial(save_offsets, coordinator.state, share.committed))
         elif (strings := replicas.strings(number)) is not None:
-            has_outcomes = False
+            adds_commits = False
             share.led[number] = _Led(group, partial(save_strings, strings, self._key_of_string))
-        replica.version = -group.applied_index if has_outcomes else group.applied_index
+        replica.version = -group.applied_index if adds_commits else group.applied_index

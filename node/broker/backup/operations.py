@@ -74,6 +74,7 @@ class BackupOperations(BrokerService):
                     RecordCheckpoint(archive_id, checkpoint_id, damaged_objects, self._clock.wall_ms())
                 )
             case ops.AcceptOffer(group, offer):
+                # Tiered storage: tell a partition which records the archive holds, so that it drops its copy.
                 await self._rpc.call(group, IdempotentCommandRpc(retention.tier(msgpack.encode(offer)))).wait()
             case ops.ReportArchive():
                 await self._record_report(operation)
@@ -142,24 +143,29 @@ class BackupOperations(BrokerService):
 
     async def _drop_topic(self, request: ops.DropTopic) -> None:
         await self._metadata.read_barrier()
-        if request.by_follower and len(self._catalogue.restore_markers) != 1:  # a promotion adds a second marker
+        # The *follower* is the process that loads a standby. A promotion adds a second marker, and the follower
+        # may then delete nothing more.
+        if request.by_follower and len(self._catalogue.restore_markers) != 1:
             raise InUse(f"the standby's promotion has begun; {request.name} was not deleted")
         topic = self._catalogue.topic(request.name)
         if topic and topic.restore and topic.restore.source == request.source:
+            assert topic.is_loading, "a loaded topic has an empty source, which no request can name"
             await self._metadata.delete(request.name, topic.topic_id)
 
     async def _move(self, request: ops.MoveRestored) -> ops.MoveStatus:
+        """Report on the *redrive* (move) of a restored queue into a live one, and start it if asked."""
         check_features(LEVEL_9, self._catalogue.features)
         partitions = await self._queues.redrives(request.name).wait()
         if request.starts:
-            # The token of a running redrive also starts it in the partitions that an earlier request missed.
+            # A token identifies a redrive. Reuse that of a running one, which then only starts in the partitions
+            # that an earlier request missed.
             running = [
                 status.token for status in partitions if status.state == "running" and status.to == request.into
             ]
             token = running[0] if running else f"restore-{self._clock.wall_ms()}"
             partitions = await self._queues.redrive(request.name, RedriveSpec(token, request.into)).wait()
         problems = [status.problem for status in partitions if status.problem]
-        problems += [reason for status in partitions for reason in status.stayed]
+        problems += [reason for status in partitions for reason in status.stayed]  # why messages were not moved
         return ops.MoveStatus(
             is_running=any(status.state == "running" for status in partitions),
             moved=sum(status.moved for status in partitions),
@@ -167,6 +173,11 @@ class BackupOperations(BrokerService):
         )
 
     async def _advance(self, request: ops.AdvanceRestore) -> None:
+        """Take one of the last steps of a restore.
+
+        "loaded" opens the named topics for publishes, and "resumed" resumes their expiry. "unmarked" deletes the
+        markers of the named backups.
+        """
         if request.step == "unmarked":
             for name in request.names:
                 with suppress(NotFound):  # an earlier attempt has deleted it

@@ -39,7 +39,10 @@ class PartitionTransfers(BrokerService):
 
     @spawned("import")
     async def import_page(self, name: str, partition: int, page: bytes, hold: bool) -> bool:
-        """Import a page, idempotently. Resolves with whether the partition is complete."""
+        """Import a page, idempotently. Resolves with whether the partition is complete.
+
+        With `hold`, only begin the import, so that the partition refuses publishes.
+        """
         await self._metadata.read_barrier()
         check_features(FEATURES, self._catalogue.features)  # a page may hold any state of this version
         request = ImportPageRpc(page, hold, self._catalogue.version)

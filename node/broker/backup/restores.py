@@ -1,4 +1,7 @@
-"""Finds the nodes that have an archive, and has one of them restore a queue or topic."""
+"""Finds the nodes that have an archive, and has one of them restore a queue or topic.
+
+An *archive* is a continuous backup in object storage, and a *checkpoint* is one point in time that it can restore.
+"""
 
 from __future__ import annotations
 
@@ -50,7 +53,7 @@ class RestoreResult(Message):
 class ArchiveRestores(BrokerService):
     def __init__(self, context: BrokerContext) -> None:
         super().__init__(context)
-        self._local: Handler | None = None
+        self._local: Handler | None = None  # this node's handler, if it has an archive
 
     def serve(self, handler: Handler) -> None:
         self._local = handler

@@ -40,7 +40,10 @@ def save_definitions(catalogue: Catalogue) -> SavedState:
 
 
 def save_offsets(state: CoordinatorState, committed: Committed) -> SavedState:
-    """Save a coordinator's offsets, including those staged by the `committed` transactions."""
+    """Save a coordinator's offsets, including those staged by the `committed` transactions.
+
+    Those are given as (producer id, serial). A *serial* numbers one producer's transactions.
+    """
     positions = state.positions.snapshot()
     pending = state.transactions.staged.snapshot()
 
@@ -84,7 +87,7 @@ def save_strings(replica: StringReplica, key_of: Callable[[str], str]) -> SavedS
         buckets = []
         count = 0
         for _, values in index.scan(0):
-            # A large value stays in the log, and is saved as its offset there.
+            # A large value stays in the log, and is saved as its offset there. A small one has the offset 0.
             rows = [
                 (key_of(name), value.offset or value.data, value.deadline_ms) for name, value in values.items()
             ]

@@ -94,7 +94,10 @@ class Attachment:
         self._prefetch = 0  # 0 until `set_prefetch`
         self._suspect: tuple[int, int] | None = None  # (partition, lease id) of the isolated record
         self._claims_uncounted = False
-        """Whether it has claimed records without raising their delivery count, which must then not be lowered."""
+        """Whether this consumer has used `claim` without raising the records' delivery counts.
+
+        Its records must then not be *released*. That lowers the count, and would undo another consumer's delivery.
+        """
         self._rpc = rpc
         self._attachments = attachments
         self._subscription = subscription
@@ -120,7 +123,10 @@ class Attachment:
 
     @property
     def may_reattach(self) -> bool:
-        """Whether the consumer can cancel and return without losing its source, or its turn as the active one."""
+        """Whether the consumer can cancel and attach again without harm.
+
+        It cannot if that might delete its queue or subscription, or end its turn as the single active consumer.
+        """
         catalogue = self._attachments.catalogue
         if self.subscription_id:
             subscription = catalogue.subscriptions.by_id(self.subscription_id)
@@ -223,10 +229,11 @@ class Attachment:
         return self
 
     async def _attach_partitions(self) -> None:
-        """Attach to each partition. Those without a leader are retried in the background, unless needed now.
+        """Attach to each partition. One that has no leader is normally retried in the background.
 
-        All are needed for an exclusive consumer, and the last one if no other has attached. So is one that only
-        another node can reach, because its error sends the client there.
+        Its error is raised instead in three cases: the consumer is exclusive, and so needs every partition; it is
+        the last partition, and none has attached; or only another node can reach its leader, so that the error
+        sends the client there.
         """
         first: ConsumerProxy | None = None
         missing: dict[ConsumerProxy, PlaitError] = {}
@@ -240,6 +247,7 @@ class Attachment:
                 search_ms = 0
             else:
                 search_ms = PARTITION_SEARCH_MS
+            # All partitions use the first one's attach time, so that they agree on the order of the consumers.
             consumer.copy_attach_time(first or consumer)
             try:
                 await consumer.attach(search_ms)
@@ -317,6 +325,7 @@ class Attachment:
 
         Other partitions pause while the consumer holds it, so a consumer crash can be blamed on that message.
         """
+        # Never requeue for a consumer that only claims (it has no prefetch), or that must not release.
         if self._claims_uncounted or not self._proxies[partition].prefetch:
             return True
         proxy = self._proxies[partition]
@@ -349,9 +358,14 @@ class Attachment:
             consumer.pause(self._is_paused(number))
 
     def _loss(self, partition: int, seen: Mapping[int, Delivered] | None, excused: bool, keep: bool) -> Loss:
-        """Tell a partition which of the leaving consumer's deliveries count as attempts. See `detach`."""
+        """Describe how the leaving consumer's leases in one partition end. `detach` explains the arguments.
+
+        The *blame* says which deliveries count toward `max_deliveries`: ALL, NONE, or with SOLE only a record that
+        the consumer held alone. KEEP leaves the seen records leased. Deliveries after the given (lease id, offset)
+        never reached the application, and are undone.
+        """
         blame = Blame.NONE if excused else Blame.SOLE
-        if self._claims_uncounted:  # undoing such a delivery would undo that of the previous holder
+        if self._claims_uncounted:  # give no position, so that no delivery is undone
             return Loss(blame)
         delivered = self._proxies[partition].delivered
         if seen is None:
@@ -384,7 +398,8 @@ class Attachment:
         ]
         if on_detached is None:
             return all_of(ends)
-        return all_of(ends).and_then(lambda _: on_detached(cancelled))  # last: requeuing can produce dead letters
+        # `on_detached` may delete the subscription. It runs last, because requeuing can produce dead letters.
+        return all_of(ends).and_then(lambda _: on_detached(cancelled))
 
 
 class Attachments:

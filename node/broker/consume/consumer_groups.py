@@ -104,7 +104,8 @@ class ConsumerGroups(BrokerService):
     async def names(self) -> list[GroupSummary]:
         """List the consumer groups that have members. Fails if any coordinator partition is unavailable."""
         summaries = []
-        for coordinator in coordinator_groups(self._catalogue):  # in turn, because each answers in one step
+        # Ask one coordinator at a time, because each builds its whole answer without letting other tasks run.
+        for coordinator in coordinator_groups(self._catalogue):
             rows = await self._rpc.call(coordinator, DescribeGroupsRpc("")).wait()
             async for row in paced(self._clock, rows):
                 names = [self._name_of(topic_id) for topic_id in row["topics"]]

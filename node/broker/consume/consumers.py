@@ -80,6 +80,7 @@ class ConsumerService(BrokerService):
             return rejected(error)
         prefetch = min(options.prefetch, PREFETCH_RECORDS_MAX)
         lease_ms = NO_DEADLINE_MS if options.hold else options.lease_ms
+        # UNRANKED stands for the consumer's attach time, which the partition's leader fills in.
         dispatch_options = DispatchOptions(options.priority, UNRANKED, options.exclusive)
 
         def create_proxy(partition: int, group: int, partition_count: int) -> ConsumerProxy:

@@ -39,7 +39,7 @@ class ReceiveOptions(Struct):
     mergeable: bool = False
     """Whether the request may be merged with concurrent ones, and share their lease.
 
-    // Its id must begin with `COUNTED_REQUEST`, as those of SQS do. It must have neither `hold` nor
+    Its id must begin with `COUNTED_REQUEST`, as those of SQS do. It must have neither `hold` nor
     `whole_groups`, never be retried or cancelled by its id, and need no access to exclusive queues.
     """
     partition: int | None = None

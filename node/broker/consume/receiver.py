@@ -3,7 +3,7 @@
 A single partition is long-polled directly. With several, a request first finds the partitions that have records,
 waiting on all of them if necessary, and then leases from one at a time so that it never exceeds its limits.
 It leaves out a partition without a leader: at once if its nodes are known to be down, after STRAGGLER_MS if
-another has records, and otherwise when the search for its leader fails.
+another partition has records, and otherwise when the search for its leader fails.
 
 This serves SQS's ReceiveMessage, AMQP's basic.get (with `hold`) and Kafka's share fetches. A *lease* hides records
 from other consumers until they are *settled*: acknowledged, requeued or rejected.
@@ -101,7 +101,12 @@ class Receiver(BrokerService):
         return self._resolver.retry_if_stale(start)
 
     def owner_of(self, options: ReceiveOptions) -> str:
-        """Return the owner id of a request's leases."""
+        """Return the owner id of a request's leases.
+
+        The id's form tells the partition how to treat them. Leases with `hold` have no deadline, and end with this
+        node. For SQS (COUNTED_REQUEST), every timeout counts toward `max_deliveries`. A Kafka share fetch's
+        request id is already an owner id.
+        """
         if options.hold:
             return node_owner(self._metadata.node_id, self._metadata.incarnation, options.request_id)
         if options.request_id.startswith(COUNTED_REQUEST) and self._catalogue.features >= LEVEL_7:
@@ -261,7 +266,8 @@ class _Request:
         return left_out
 
     def _on_failure(self) -> None:
-        if self._options.hold and not self._abandoned:  # a lease whose response was lost would never end
+        # The failed call may have leased records. With `hold` they have no deadline, so requeue them.
+        if self._options.hold and not self._abandoned:
             self.abandon()
 
     def _result(self) -> ReceivedRecords:
@@ -297,12 +303,14 @@ class _Request:
             await self._wait_for_answers(list(calls.values()))
         calls = {partition: call for partition, call in calls.items() if call.done}
         self._abandon_calls()
+        # If any partition has answered, go on without those that are unavailable. Otherwise `result` raises.
         if any(call.value is not None for call in calls.values()):
             failed = self._leave_out([partition for partition, call in calls.items() if is_transient(call.error)])
             calls = {partition: call for partition, call in calls.items() if partition not in failed}
         results = {partition: call.result() for partition, call in calls.items()}
         for partition, result in results.items():
             self._keep(partition, result)
+        # If an earlier attempt's records were found, the request returns only those.
         return [] if self._runs else [partition for partition, result in results.items() if result.available]
 
     async def _wait_for_answers(self, calls: list[Promise[ReceiveResult]]) -> None:
@@ -354,7 +362,10 @@ class _Request:
         self._keep(partition, result)
 
     def _must_repeat(self, result: ReceiveResult) -> bool:
-        """Return whether basic.get has to go on waiting for records that the leader holds back for a while."""
+        """Return whether basic.get must ask again, because the leader has records but did not lease them yet.
+
+        An empty result would tell the client that the queue is empty.
+        """
         return result.available and self._options.hold and not (self._runs or self._abandoned)
 
     def _keep(self, partition: int, result: ReceiveResult) -> None:
@@ -416,6 +427,7 @@ def _left_ms(clock: Clock, deadline_ns: int) -> int:
 
 
 def _has_suspect(runs: Sequence[LeasedRun]) -> bool:
+    """Return whether a record may have crashed an earlier consumer, and so must be delivered alone."""
     return any(leased.isolation_ms for leased in runs)
 
 

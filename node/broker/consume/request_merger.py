@@ -1,7 +1,9 @@
-"""Merges the receives and deletes that arrive in one turn, so that they share one RPC and one command.
+"""Merges the receives and deletes of one turn of the event loop, so that they share one RPC and one command.
 
-A merged receive never waits. The requests that it leaves without records then poll on their own, so a long poll
-has its own owner, deadline and cancellation.
+These are SQS-style requests: a receive *leases* messages, and a delete acknowledges them.
+
+A merged receive never waits. Each request that gets no records from it is then sent alone, so that a long poll has
+its own lease, deadline and cancellation.
 """
 
 from __future__ import annotations
@@ -43,6 +45,7 @@ class RequestMerger(Actor):
         super().__init__(host, "request merger")
         self._receive = receive
         self._delete = delete
+        # By (name, subscription, max_records, lease_ms), which must be equal for receives to be merged.
         self._receives: dict[tuple[str, str, int, int], list[_Receive]] = {}
         self._deletes: dict[Target, list[_Delete]] = {}
 
@@ -51,15 +54,15 @@ class RequestMerger(Actor):
         key = name, subscription, options.max_records, options.lease_ms
         self._receives.setdefault(key, []).append((options, promise))
         if not self._scheduled:
-            self.post(None)
+            self.post(None)  # schedules `handle`
         return promise
 
     def delete(self, target: Target, items: Sequence[Item]) -> Promise[Settled]:
-        """The result is that of the whole command. The delete goes ahead even if its caller leaves."""
+        """Queue a delete, which goes ahead even if its caller leaves. The result covers all the merged deletes."""
         promise: Promise[Settled] = Promise()
         self._deletes.setdefault(target, []).append((items, promise))
         if not self._scheduled:
-            self.post(None)
+            self.post(None)  # schedules `handle`
         return promise
 
     def handle(self, messages: list[Any]) -> None:
@@ -82,6 +85,7 @@ class RequestMerger(Actor):
             self._receive_alone(name, subscription, first, promise)
             return
         records = first.max_records * len(requests)
+        # The id must differ from the first request's, which may still be sent alone.
         merged = replace(first, request_id=f"{first.request_id}+", max_records=records, wait_ms=0)
         distribute = partial(self._distribute, name, subscription, requests, self.host.clock.monotonic_ns())
         self._receive(name, subscription, merged).then(distribute)
@@ -102,14 +106,15 @@ class RequestMerger(Actor):
         started_ns: int,
         done: Promise[ReceivedRecords],
     ) -> None:
-        """Divide the records evenly among the callers that are left, and requeue the rest without counting."""
+        """Divide the records evenly among the callers that still wait. Requeue the rest as never delivered."""
         received = done.value
         if received is None:
             _complete_all(requests, done)
             return
-        waiting = [request for request in requests if not request[1].abandoned]
+        waiting = [(options, promise) for options, promise in requests if not promise.abandoned]
         waited_ms = (self.host.clock.monotonic_ns() - started_ns) // NS_PER_MS
-        *shares, rest = received.split(len(waiting), requests[0][0].max_records)
+        first_options, _ = requests[0]
+        *shares, rest = received.split(len(waiting), first_options.max_records)
         rest.release()
         for (options, promise), share in zip(waiting, shares, strict=True):
             if not share.runs:
@@ -125,8 +130,11 @@ def _joined(deletes: list[_Delete]) -> list[Item]:
     """Join the adjacent ranges of each lease, since the cost of a command grows with its ranges."""
     joined: list[Item] = []
     for lease_id, first, last in sorted([item for items, _ in deletes for item in items]):
-        if joined and (before := joined[-1])[0] == lease_id and before[2] + 1 == first:
-            first = joined.pop()[1]
+        if joined:
+            previous_lease_id, previous_first, previous_last = joined[-1]
+            if previous_lease_id == lease_id and previous_last + 1 == first:
+                joined[-1] = (lease_id, previous_first, last)
+                continue
         joined.append((lease_id, first, last))
     return joined
 

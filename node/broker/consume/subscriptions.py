@@ -91,6 +91,8 @@ class TopicSubscriptions(BrokerService):
             try:
                 groups = self._available_groups(topic)  # the others catch up when they return
                 if len(groups) < len(topic.groups) and settings.get("start") == "end":
+                    # A partition that creates the subscription at least this late takes "end" to mean the time of
+                    # the request. Waiting ensures that the unavailable ones do, and so skip no later publish.
                     await self._clock.sleep_ms(LATE_START_MS)
                 return await self._sync_partitions(topic, groups, subscription, settings.get("dead_letter"))
             except NotFound:  # its last consumer may just have cancelled, which deletes it
@@ -120,7 +122,7 @@ class TopicSubscriptions(BrokerService):
         position = await self._position(name, subscription, UNKNOWN_SEEK, wait_ms=0)
         if not position.offsets:
             raise NotFound(f"topic {name} has no stream subscription {subscription!r}; nothing was done")
-        await self._set_offsets(topic, subscription, [])
+        await self._set_offsets(topic, subscription, [])  # a seek without offsets deletes them
 
     @spawned("seek")
     async def seek(
@@ -146,6 +148,7 @@ class TopicSubscriptions(BrokerService):
             pending = [(number, self._rpc.call(topic.groups[number], request)) for number in numbers]
             return [(number, await promise.wait()) for number, promise in pending]
 
+        # A stream subscription: look up each partition's offset, and store them on the coordinator.
         at: str | int = "end" if start == "end" else "start"
         if start_ms is not None:
             at = start_ms
@@ -251,7 +254,7 @@ class TopicSubscriptions(BrokerService):
         return convert(describe_subscription(stored) | missing, SubscriptionInfo)
 
     async def _position(self, name: str, subscription: str, known: int, wait_ms: int) -> Position:
-        if known > 0 and self._metadata.resolve(name) is None:
+        if known > 0 and self._metadata.resolve(name) is None:  # a reader that has seen the topic before
             # This error is retriable, so that the reader is still watching if the topic is recreated.
             raise Unavailable(f"there is no topic {name!r} at present; try again")
         topic = await self._resolver.find_or_refresh(name, "topic")
@@ -287,7 +290,8 @@ class TopicSubscriptions(BrokerService):
         """Unregister a consumer from the catalogue, retrying transient errors until this node stops."""
         while not self._rpc.stopped:
             if command.cancelled:
-                # The last consumer's cancel deletes the subscription at once, and its dead letters with it.
+                # The last consumer's cancel would delete the subscription at once, with its pending dead letters.
+                # So while there are any, report a lost connection instead, after which the deletion waits.
                 has_dead_letters = await self._dead_letter_probe.pending_in_subscription(command.subscription_id)
                 if has_dead_letters:
                     command = replace(command, cancelled=False)

@@ -198,6 +198,9 @@ class ExchangeAdmin(BrokerService):
         `command_for` returns None if nothing would change, so that redeclaring writes no log entry. `is_lasting`
         says that the declared item cannot be deleted automatically. This node's copy of the catalogue may then
         confirm that it exists, without asking the leader.
+
+        `queue` is a binding's destination, and `exchange` a declared exchange. If another client has only just
+        made the same declaration, `wait_if_recent` waits until that has reached all nodes.
         """
         trusts_own_copy = is_lasting and self._metadata.has_confirmed_changes()
         if trusts_own_copy and command_for(await self._host(namespace, local=True)) is None:

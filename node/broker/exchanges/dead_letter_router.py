@@ -43,7 +43,8 @@ class CatalogueRouter:
     async def match(self, queue: str, exchange: str, routing_keys: Sequence[str], headers: Headers) -> list[Topic]:
         namespace, _ = exchange_owner(self._catalogue, queue)
         if exchange == DEFAULT_EXCHANGE:
-            # A temporary queue, whose name includes its node, is created only when a barrier asks for it.
+            # A temporary (broker-named) queue may not be in the catalogue yet. A read barrier with its key makes
+            # its node add it. Only such a queue's name includes a node.
             temporary_names = [name for name in routing_keys if node_of_queue(name)]
             for name in temporary_names:
                 key = _names(self._catalogue, namespace).qualify(name)
@@ -114,7 +115,8 @@ def exchange_owner(catalogue: Catalogue, key: str) -> tuple[str, str]:
     """Return the namespace of a queue's dead-letter exchange, and the queue's name there."""
     topic = catalogue.topic(key)
     namespace = getattr(topic.settings, EXCHANGE_NAMESPACE, None) if topic else None
-    if namespace:  # set only for an unregistered namespace
+    # The setting exists only if the namespace was not registered, because the key then does not show it.
+    if namespace:
         return namespace, key.removeprefix(f"{namespace}.")
     return _names(catalogue, "").owner(key)
 

@@ -77,7 +77,7 @@ class Plan(NamedTuple):
     only: Put | None
     """The fast path: a single function that stores every copy.
 
-    // It is set for one destination or a wide fanout, if each has one partition and needs no key and no delay.
+    It is set for one destination or at least QUEUES_MIN, if each has one partition and needs no key and no delay.
     """
     limit_bytes: int
 
@@ -121,7 +121,10 @@ class ExchangePublisher(BrokerService):
         """
         topics = destinations.topics
         sender = self._temporary
-        if exchange:  # only to stay behind the earlier messages that wait in the sender
+        # `temporary` has the queues whose messages go through the sender, which tries to skip the partition. The
+        # default exchange uses it for all temporary queues. Another exchange uses it only while earlier messages
+        # wait there, which must not be overtaken.
+        if exchange:
             temporary = {topic.name for topic in topics if topic.name in sender.waiting}
         else:
             temporary = {topic.name for topic in topics if node_of_queue(topic.name)}
@@ -196,8 +199,9 @@ class ExchangePublisher(BrokerService):
         size_bytes = content_bytes + len(packed)
         if size_bytes > limit_bytes:
             raise too_large("message", size_bytes, limit_bytes)
+        # If the client's earlier messages wait in a different fanout, send them first to keep the order.
         if client in self._collecting and self._collecting[client].put != only:
-            self._collecting[client].send()  # or this message could overtake the client's earlier ones
+            self._collecting[client].send()
         if only is not None:
             message = WaitingMessage(client, value, key, packed, size_bytes, flow)  # also its own promise
             only(message)
@@ -264,6 +268,8 @@ class ExchangePublisher(BrokerService):
     ) -> Promise[int]:
         """Call `publish` after the local catalogue has caught up, and after the client's earlier held messages."""
         held = _Held(publish, size_bytes + WAITING_MESSAGE_BYTES, flow, Promise())
+        # If too much is held, slow the client down. One that cannot be slowed is refused, unless it has nothing
+        # held.
         if self._held_bytes > WAITING_BYTES_MAX:
             if flow is not None:
                 flow.on_wait(too_many_waiting_error("routing"), held.promise)
@@ -306,7 +312,7 @@ class ExchangePublisher(BrokerService):
 
 
 def _partition(key: bytes | None, client: str, count: int) -> int:
-    """Messages without a key stay in their client's partition, and so in order."""
+    """Choose a partition by the key. Keyless messages of one client share a partition, and so stay in order."""
     return crc32(client.encode()) % count if key is None else partition_for_key(key, count)
 
 

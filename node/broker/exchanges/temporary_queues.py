@@ -1,8 +1,8 @@
 """Temporary queues: exclusive queues that the broker names. See docs/decisions/0023-temporary-queues.md.
 
 Most live for a single reply, so their creation is *deferred*: a queue enters the catalogue (the replicated
-metadata) when a request needs it there, or within a second. Until a message has had to wait in the queue,
-messages go straight to its consumer. The name ends with the id of that consumer's node.
+metadata) when a request needs it there, or within a second. Messages go straight to its consumer, until the
+first one has to be stored. The queue's name ends with the id of that consumer's node.
 
 A name is *settled* once its queue has entered the catalogue or has ended. Other nodes then need only
 the catalogue, so a reply to a deleted queue does not wait for the node that had it.
@@ -95,7 +95,7 @@ class _Deferred(Struct):
 
 
 class TemporaryQueues(BrokerService):
-    """The side of the node that has the queues' connections (`Broker.temporary`)."""
+    """Defers and serves the temporary queues of this node's connections (`Broker.temporary`)."""
 
     def __init__(self, context: BrokerContext) -> None:
         super().__init__(context)
@@ -119,6 +119,7 @@ class TemporaryQueues(BrokerService):
 
     def defer(self, key: str, create: Callable[[], Awaitable[None]]) -> bool:
         """Call `create` later, and again while it fails. Return False if the caller must create the queue now."""
+        # A deferred creation must not fail later, so defer only while the cluster is far from its limit of topics.
         is_full = len(self._deferred) >= DEFERRED_MAX or 2 * self._catalogue.topic_count > TOPICS_MAX
         if is_full or not node_of_queue(key):
             return False
@@ -131,11 +132,12 @@ class TemporaryQueues(BrokerService):
         return True
 
     def forget(self, key: str) -> None:
-        """Stop deferring a queue, because it was created or has ended. The running timer announces that."""
+        """Stop deferring a queue, because it was created or has ended. `_create_lasting` tells the other nodes."""
         if self._deferred.pop(key, None) is not None:
             self._unannounced.append(key)
 
     def note_settled(self, key: str) -> None:
+        """Remember that a name is settled, if it is that of another node's temporary queue."""
         if node_of_queue(key) not in (0, self._metadata.node_id):
             self._settled[key] = None
             if len(self._settled) > SETTLED_MAX:
@@ -206,7 +208,8 @@ class TemporaryQueues(BrokerService):
             if queue not in self._deferred:
                 return False
             return receive(value, key, headers)
-        if partition.publishes.proposed_next:  # this message must not overtake a stored one
+        # The next offset is above 0 once any message was stored. This one must not overtake that.
+        if partition.publishes.proposed_next:
             return False
         has_other_consumers = len(partition.dispatcher.ids()) > 1
         has_policy = bool(topic.overlay)
@@ -233,6 +236,7 @@ class TemporaryQueues(BrokerService):
         """Deliver messages until the consumer refuses one, and return their count. A retry gets the same count."""
         answers = self._answers[node]
         answers.oldest_unanswered = max(answers.oldest_unanswered, request.oldest_unanswered)
+        # Forget the answers that the peer will not ask for again.
         for number in list(takewhile(lambda number: number < answers.oldest_unanswered, answers.counts)):
             del answers.counts[number]
         if request.number >= answers.oldest_unanswered and request.number not in answers.counts:

@@ -51,6 +51,7 @@ class TemporarySender(BrokerService):
             self._wait(queue, message)
             return
         topic = self._catalogue.topic(queue)
+        # If the queue has an accumulator, earlier messages took the usual path, and this one must follow them.
         if topic is not None and topic.groups[0] in self._accumulators:
             self._accumulators.of(topic, 0).put(message)
         elif self._queues.deliver(queue, message.body, message.key, message.headers):
@@ -74,9 +75,12 @@ class TemporarySender(BrokerService):
         """Deliver a queue's waiting messages directly, and pass the rest to its accumulator."""
         node = node_of_queue(queue)
         may_exist = self._catalogue.topic(queue) is not None or self._queues.may_be_deferred(queue)
+        # If the consumer is on this node, `put` has already tried it.
         is_direct = may_exist and node != self._metadata.node_id
         while waiting and is_direct:
-            is_direct = self._peers.is_up(node) and await self._deliver_some(node, queue, waiting)
+            if not self._peers.is_up(node):
+                break
+            is_direct = await self._deliver_some(node, queue, waiting)
         await self._look_up(queue, waiting)
         topic = self._catalogue.topic(queue)
         del self._waiting_bytes[queue]
@@ -89,7 +93,11 @@ class TemporarySender(BrokerService):
                 self._accumulators.of(topic, 0).put(message)
 
     async def _look_up(self, queue: str, waiting: deque[WaitingMessage]) -> None:
-        """Refresh the local metadata if it lacks the queue. Only flow-controlled messages wait for a retry."""
+        """Refresh the local metadata if it lacks the queue.
+
+        If that fails, reject the messages. Only those whose publisher can be slowed down (`flow`) wait for a
+        retry.
+        """
         while self._catalogue.topic(queue) is None and not all(message.done for message in waiting):
             try:
                 await self._metadata.read_barrier(queue)

@@ -52,10 +52,10 @@ class ClassicGroupService(BrokerService):
         return self._call(group, IssueMemberIdRpc(group, member_id))
 
     def join(self, group: str, member_id: str, is_new: bool, profile: MemberProfile) -> Promise[Joined]:
-        """Join a group and wait for the next generation. Unless `is_new`, the id must be a member's or issued.
+        """Join a group and wait for the next generation.
 
-        Rejects with SettingInvalid for the session timeout, with LimitReached, or with an error whose `reason` is
-        "inconsistent_protocol".
+        Unless `is_new`, the id must be that of a member, or come from `issue_id`. Rejects with SettingInvalid for
+        the session timeout, with LimitReached, or with an error whose `reason` is "inconsistent_protocol".
         """
         try:
             _check_profile(member_id, profile)
@@ -74,7 +74,7 @@ class ClassicGroupService(BrokerService):
         return self._call(group, ClassicHeartbeatRpc(group, caller))
 
     def leave(self, group: str, members: list[tuple[str, str | None]]) -> Promise[list[str]]:
-        """Remove members, given as (member id or "", instance id). Return for each a `reason`, or ""."""
+        """Remove members, given as (member id or "", instance id). Return why each was not removed, or ""."""
         try:
             if len(members) > LIMITS.group_members:
                 raise BadRequest(f"at most {LIMITS.group_members:,} members can leave, not {len(members):,}")
@@ -99,7 +99,7 @@ class ClassicGroupService(BrokerService):
         # During a coordinator's election no node would report its groups, so first send it a probe, which waits
         # for the new leader. Clients ask every node, so each probes only the coordinators that it has a replica
         # of, and those whose nodes are down.
-        groups = coordinator_groups(self._catalogue)
+        groups = coordinator_groups(self._catalogue)  # Raft groups, not consumer groups
         unavailable = [groups[index] for index in self._metadata.outages.unavailable(groups)]
         asked = [
             group for group in groups if group in unavailable or self._replicas.coordinator(group) is not None

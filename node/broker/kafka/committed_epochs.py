@@ -1,8 +1,9 @@
 """Hides the leader epochs of committed offsets in restored topics.
 
-A restored partition counts its epochs from 1 again. A group can still hold an epoch of the source: version 0.3
-restored those, and a consumer that outlives the source commits one. Java consumers then ignore the partition's
-leader, whose epoch is lower. librdkafka reads, but commits nothing for records with a lower epoch.
+A partition that is restored from a backup counts its leader epochs from 1 again. But a committed offset can still
+have a higher epoch from the original cluster: Plait 0.3 restored offsets with their epochs, and a consumer that
+keeps running across the restore commits its old epoch. Java consumers then ignore the partition's leader, whose
+epoch is lower. librdkafka reads, but commits nothing for records with a lower epoch.
 
 A consumer needs the epoch only to detect that records it has read were truncated, which Plait never does.
 So hiding one is always safe. Other topics return it as it was committed, as Kafka does.

@@ -88,9 +88,11 @@ class KafkaGroups(BrokerService):
 
     @spawned("heartbeat")
     async def heartbeat(self, heartbeat: Heartbeat, match: MatchTopics) -> MemberStatus:
-        """Send a heartbeat, and update the member's topics if others now match its subscription.
+        """Send a member's heartbeat to its coordinator.
 
-        Rejects with BadRequest, LimitReached, or with StaleGeneration or WrongKind and a `reason`.
+        This node resolves the member's names and regex to topics, with `match`. If the result differs from the
+        coordinator's, as after a topic was created, a second heartbeat updates it. Rejects with BadRequest,
+        LimitReached, or with StaleGeneration or WrongKind and a `reason`.
         """
         _check_heartbeat(heartbeat)
         heartbeat = replace(heartbeat, client=heartbeat.client[:MEMBER_CLIENT_CHARACTERS_MAX])

@@ -1,7 +1,10 @@
 """Kafka's share groups (KIP-932) and group configs.
 
-A share group is the shared subscriptions with its name, one for each topic that it has read. On a queue it has no
-state: its members compete with the queue's other consumers.
+A *shared subscription* consumes a topic like a queue. A share group has one, under its own name, in each topic
+that it has read. On a queue it has no state: its members compete with the queue's other consumers.
+
+A `Place` is a member's rank among one topic's subscribers, from which its partitions follow. A record is *settled*
+once it is acknowledged or rejected. A *read barrier* waits until this node's metadata is current.
 """
 
 from __future__ import annotations
@@ -76,17 +79,22 @@ class ShareGroups(BrokerService):
         await self._metadata.submit(ChangeGroupConfigs(group, dict(values), log_time_ms=0))
         settings = self.configs(group).subscription_settings()
         changed = {setting: settings[setting] for name, setting in SUBSCRIPTION_SETTINGS.items() if name in values}
-        for topic in self.topics_by_group().get(group, ()) if changed else ():
+        if not changed:
+            return
+        for topic in self.topics_by_group().get(group, ()):
             with suppress(NotFound):
                 await self._subscriptions.change(topic, group, changed).wait()
 
     @spawned("share heartbeat")
     async def heartbeat(self, group: str, member: ShareMember) -> list[Place]:
-        """Rejects with BadRequest, LimitReached, or with StaleGeneration or WrongKind and a `reason`."""
+        """Send a member's heartbeat to its coordinator, and return its assignment.
+
+        Rejects with BadRequest, LimitReached, or with StaleGeneration or WrongKind and a `reason`.
+        """
         _check(member)
         member = replace(member, client=member.client[:MEMBER_CLIENT_CHARACTERS_MAX])
         session_ms = self.configs(group).number("share.session.timeout.ms")
-        if member.epoch == 0:
+        if member.epoch == 0:  # it is joining
             await self._metadata.read_barrier()
         return await self._call(group, ShareHeartbeatRpc(group, member, session_ms)).wait()
 
@@ -101,32 +109,41 @@ class ShareGroups(BrokerService):
 
     @spawned("describe share group")
     async def describe(self, group: str, must_be_empty: bool = False) -> ShareGroup | None:
-        """Describe a group, or return None if it has neither members nor offsets. May reject with InUse."""
-        found = await self._call(group, DescribeShareGroupRpc(group)).wait()
+        """Describe a group, or return None if it has neither members nor offsets.
+
+        With `must_be_empty`, rejects with InUse if it has members.
+        """
+        report = await self._call(group, DescribeShareGroupRpc(group)).wait()
         await self._metadata.read_barrier()
         topics = set(self.topics_by_group().get(group, ()))
         rejoin_ms = min(self.configs(group).number("share.heartbeat.interval.ms"), 15_000) + REJOIN_MS
-        while must_be_empty and topics and not found.members and found.led_ms < rejoin_ms:
-            await self._clock.sleep_ms(rejoin_ms - found.led_ms)
-            found = await self._call(group, DescribeShareGroupRpc(group)).wait()
-        if must_be_empty and found.members:
-            raise InUse(f"share group {group} has members; nothing was changed: stop its consumers first")
-        topics.update(*(member.topics or () for member, _ in found.members))
-        return (
-            ShareGroup(group, sorted(topics), bool(found.members), found.members)
-            if topics or found.members
-            else None
-        )
+        if must_be_empty:
+            # A coordinator's new leader learns of the members from their heartbeats. So the group is known to be
+            # empty only once that leader has led (`led_ms`) for long enough.
+            while topics and not report.members and report.led_ms < rejoin_ms:
+                await self._clock.sleep_ms(rejoin_ms - report.led_ms)
+                report = await self._call(group, DescribeShareGroupRpc(group)).wait()
+            if report.members:
+                raise InUse(f"share group {group} has members; nothing was changed: stop its consumers first")
+        for member, _ in report.members:
+            topics.update(member.topics or ())
+        if not topics and not report.members:
+            return None
+        return ShareGroup(group, sorted(topics), bool(report.members), report.members)
 
     @spawned("share groups")
     async def coordinated_here(self) -> list[ShareGroup]:
+        """List the share groups whose coordinators this node leads."""
         if self._catalogue.features < LEVEL_7:
             return []
         await self._metadata.read_barrier()
-        replicas = {each: self._replicas.coordinator(each) for each in coordinator_groups(self._catalogue)}
-        led = [each for each, local in replicas.items() if local is not None and local.replica.ready]
-        active: dict[str, list[str]] = {}
-        for pending in [self._rpc.call(each, ListShareGroupsRpc()) for each in led]:
+        led = []
+        for raft_group in coordinator_groups(self._catalogue):
+            coordinator = self._replicas.coordinator(raft_group)
+            if coordinator is not None and coordinator.replica.ready:
+                led.append(raft_group)
+        active: dict[str, list[str]] = {}  # the subscribed topics of each group that has members
+        for pending in [self._rpc.call(raft_group, ListShareGroupsRpc()) for raft_group in led]:
             active |= await pending.wait()
         stored = self.topics_by_group()
         return [
@@ -137,24 +154,32 @@ class ShareGroups(BrokerService):
 
     @spawned("share offsets")
     async def positions(self, group: str, key: str) -> dict[int, Position]:
-        """Return the group's position in each partition of a topic or queue in which it has one."""
+        """Return the group's positions in the topic or queue `key`, for the partitions in which it has one."""
         topic = self._resolver.find(key)
-        found = {}
+        positions = {}
         name = QUEUE_SUBSCRIPTION if topic.kind == "queue" else group
-        for number, pending in enumerate([self._rpc.call(each, DescribeRpc()) for each in topic.groups]):
+        calls = [self._rpc.call(raft_group, DescribeRpc()) for raft_group in topic.groups]
+        for number, pending in enumerate(calls):
             stats = await pending.wait()
-            if name in stats.shared:
-                floor = stats.partition.get("subscriptions", {}).get(name, [stats.partition["start"]])[0]
-                found[number] = Position(floor, stats.shared[name][0])
-        return found
+            if name not in stats.shared:
+                continue
+            backlog, *_ = stats.shared[name]
+            start_offset = stats.partition["start"]
+            subscriptions = stats.partition.get("subscriptions", {})  # a queue has none
+            if name in subscriptions:
+                start_offset, *_ = subscriptions[name]
+            positions[number] = Position(start_offset, lag=backlog)
+        return positions
 
     def topics_by_group(self) -> dict[str, list[str]]:
-        """Return the topics of the subscriptions that share groups created."""
-        found = defaultdict(list)
-        for each in self._catalogue.subscriptions.all():
-            if each.settings.isolation and (topic := self._catalogue.topic_by_id(each.topic_id)):
-                found[each.name].append(topic.name)
-        return found
+        """Return, by share group, the topics in which it has created a subscription."""
+        topics = defaultdict(list)
+        for subscription in self._catalogue.subscriptions.all():
+            if subscription.settings.isolation:  # only share groups set an isolation level
+                topic = self._catalogue.topic_by_id(subscription.topic_id)
+                if topic is not None:
+                    topics[subscription.name].append(topic.name)
+        return topics
 
     def _call(self, group: str, request: Rpc[T]) -> Promise[T]:
         check_features(LEVEL_7, self._catalogue.features)

@@ -11,6 +11,9 @@ In both, a partition opens the transaction together with its first batch (node/p
 A *serial* numbers a producer's transactions. A *participant* is the Raft group of a partition, or of a consumer
 group's coordinator. It is first *registered* with the transaction's coordinator, and then the transaction is
 *opened* in it. A local replica's `failure` is None only while it is a working leader.
+
+A serial packs the producer's epoch with the transaction's number. Between nodes, and in a partition's open
+transactions, the field named `epoch` holds the serial. A *native* transaction is one of Plait's own clients.
 """
 
 from __future__ import annotations
@@ -47,7 +50,10 @@ from replication.runtime.pacing import Pacer
 from replication.runtime.promise import Promise, resolved
 
 _UNKNOWN_SERIAL = 1 << 62
-"""Sent if a partition's newest serial is unknown. It is above all, so the coordinator confirms its answer."""
+"""Stands for a partition's newest serial if that is unknown.
+
+It is above every real serial, so the coordinator assumes that its own state may be stale, and confirms it first.
+"""
 _Begin = Callable[[int, int], Rpc[Any]]
 """Builds the request that opens a transaction on a participant, from its serial and deadline."""
 
@@ -101,9 +107,12 @@ class TransactionalProducers(BrokerService):
         """The results of `join_partition` in flight. Later batches wait for the same, and so keep their order."""
 
     async def init(self, name: str, timeout_ms: int, held: ProducerEpoch, user: str) -> ProducerEpoch:
-        """Fence the id's previous producer and return a new epoch. `held` is (-1, -1) for a new producer."""
+        """Fence the id's previous producer and return a new epoch.
+
+        `held` is the producer id and epoch that the client has, or (-1, -1) for a new producer.
+        """
         check_transaction_name(name)
-        self._transactions.check_timeout(timeout_ms, 1)
+        self._transactions.check_timeout(timeout_ms, lowest_ms=1)
         coordinator = self._coordinator(name)
         producer_id = await self._transactions.new_producer_id(user)
         command = InitProducer(name, producer_id, timeout_ms, *held, user, coordinator.wall_ms())
@@ -135,12 +144,14 @@ class TransactionalProducers(BrokerService):
         """
         group = self._resolver.raft_group(name, number, kind="")
         if (key, owner, group) in self._pending:
-            return self._pending[key, owner, group].map(lambda _: True)  # its answer may predate this write
+            # That request began before this write, so its answer may be outdated: resolve to True.
+            return self._pending[key, owner, group].map(lambda _: True)
         partition = self._replicas.partition_of(group)
         if partition is not None:
             if partition.state.transactions.is_open(key.producer_id, key.epoch):
                 # In protocol 1, a stale replica may still show the previous transaction of the same epoch.
                 return resolved(True) if is_added else None
+            # A leader's `openings` are the transactions that it may open when their first batch arrives.
             openings = partition.publishes.openings if partition.failure is None else None
             if openings and openings.is_allowed(partition.publishes.log_time_ms, key.producer_id, key.epoch):
                 return resolved(True)
@@ -263,13 +274,15 @@ class TransactionalProducers(BrokerService):
         coordinator = self._coordinator(key.name)
         held = ProducerEpoch(key.producer_id, key.epoch)
         is_exhausted = key.epoch == EPOCH_MAX
+        # The producer keeps its id until its epochs run out. `max` only replaces a client's invalid, negative id.
         next_id = await self._transactions.new_producer_id(user) if is_exhausted else max(0, key.producer_id)
         command = CompleteTransaction(key.name, *held, committed, coordinator.wall_ms(), next_id)
         await coordinator.transactions.decide(command).wait()
         transaction = coordinator.state.transactions.table.get(key.name)
         if transaction is not None and transaction.previous == held:
             return transaction.current
-        return ProducerEpoch(key.producer_id, key.epoch + 1)  # it has been fenced since, and learns that later
+        # Another producer has fenced this one since the decision. Its next request will tell it so.
+        return ProducerEpoch(key.producer_id, key.epoch + 1)
 
     def describe(self, name: str) -> ProducerStatus | None:
         transaction = self._coordinator(name).transactions.latest(name)
@@ -327,7 +340,7 @@ class TransactionalProducers(BrokerService):
         return await coordinator.transactions.extend(command).wait()
 
     async def _join(self, key: TransactionKey, groups: list[int], owner: str | None) -> tuple[int, int] | None:
-        """Like `_extend`, in protocol 2. Returns None if the cluster does not have that yet."""
+        """Like `_extend`, in protocol 2. Returns None if some node does not support that protocol yet."""
         if not await self._has_level(LEVEL_8):
             return None
         request = ExtendTransactionRpc(key.name, key.producer_id, key.epoch, groups, owner)

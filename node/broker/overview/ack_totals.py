@@ -6,15 +6,23 @@ from collections.abc import Hashable
 
 
 class AckTotals:
-    """Adds up the growth of counts between overviews. Replicas count acks from their own start, so they differ."""
+    """Turns the counts that partition leaders report into totals that only grow.
+
+    Each replica counts acks from its own start, so a count jumps when the leader changes. A total therefore adds
+    up only the growth from one overview to the next within one Raft term.
+    """
 
     def __init__(self) -> None:
         self._before: dict[Hashable, tuple[int, int, int]] = {}
-        """The term, count and total of each key."""
+        """The (term, count, total) of each key in earlier overviews. `_latest` has those of the current one."""
         self._latest: dict[Hashable, tuple[int, int, int]] = {}
 
     def advance(self, key: Hashable, count: int, *, term: int = 0, floor: int = 0) -> int:
-        """Return a key's total. Only counts of one term are compared. Growth up to `floor` is ignored."""
+        """Record a key's count, and return its total. A key stands for one subscription in one partition.
+
+        For a consumer group, `count` is its committed offset and `floor` the partition's start offset. The next
+        growth is measured from at least there, so that records which retention removed do not count as read.
+        """
         last_term, last_count, total = self._before.get(key, (term, count, count))
         if term == last_term:
             total += max(0, count - last_count)

@@ -1,6 +1,10 @@
 """The cluster-wide overview of queues, topics, groups and connections, collected from all reachable nodes.
 
 Names come from the local catalogue and figures from the leaders' memory, so no quorum is needed.
+
+The *catalogue* is the cluster's replicated metadata. A *destination* is a queue or topic, and its `groups` are its
+partitions' Raft groups. A `Stuck` is a reason why messages are not moving. A *stream* subscription is committed
+offsets without members.
 """
 
 from __future__ import annotations
@@ -54,9 +58,9 @@ CHANNEL = "overview"
 PEER_TIMEOUT_MS = 2_000
 CACHE_MS = 1_000
 CACHE_NS_PER_PARTITION = 600_000
-"""About ten times the CPU cost of a partition, so a large cluster caches longer instead of working more.
+"""The time for which an overview is cached, per partition. It is about ten times a partition's CPU cost.
 
-A peer gets as much time in addition to PEER_TIMEOUT_MS to report its partitions.
+A large cluster thus caches longer instead of working more. The peers' timeout for their reports grows by as much.
 """
 FALLBACK_MS = 90_000
 """How long an expired overview can stand in for one that is late. It covers a scrape interval of a minute."""
@@ -186,7 +190,9 @@ class ClusterOverview(BrokerService):
         argument = CloseConnection(
             connection.node, connection.protocol, connection.id, connection.connected_ms, reason
         )
-        if connection.node not in await self._ask({connection.node} - {self._node_id}, "close", argument, bool):
+        # `_ask` always includes this node, which ignores a request for another node's connection.
+        responses = await self._ask({connection.node} - {self._node_id}, "close", argument, bool)
+        if connection.node not in responses:
             raise Unavailable(f"node {connection.node}, which has the connection, did not respond; try again")
 
     def diagnose(self, name: str) -> Promise[list[Stuck]]:
@@ -249,6 +255,7 @@ class ClusterOverview(BrokerService):
         survey = await self._survey_groups()
         time_ms = self.clock.wall_ms()
         partitions, silent = await self._survey_partitions(survey, up)
+        # The queues that need no consumer, such as dead-letter queues.
         purposes = await self.dead_letter_queues.codes()
         destinations = []
         traffic = {}
@@ -260,7 +267,8 @@ class ClusterOverview(BrokerService):
             if "no_quorum" in outages and self._metadata.lacks_quorum():
                 outages.append(NO_MAJORITY)
             reports = [partitions.get(group) for group in topic.groups]
-            if counted := sum_traffic(reports):
+            counted = sum_traffic(reports)
+            if counted:
                 traffic[topic.name] = counted
             shared = catalogue.subscriptions.of_topic(topic.topic_id)
             replicas = len(self._nodes(topic.groups[0]))
@@ -330,7 +338,11 @@ class ClusterOverview(BrokerService):
         return reports, silent
 
     def _outage(self, group: int, silent: set[int]) -> str:
-        """Return why a partition has no report, or "" if a `silent` node, which is up, may be its leader."""
+        """Return the code that says why a partition has no report.
+
+        It is "" if the partition may be healthy, because its leader may be a `silent` node: one that is up, but
+        has not responded.
+        """
         if self._lacks_quorum(group):
             return "no_quorum"
         return "" if silent.intersection(self._leaders.replicas(group)) else "no_leader"
@@ -350,7 +362,8 @@ class ClusterOverview(BrokerService):
     async def _offsets_by_node(self, offsets: Offsets, peers: list[int]) -> dict[int, Offsets]:
         """Split the offsets by the nodes that hold their partitions. Peers without any partition are left out."""
         replicas_on = self._catalogue.assignments.replicas_on
-        holders = [node for node in peers if replicas_on(node) > 1]  # every node has the catalogue
+        # Every node has a replica of the catalogue, so only a second replica is a partition.
+        holders = [node for node in peers if replicas_on(node) > 1]
         by_node: dict[int, Offsets] = {node: {} for node in (self._node_id, *holders)}
         async for group, wanted in paced(self.clock, offsets.items()):
             for node in self._holders(group):

@@ -14,7 +14,7 @@ from replication.runtime.promise import Promise
 PER_SESSION_MAX = 1_024
 """The most declarations that are kept for each session.
 
-// Further ones go to a table that all sessions share. It has one entry per queue, topic or subscription, which
+Further ones go to a table that all sessions share. It has one entry per queue, topic or subscription, which
 bounds its size.
 """
 
@@ -60,7 +60,7 @@ class ClientDeclarations:
         outcome.then(on_done)
 
     def note_earlier(self, session: Hashable, declared: Declared) -> None:
-        """Remember a declaration from a client's earlier connection, as far as its names exist."""
+        """Remember a declaration from a client's earlier connection, leaving out unknown queues and settings."""
         current = declared.settings_in(self._catalogue)
         if current is not None:
             known = {name for name in declared.settings if hasattr(current, name) and not name.startswith("_")}

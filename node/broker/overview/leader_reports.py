@@ -105,6 +105,7 @@ class LeaderReports:
         reports = {}
         await self._replicas.open_idle()
         async for partition in paced(self._clock, self._replicas.all_partitions()):
+            # `failure` is None only on a working leader.
             if partition.failure is not None or not self._leads(partition.group):
                 continue
             state = partition.state
@@ -135,6 +136,7 @@ class LeaderReports:
 
     def _traffic(self, partition: Partition, term: int, acked: int) -> Traffic:
         dispatcher = partition.dispatcher
+        # `single` means that the queue has a single active consumer.
         active_consumer = dispatcher.active_consumer(QUEUE_SUBSCRIPTION) if partition.policy.single else None
         attached = 0
         if partition.number == 0:  # a consumer attaches to every partition, so only the first counts them

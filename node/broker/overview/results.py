@@ -105,7 +105,7 @@ class Traffic(NamedTuple):
     redelivered: int
     acked: int
     attached: int
-    """The consumers of a queue's first partition, without pull requests."""
+    """The consumers of a queue's first partition, not counting clients that only poll."""
 
 
 class Overview(Struct, frozen=True):

@@ -172,9 +172,11 @@ def _unattended(group: GroupReport, lags: Sequence[DeliveryReport | None], time_
     ages_ms = [lag.oldest_age_ms or 0 for lag in lags if lag is not None and lag.backlog]
     if not ages_ms:
         return []
+    # The group is idle for as long as it has both had records to read and made no commit.
     idle_ms = min(time_ms - group.committed_ms, max(ages_ms))
-    if group.members:  # one that has never committed may keep its offsets elsewhere
+    if group.members:  # a group that has never committed may keep its offsets elsewhere
         return ["uncommitted"] if group.committed_ms and idle_ms >= UNACKNOWLEDGED_MS else []
+    # UNREAD selects the wording for a group. "no_members" is only a notice.
     return ["no_consumers", UNREAD] if idle_ms >= POLLED_MS else ["no_members"]
 
 

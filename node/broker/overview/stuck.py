@@ -29,7 +29,7 @@ NO_MAJORITY = "no_majority"
 DEAD_LETTERS = "dead_letters"
 RETRY_DELAY = "retry_delay"
 MAY_DELAY = "may_delay"
-"""The purpose of a queue that could be a work queue with a TTL, or a delay queue."""
+"""Three *purposes*: why a queue may need no consumer. MAY_DELAY could also be a work queue with a TTL."""
 UNREAD = "unread"
 """A code that accompanies "no_consumers" for a consumer group or stream subscription."""
 _UNREAD = Stuck(
@@ -53,7 +53,7 @@ _STALLED = f"{STALLED_MS // 1000} s"
 _STALLS = frozenset({"prefetch_full", "blocked_group", "unacknowledged", "redelivering", "open_transaction"})
 """The reasons that do not apply while any partition makes progress."""
 _LIMITS = {"limit_reached": ":", "backpressure": ":", "quota": ";"}
-"""The codes that are shown once per limit. Their cause begins with the limit's name, up to this character."""
+"""The codes that get one reason for each limit, with the character that ends the limit's name in their cause."""
 _REASONS = (
     Stuck(
         "no_quorum",

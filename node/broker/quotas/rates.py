@@ -19,7 +19,7 @@ class Rate:
 
     def __init__(self) -> None:
         self._bucket: TokenBucket | None = None
-        self._level = 0.0
+        self._level = 0.0  # the bytes counted, decaying exponentially; as of `_level_ns`
         self._level_ns = 0
 
     @property

@@ -26,7 +26,7 @@ RECORD_NS = 1_000_000_000
 
 
 class QuotaUsage(BrokerService):
-    """Rates and connections are this node's. Stored bytes are the cluster's (`Broker.usage`)."""
+    """Counts this node's rates and connections, and the whole cluster's stored bytes (`Broker.usage`)."""
 
     def __init__(self, context: BrokerContext, overview: ClusterOverview, limits_reached: LimitLog) -> None:
         super().__init__(context)
@@ -108,7 +108,7 @@ class QuotaUsage(BrokerService):
         return list(self._logs[key].recent().values()) if key in self._logs else []
 
     async def measure(self) -> None:
-        """Update `stored_bytes` and `full`. A queue or topic with an unavailable partition does not shrink."""
+        """Update `stored_bytes` and `full`. A queue or topic with an unavailable partition keeps its last size."""
         sizes: dict[str, int] = {}
         stored = Counter[Holder]()
         archived = Counter[Holder]()

@@ -6,6 +6,8 @@ each subscribed channel. The publisher's node then skips that node for every cha
 Before a node confirms a subscription that sets a new bit, it makes its peers forget their copies. A peer also
 forgets a copy when the connection on which it arrived is lost. So a publish that begins after a subscription was
 confirmed reaches the subscriber.
+
+A link's `bulk_connections` counts the connections that it has opened, and so identifies the current one.
 """
 
 from __future__ import annotations
@@ -79,6 +81,7 @@ class Interest:
         return bytes(self._bitmap)
 
     def remember(self, node: int, bitmap: bytes) -> None:
+        """Keep a peer's bitmap, which is valid for as long as the current connection lasts."""
         self._known[node] = self._peers.link(node).bulk_connections, bitmap
 
     def peers_for(self, channel_bit: int, pattern_bit: int) -> list[int]:

@@ -65,15 +65,16 @@ class KeyService(BrokerService):
         self._refreshed_ms = 0  # the other nodes know of every expiry up to this time
         self._numbers = count(1)
         self._is_expiring = False
-        self._topics: list[Topic] | None = None
+        self._topics: list[Topic] | None = None  # the cache of `topics_from`
         self.changed = trio.Event()
         """Set, and replaced, when the local catalogue changes."""
         self.reconcile(None)
 
     def reconcile(self, result: Result | None) -> None:
-        """React to a change of the local catalogue. None stands for a snapshot."""
+        """React to a command that the local catalogue has applied. None means that it has loaded a snapshot."""
         if result is None or isinstance(result.command, CreateTopic | DeleteTopic):
             self._topics = None
+        # These can move any deadline, or the log time, so make the next `refresh` check them all.
         if result is None or isinstance(result.command, RewindTime | FinishRestore):
             self._next_expiry_ms = 0
             self._refreshed_ms = 0
@@ -135,7 +136,7 @@ class KeyService(BrokerService):
 
     @spawned("keys-create")
     async def create_topic(self, name: str, settings: dict[str, Any], user: str = "") -> None:
-        """Create a topic unless the name is in use. Call `peek` for the result: it may be deleted again."""
+        """Create a topic unless the name is in use. Then call `peek`, since another client may have deleted it."""
         await self._delete_if_expired([name])
         with suppress(AlreadyExists, NotFound):
             await through_failover(self._clock, lambda: self._admin.create("topic", name, settings, user).wait())
@@ -198,6 +199,7 @@ class KeyService(BrokerService):
             try:
                 await self._admin.delete(topic.name, topic.topic_id).wait()
             except NotFound:
+                # An earlier attempt with an unknown outcome may be what deleted it.
                 return may_have_deleted
             except OutcomeUnknown:
                 may_have_deleted = True
@@ -242,7 +244,7 @@ class KeyService(BrokerService):
                 await self._delete_topic(topic)
 
     def _now_ms(self) -> int:
-        """Return the later of this node's clock and the log time, unless a wrong clock has put that far ahead."""
+        """Return the later of this node's clock and the log time, unless the log time is wrongly far ahead."""
         log_time_ms = self._catalogue.log_time_ms
         wall_ms = self._clock.wall_ms()
         return wall_ms if self._clock_status.must_rewind(log_time_ms, wall_ms) else max(wall_ms, log_time_ms)

@@ -40,7 +40,7 @@ class SubscriptionKind(IntEnum):
     PATTERN = 1
     """Matches channels, but not shard channels."""
     SHARD = 2
-    """A second set of channels, independent of the first."""
+    """Redis's shard channels (SSUBSCRIBE), which are independent of ordinary channels of the same name."""
 
 
 Deliver = Callable[[SubscriptionKind, bytes, bytes, bytes], bool]
@@ -112,7 +112,10 @@ class PubSub(BrokerService):
             del self._subscribers[namespace, kind]
 
     def publish(self, namespace: str, kind: SubscriptionKind, channel: bytes, message: bytes) -> Promise[int]:
-        """Resolve with the number of confirmed deliveries. To keep order, await it above ORDERED_BYTES_MAX."""
+        """Send a message to the subscribers on all nodes, and resolve with the number of confirmed deliveries.
+
+        A later message can overtake one above ORDERED_BYTES_MAX, unless the caller waits for the result first.
+        """
         check_name(channel)
         nodes = self.interest.peers_for(bit_of(namespace, channel), bit_of(namespace, None))
         calls = self._call_peers(nodes, PublishToChannel(namespace, int(kind), channel), message)

@@ -1,6 +1,6 @@
 """The consumer groups of streams: a cursor, named consumers, and pending entries that never time out.
 
-This is the client side of XGROUP, XREADGROUP, XACK, XCLAIM and XPENDING: each method sends requests to the leader
+This serves XGROUP, XREADGROUP, XACK, XCLAIM and XPENDING: each method sends requests to the leader
 of the stream's partition. An entry has both a Redis ID and an offset in that partition.
 """
 
@@ -40,7 +40,7 @@ WAIT_MS_MAX = 10_000
 REPLY_BYTES_MAX = 64 << 20
 """The size after which a claim or a read of pending entries returns no more of them. They stay pending."""
 PENDING_ROWS_MAX = 100_000
-# A command returns rows of [ID, offset], which the idle time and the earlier deliveries may follow.
+# A command returns rows of [ID, offset], or of [ID, offset, idle time, earlier deliveries].
 _ROW_ID = 0
 _ROW_OFFSET = 1
 
@@ -69,7 +69,7 @@ class Claim(NamedTuple):
     delivers: bool = True
     """Whether to load the entries and count a delivery."""
     last_id: int = 0
-    """Moves the cursor, if that is behind."""
+    """XCLAIM's LASTID: the group's last delivered ID rises to this."""
 
 
 class ConsumerInfo(NamedTuple):
@@ -236,6 +236,10 @@ class StreamGroupHandle:
         return await self._claimed(rows, claim), dropped, next_id
 
     async def nack(self, ids: list[int], deliveries: int | None, uncounts: bool, force: bool) -> int:
+        """Take entries from their consumers, make them claimable at once, and return how many.
+
+        Their delivery count becomes `deliveries` if that is given, or else falls by one with `uncounts`.
+        """
         return int(await self._apply(Operation.NACK, ids, deliveries, uncounts, await self._forced(ids, force)))
 
     async def summary(self) -> PendingSummary:

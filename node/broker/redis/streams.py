@@ -95,9 +95,10 @@ class Streams(BrokerService):
         return self._resolver.retry_if_stale(send)
 
     def append(self, name: str, append: Append, meter: EntryMeter | None = None) -> Promise[int]:
-        """Add an entry, and resolve to its ID, NOT_ABOVE_TOP or EXHAUSTED. Raises PlaitError.
+        """Add an entry, and resolve to its ID. Raises PlaitError.
 
-        The local catalogue must know the topic. A trim by length is atomic with the append. Other trims follow it.
+        It resolves to NOT_ABOVE_TOP instead if the given ID is too low, or to EXHAUSTED if no ID is left. The
+        local catalogue must know the topic. A trim by length is atomic with the append. Other trims follow it.
         """
         writer = self.writer(name, meter)
         trim = append.trim
@@ -140,7 +141,7 @@ class Streams(BrokerService):
 
 
 def may_exhaust_ids(entry_id: int | None) -> bool:
-    """Return whether an ID is in the last millisecond. Any lower ID leaves room for 2**64 entries."""
+    """Return whether an ID has the highest possible time. Any lower ID leaves room for 2**64 entries."""
     return entry_id is not None and (entry_id | SEQUENCE_MAX) == ID_MAX
 
 

@@ -61,7 +61,10 @@ class StringService(BrokerService):
         self._moving = trio.Lock()
 
     def key_of(self, name: str) -> str:
-        """Return the name as the catalogue and backups have it."""
+        """Return a string's name as the catalogue and backups have it. `name_of` does the reverse.
+
+        There, "shop.x" would mean "x" in the namespace "shop" if that is registered, so such a name is escaped.
+        """
         return ESCAPE + name if collides(name, self._is_registered) else name
 
     def name_of(self, key: str) -> str:
@@ -81,7 +84,7 @@ class StringService(BrokerService):
     async def run(self, operations: Sequence[Operation]) -> Outcomes:
         """Run as many of the operations as fit in one request, in order, and at least one.
 
-        The caller sends the rest again. A PlaitError applies to all of `first_page(operations)`.
+        The caller sends the rest again. A PlaitError applies to all that fit, which are `first_page(operations)`.
         """
         operations = first_page(operations)
         is_read = all(operation.action in READS for operation in operations)
@@ -131,6 +134,7 @@ class StringService(BrokerService):
     async def _fitting_in_page(self, names: list[str]) -> list[str]:
         """Return the first names whose values fit in PAGE_BYTES together, and at least one."""
         stats = await self._run_one(Operation("stat", names))
+        # "stat" returns no data, but `len` still gives each value's size.
         running_bytes = list(accumulate(len(value or b"") for value in stats.values))
         fitting_count = bisect_right(running_bytes, PAGE_BYTES)
         return names[: max(1, fitting_count)]
@@ -140,7 +144,10 @@ class StringService(BrokerService):
         return outcomes.items[0]
 
     async def store(self, operations: list[Operation], is_import: bool = False) -> None:
-        """Run all the operations, which need feature level 7."""
+        """Run all the operations, a page at a time. This needs feature level 7.
+
+        `is_import` marks the strings that `_move` copies. They bypass `run`, which would wait for that move.
+        """
         while operations:
             page = first_page(operations[:IMPORTS_PER_COMMAND])
             topic = self._catalogue.topic(STRINGS_TOPIC)
@@ -231,7 +238,10 @@ class StringService(BrokerService):
     # Topics that replace strings
 
     def reconcile(self, result: Result | None) -> None:
-        """On the strings' leader, delete those whose name a topic has taken. None means any topic."""
+        """On the strings' leader, delete the strings whose names topics have taken.
+
+        `result` is that of the catalogue's latest command. With None, all topics are checked.
+        """
         replica = self._replicas.string_replica
         if replica is None or not replica.ready:
             return

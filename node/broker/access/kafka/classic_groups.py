@@ -19,9 +19,11 @@ T = TypeVar("T")
 
 
 class SessionClassicGroups(GuardedService):
-    """Without a right on the group, joining it or removing members needs read permission on its members' topics.
+    """Checks the requests of Kafka's classic group protocol.
 
-    Other requests name a member by its random id, which only those users and viewers can look up.
+    To join a group, or to remove a member by its instance id, a user needs either a right on the group or read
+    permission on its members' topics. Other requests trust the member id. It is random, and only users who may
+    describe the group can look it up.
     """
 
     def issue_id(self, group: str, member_id: str) -> Promise[None]:
@@ -90,8 +92,8 @@ class SessionClassicGroups(GuardedService):
     def _may_view(self, report: GroupReport) -> bool:
         """Return whether the user may see a group, which needs an ACL or a right on all subscribed topics.
 
-        If there are none, one topic with committed offsets is enough. Otherwise another user could hide the group
-        by committing an offset in some other topic.
+        If the group subscribes to nothing, a right on one of the topics with committed offsets is enough. If all
+        were needed, another user could hide the group by committing an offset in some other topic.
         """
         guard = self._guard
         key = report.name

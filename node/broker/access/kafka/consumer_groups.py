@@ -36,13 +36,16 @@ class SessionKafkaGroups(GuardedService):
 
     def authorize(self, group: str, operation: str) -> None:
         """Raise PermissionDenied for the group, which Kafka reports before the errors of topics."""
-        if "describe" in operation:
+        if "describe" in operation:  # "describe" or "describe_configs"
             self._guard.viewed_group_key(group, operation)
         else:
             self._guard.used_group_key(group, operation)
 
     def require_topic(self, topic_id: int, views: bool = False) -> str:
-        """Return the key of a topic that the user may read, or view. Raises NotFound or PermissionDenied."""
+        """Return the key of a topic that the user may read. With `views`, view permission is enough.
+
+        Raises NotFound or PermissionDenied.
+        """
         topic = self._guard.catalogue.topic_by_id(topic_id)
         if topic is None or topic.kind != "topic":
             raise NotFound("offsets belong to topics, and this is a queue or a deleted topic; nothing was done")
@@ -88,6 +91,7 @@ class SessionKafkaGroups(GuardedService):
                 return None
             topics = {topic_id for member in description.members for topic_id in member.topic_ids}
             if not self._guard.unrestricted and not all(map(self._may_view, topics)):
+                # If an ACL allows the group, Kafka's error must blame the topics.
                 resource = "topic" if self._guard.acl("group", "describe", key) else "group"
                 self._guard.refuse(f"read permission on every topic of group {group!r}", resource=resource)
             return description

@@ -1,6 +1,7 @@
 """A session's share groups and group configs. `ShareGroups` documents the operations.
 
-A share group (KIP-932) has a shared subscription in each of its topics.
+A share group (KIP-932) has a *shared subscription* in each of its topics, which consumes the topic like a queue.
+A `Place` is a member's rank among one topic's subscribers, from which its partitions follow.
 
 The session's `Guard` checks its rights, and turns a client's name into a *key*, which includes the namespace.
 """
@@ -52,7 +53,7 @@ class SessionShareGroups(GuardedService):
                 guard.require("configure", key)
             for topic in groups.topics_by_group().get(key, ()):
                 guard.require("read", topic)
-        groups.configs(key).changed(values)
+        groups.configs(key).changed(values)  # raises for invalid values
 
     def configure(self, group: str, values: Mapping[str, str | None]) -> Promise[None]:
         self.check_configs(group, values)
@@ -95,6 +96,8 @@ class SessionShareGroups(GuardedService):
         if described is None:
             return None
         members = described.members if with_members else []
+        # Without an ACL on the group, the user must be able to view all of the group's topics. With one, that
+        # applies only to the topics in the members' assignments, if those are returned.
         if not guard.acl("group", operation, key):
             guard.require_group_topics(key, described.topics)
         elif members:
@@ -125,10 +128,15 @@ class SessionShareGroups(GuardedService):
             raise NotFound(f"there is no topic {topic!r:.300}; nothing was changed")
         with self._guard.log("seek", topic_key, subscription=key, partition=partition, to=offset):
             await self._broker.share_groups.subscribe(key, stored_topic)
-            await self._broker.subscriptions.seek(topic_key, key, True, partition, offset, None).wait()
+            await self._broker.subscriptions.seek(
+                topic_key, key, shared=True, partition=partition, start=offset, start_ms=None
+            ).wait()
 
     async def delete_offsets(self, group: str, topic: str) -> None:
-        """Raises NotFound, or WrongKind for a subscription that the group did not create."""
+        """Delete the group's subscription to a topic.
+
+        Raises NotFound, or WrongKind for a subscription that the group did not create.
+        """
         await self._unsubscribe(self._guard.used_group_key(group, "delete"), self._guard.key("read", topic))
 
     async def _unsubscribe(self, key: str, topic_key: str) -> None:
@@ -138,10 +146,10 @@ class SessionShareGroups(GuardedService):
         if subscription and not subscription.settings.isolation:  # only share groups set an isolation level
             raise WrongKind(f"a share group did not create {key}; use `plait subscription delete`")
         with self._guard.log("delete subscription", topic_key, subscription=key):
-            await self._broker.subscriptions.unsubscribe(topic_key, key, True).wait()
+            await self._broker.subscriptions.unsubscribe(topic_key, key, shared=True).wait()
 
     async def delete(self, group: str) -> None:
-        """Raises NotFound, or InUse if the group has members."""
+        """Delete the group's subscriptions. Raises NotFound, or InUse if the group has members."""
         described = await self.describe(group, "delete")
         if described is None:
             raise NotFound(f"group {group} does not exist; nothing was deleted")

@@ -90,8 +90,8 @@ class SessionProducers(GuardedService):
     def _remote_key(self, key: TransactionKey) -> tuple[TransactionKey, str | None]:
         """Authorize a transaction on a node that may not be its coordinator, and so cannot look up its owner.
 
-        Return its key with the namespace, and the user whom the coordinator must find as the owner, if that
-        matters.
+        Return its key with the namespace, and the owner for the coordinator to verify. That is this user, or None
+        if this user may use the transaction whoever owns it.
         """
         guard = self._guard
         guard.require_own_producer(key.producer_id)

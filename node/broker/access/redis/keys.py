@@ -53,7 +53,11 @@ class SessionKeys(GuardedService):
         return self._guard.unrestricted
 
     def check(self, operation: Operation) -> None:
-        """Raise the PlaitError with which `run` refuses an operation on strings."""
+        """Raise the PlaitError with which `run` would refuse an operation on strings.
+
+        The action "stat" returns only sizes and deadlines, so any right on the name is enough ("use"). "add" and
+        "add_float" are increments, which return the new value.
+        """
         guard = self._guard
         if not guard.unrestricted:
             action = operation.action
@@ -72,7 +76,8 @@ class SessionKeys(GuardedService):
     async def run(self, operations: Sequence[Operation]) -> Outcomes:
         for operation in operations:
             self.check(operation)
-        await self._broker.keys.announce_removals()  # a topic of the name may have been deleted since `refresh`
+        # A string may take the name of a topic that was just deleted. The other nodes must know that first.
+        await self._broker.keys.announce_removals()
         return await self._broker.strings.run(list(map(self._with_namespace, operations)))
 
     def _with_namespace(self, operation: Operation) -> Operation:
@@ -114,7 +119,7 @@ class SessionKeys(GuardedService):
             return audited.follow(self._broker.keys.delete_topic(topic))
 
     def change(self, command: ChangeKeys) -> Promise[KeyOutcome]:
-        """Change a topic's deadline."""
+        """Change the time at which a topic expires."""
         assert command.topic_id, "strings are changed with `run`"
         key = self._guard.key("configure", command.names[0])
         self._guard.log("change expiry", key, routine=True)

@@ -32,6 +32,7 @@ class SessionPubSub(MeteredService):
         for name in names:
             check_name(name)
             if kind is SubscriptionKind.PATTERN:
+                # A pattern needs read permission on any one name. `_deliver` checks each channel.
                 self._guard.shared_key("read", "pattern", _text(name))
             else:
                 self._guard.require("read", self._key(name))
@@ -73,7 +74,7 @@ class SessionPubSub(MeteredService):
         check_name(channel)
         self._guard.require("write", self._key(channel))
         if self._meter.limits:
-            self._meter.count_message("", len(channel) + len(message))
+            self._meter.count_message("", len(channel) + len(message))  # "" is the session's namespace
         return self._broker.pubsub.publish(self._guard.names.name, kind, channel, message)
 
     def channels(self, kind: SubscriptionKind, pattern: bytes) -> Promise[list[bytes]]:

@@ -33,7 +33,12 @@ from replication.runtime.promise import Promise
 
 
 class SessionStreams(MeteredService):
-    """Removing entries or using up the IDs needs the configure permission, like deleting a topic's records."""
+    """Reads and changes streams.
+
+    Removing entries needs the configure permission, like deleting a topic's records. So does an ID so high that it
+    could leave none for later entries. `changed_stream_key` checks a right like `key`, and also refuses a stream
+    that `plait mirror` is copying into.
+    """
 
     def append(self, name: str, append: Append) -> Promise[int]:
         return self._broker.streams.append(self._key_for(name, append), append, self._meter)
