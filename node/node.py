@@ -5,6 +5,9 @@ resumes its stored identity. It then connects to peers, registers in the catalog
 the gateways before the node.
 
 The *catalogue* is the cluster's replicated metadata. A *shard* is one of several nodes that a host may run.
+
+A node's *incarnation* is its start count. Commands are built with a time of 0 here, which is set when they are
+submitted.
 """
 
 from __future__ import annotations
@@ -152,8 +155,10 @@ class NodeSettings:
     spread_leaders: bool = True
     """Whether to transfer leadership to the preferred leaders."""
     unstable_hold_ms: int = HOLD_MS
+    """The unit of time for which a peer that goes down repeatedly gets no leaderships."""
     controller: ControllerSettings = field(default_factory=ControllerSettings)
     tap: Tap | None = None
+    """The hook through which partitions report to the controls of `plait serve --testing`."""
 
 
 class Node:
@@ -174,8 +179,9 @@ class Node:
         self._logger = structlog.get_logger("plait.node")
         self.pressure = NodePressure()
         self.limits_reached = LimitLog(self.pressure.limits_reached, environment.clock.monotonic_ns)
-        """The limits that belong to no partition."""
+        """Records the limits that were reached, other than those of a single partition."""
         self.host = Host(environment.clock, self._actor_failed, environment.turn)
+        """The scheduler that runs this node's actors. It has nothing to do with a host as a machine."""
         self._key: ClusterKey | None = None
         self._peer = settings.peer
         if self._peer is None and settings.initial:
@@ -314,7 +320,7 @@ class Node:
         environment.tasks.spawn("clock", self.clock_monitor.run, self._on_tick)
 
     def _check_storage(self, identity: NodeIdentity | None) -> None:
-        """Raise StorageDamaged if unidentified data was lost and there is no other host to recover it from."""
+        """Raise StorageDamaged if data of unknown Raft groups was lost, and no other host has a copy."""
         if identity is None:
             return
         nodes = {*identity.addresses, *(self._settings.initial or ())}
@@ -441,7 +447,7 @@ class Node:
             if settings.peer_optional and list(self._identity.identity.founders) == [self.node_id]:
                 self._logger.warning("no node can join this one", address=f"{host}:{port}", why=error.strerror)
                 return
-            # identify which listener failed
+            # The two file name arguments tell the caller which listener failed, and at which address.
             raise OSError(error.errno, error.strerror, "peers", None, f"{host}:{port}") from error
         self._peer = self._peer or listening
 
@@ -455,6 +461,7 @@ class Node:
     def _abort_startup(self, reason: str, error: type[PlaitError] = StorageDamaged) -> None:
         """Abort startup because a peer reports that this data directory is stale or that the node was removed."""
 
+        # This is called from a peer link. An error in a task of its own ends the whole node.
         async def end() -> None:
             raise error(f"{reason} [reported by another node]")
 
@@ -533,7 +540,9 @@ class Node:
     def _record_peer_starts(self) -> None:
         """Give the links each peer's registered start count, so that they reject a stale data directory."""
         for node in self.metadata.catalogue.nodes():
-            start = node.incarnation  # a node marked dead may only be partitioned, and return in this incarnation
+            # Do not demand a later start of a node that is marked dead. It may only be cut off, and return without
+            # a restart.
+            start = node.incarnation
             seen = self.peers.last_incarnation(node.node_id)
             if start > seen.number and node.node_id != self.node_id:
                 self.peers.incarnations[node.node_id] = replace(seen, later=start)
@@ -807,7 +816,7 @@ class Node:
             self._controller.reconcile()  # one move may make room for the next
 
     def _review_leaders(self, result: Result) -> None:
-        """Tell the balancer of a change that may have moved a partition's home or its `leader_rack`."""
+        """Tell the balancer of a change that may have moved a partition's best leader."""
         if isinstance(result.command, SetHomes):
             self._leader_balancer.review(group for group, _ in result.command.homes)
         elif isinstance(result.command, ChangeTopic) and isinstance(result.value, Topic):
@@ -823,9 +832,10 @@ class Node:
         self.broker.keys.reconcile(result)
         self.broker.strings.reconcile(result)
         if result is not None and isinstance(result.command, KeyCommand):
-            return
+            return  # a change of a Redis key concerns nothing below
         if result is None or isinstance(result.command, EnableAuthentication):
-            # Close connections before consumers are cancelled below. Clients recover only from the former.
+            # Close the connections that must now log in, before `access.reconcile` cancels their consumers.
+            # Clients reconnect after a closed connection, but do not restart a cancelled consumer.
             self.broker.auth.on_users_changed()
         if result is None or isinstance(result.command, Definition | AccountCommand):
             self.broker.access.reconcile()
@@ -835,6 +845,7 @@ class Node:
             self.replicas.apply_settings(result.value.topic_id)
         elif isinstance(result.command, DeleteTopic) and isinstance(result.value, Topic):
             self._announcements.forget(result.value.groups)
+            # If this was a temporary queue, there is no more need to ask its node about it.
             self.broker.temporary.note_settled(result.value.name)
         if result is None:
             self.replicas.on_target_changed(None)
@@ -857,7 +868,10 @@ class Node:
         self.broker.issuers.refresh_due()
 
     def rewind_if_ahead(self) -> None:
-        """Correct the log times of the internal Raft groups that this node leads. Partitions do so when used."""
+        """Set back the time in the logs of the internal Raft groups led here, if a wrong clock has advanced it.
+
+        A partition corrects its own time when it is next used.
+        """
         metadata = self.metadata
         strings = self.replicas.string_replica
         if metadata.catalogue.features < LEVEL_7:

@@ -5,6 +5,10 @@ is deleted or moved away fails its pending requests before its data is removed.
 
 Rule: a replica's data is deleted only if the catalogue, the cluster's replicated metadata, proves that the replica
 was removed (`_is_removed`). A replica that is merely unknown is kept, because the local catalogue may be stale.
+
+A topic has one Raft group for each partition (`topic.groups`). `partition.failure` is None exactly while the local
+replica leads and serves. To start faster, a single node with many queues leaves the empty ones *unopened* until
+they are used.
 """
 
 from __future__ import annotations
@@ -70,7 +74,7 @@ from replication.runtime.promise import Promise, rejected
 OPEN_SLICE = 16
 """Number of topics or partitions processed before yielding to the event loop."""
 LAZY_TOPICS_MIN = 256
-"""A single node that starts with this many leaves its empty queues closed until they are needed."""
+"""A single node that starts with this many topics and queues leaves its empty queues unopened."""
 LEADER_WAIT_MS = 5_000
 """How long topic creation waits for the partitions to elect leaders."""
 PENDING_CHANGES_MAX = 10_000
@@ -131,10 +135,11 @@ class Replicas:
 
         In a single-node cluster, also wait until each replica is serving or has failed.
         """
+        # A test broker, which has a `tap`, opens all its queues.
         is_large = self._catalogue.topic_count >= LAZY_TOPICS_MIN and self._context.tap is None
         await self._reconcile_all(is_lazy=is_large and self._context.alone())
         for group_id, _ in self.groups.stored_replicas():
-            if group_id and self._catalogue.partition_of(group_id) is None:
+            if group_id != METADATA_GROUP and self._catalogue.partition_of(group_id) is None:
                 # Never delete data because metadata is missing: the catalogue may be stale.
                 self._logger.warning("group is in no catalogue, its data is kept", group=group_id)
         if self._context.alone():
@@ -186,7 +191,7 @@ class Replicas:
                 self._close(value)
             case command if isinstance(command, SubscriptionCommand) and isinstance(value, Topic):
                 local = self._topics.get(value.topic_id)
-                if local is not None:  # also if only some have a leader
+                if local is not None:  # even if it is not `ready` yet, since some partitions may be serving
                     self._subscriptions_changed(local.partitions.values())
             case PutPolicy() | PutPolicies() | DeletePolicy() | ChangeClusterSettings() | FinishRestore():
                 await self._policies_changed()
@@ -235,7 +240,7 @@ class Replicas:
         return True
 
     def _request(self, group_id: int) -> None:
-        """Begin to open a queue. Meanwhile requests are retried, as during an election."""
+        """Begin to open a group if it is an unopened queue. Requests are retried meanwhile, as in an election."""
         if group_id in self._unopened and group_id not in self._requested:
             self._requested.add(group_id)
             self._pending_changes.append(self._unopened[group_id])
@@ -327,6 +332,7 @@ class Replicas:
         client = (group_id, publish.client)
         check = None
         if partition is not None and partition.failure is None:
+            # Count the publish for the node at which it entered the cluster, so that leaders can follow clients.
             entry_node = publish.via_node or publish.entry_node
             if not entry_node:  # the client is connected to this node
                 entry_node = self.groups.node_id
@@ -343,8 +349,10 @@ class Replicas:
     ) -> None:
         """Pass a publish to its partition after validation, or reject it if the Raft term has changed since.
 
-        A new term may have dropped earlier publishes, which this one must not overtake. The partition reports
-        validation errors: the batch may already be stored, and rejecting here would re-enter the sender's loop.
+        A new term may have dropped earlier publishes, which this one must not overtake.
+
+        An invalid publish is passed on too, with its error. Only the partition knows whether it is a retry of a
+        stored batch. A rejection here could also run the sender's callback while the sender is still sending.
         """
         group = self.group(group_id)
         if group is not None and group.term != term:
@@ -447,6 +455,7 @@ class Replicas:
         sources = self._catalogue.topics() if name is None else self._catalogue.dead_letter_sources(name)
         for topic in sources:
             local = self._topics.get(topic.topic_id)
+            # With `keeps_unmoved`, as in SQS, messages stay deliverable while the dead-letter queue is missing.
             if local is not None and topic.settings.dead_letter and topic.settings.rules.keeps_unmoved:
                 for partition in local.partitions.values():
                     partition.apply_settings(partition.topic)
@@ -463,17 +472,19 @@ class Replicas:
         log = self.groups.log_of(group_id, replica.replica)
         topic = self._catalogue.topic_by_id(local.topic.topic_id)  # may have changed while opening
         assert topic is not None, "a group with an assignment must have a topic"
+        # An exclusive queue that a crash of this node would delete anyway need not wait for disk syncs.
         log.defers = ends_with_node(topic.settings, self.groups.node_id)
         partition = Partition(self._context, topic, number, log)
         local.partitions[number] = partition
         self._by_group[group_id] = partition
         goals = self._catalogue.leader_goals(group_id)
         assert goals is not None, "it has a topic and an assignment"
+        # The replica that should lead is `eager`: it starts an election if the group has no leader.
         eager = choose_leader(goals, self._context.is_up) == self.groups.node_id
         members = initial_membership(assignment, replica)
         is_new = log.last_index == 0
         await self.groups.open(group_id, replica.replica, partition, members, eager=eager)
-        if eager and is_new and self._catalogue.features >= LEVEL_9:  # older nodes drop an early vote request
+        if eager and is_new and self._catalogue.features >= LEVEL_9:  # older nodes would drop the vote request
             partition.group.campaign_now()
 
     async def _reconcile_strings(self, group_id: int) -> None:
@@ -508,6 +519,7 @@ class Replicas:
     def _is_removed(self, group_id: int, replica: int) -> bool:
         """Return whether the catalogue proves that a replica was removed, so its log can be deleted."""
         assignment = self._catalogue.assignment(group_id)
+        # The log of a replica with which the group was created does not record the replica's id, so look it up.
         if replica == INITIAL_REPLICA and assignment is not None:
             replica = assignment.initial_replica_on(self.groups.node_id)
             return replica != 0 and self._catalogue.replica_is_gone(group_id, replica)
@@ -545,7 +557,7 @@ class Replicas:
             for partition in list(local.partitions.values()):
                 state = partition.state
                 for name, shared in state.shared.items():
-                    state.discards.delete(name, shared, state.next_offset)
+                    state.discards.delete(name, shared, state.next_offset)  # counts the backlog as discarded
                 partition.report_discards()
                 self.closed_counters.add(partition.traffic)
                 partition.close(_deleted_error(topic))

@@ -16,11 +16,14 @@ class Reading(NamedTuple):
 
     system_ms: int
     cluster_ms: int
+    """The time that the node uses. It differs from `system_ms` while its system clock is wrong."""
     is_agreed: bool
+    """Whether `cluster_ms` was chosen by a majority of the nodes."""
     jump_ms: int = 0
     jumped_to_ms: int = 0
+    """With `jump_ms`: to what time, and by how much, `cluster_ms` last jumped."""
     grace_ms: int = 0
-    """What remains of the grace period."""
+    """What remains of the grace period after a jump forward, during which older data is not deleted by age."""
 
     def after(self, elapsed_ms: int) -> Reading:
         return self._replace(system_ms=self.system_ms + elapsed_ms, cluster_ms=self.cluster_ms + elapsed_ms)
@@ -33,7 +36,8 @@ def agree(one_ms: int, other_ms: int) -> bool:
 def _safest_time(votes: dict[int, int], last_ms: int) -> int:
     """Choose among the times with the most votes, when none has a majority.
 
-    The earliest deletes the least data. But time cannot have gone back from `last_ms` while the nodes were down.
+    Prefer the earliest, because it expires the least data. But avoid a time before `last_ms`, the last known time,
+    because real time never goes back.
     """
     if not votes:
         return last_ms

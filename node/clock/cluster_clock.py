@@ -1,4 +1,9 @@
-"""The node's wall clock: the system's while that agrees with the cluster, and otherwise the cluster's time."""
+"""The node's wall clock: the system's while that agrees with the cluster, and otherwise the cluster's time.
+
+A *step* or *jump* is a sudden change of a clock, as opposed to drift. After a large jump forward, older data is
+not deleted by age for a *grace period*. A *log time* is the leader's wall time as written into a Raft log, so that
+all replicas use the same.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +14,7 @@ from replication.runtime.environment import NS_PER_MS, Clock
 TOLERANCE_MS = 5_000
 """Clocks that differ by no more than this agree."""
 STEP_MS = 15_000
-"""A larger error of a log's time is corrected in one step."""
+"""A log time that is further ahead of the agreed time than this is set back at once."""
 
 
 class ClockStatus(Struct):
@@ -18,7 +23,7 @@ class ClockStatus(Struct):
     is_agreed: bool = False
     """Whether the time comes from a majority of the nodes, which may be a single node."""
     jump_ms: int = 0
-    """By how much the time last changed without the monotonic clock, which includes downtime."""
+    """The size of the last jump, which is negative for a jump back. Downtime counts as a jump forward."""
     jumped_to_ms: int = 0
     grace_until_ns: int = 0
     """The end of the grace period after a large jump forward, in monotonic time."""

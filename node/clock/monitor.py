@@ -2,6 +2,8 @@
 
 During a *grace period*, data from before the jump is not deleted by age. An operator can then still correct a
 wrong clock without losing messages.
+
+A *shard* is one of the nodes that a host runs to use several cores.
 """
 
 from __future__ import annotations
@@ -158,10 +160,11 @@ class ClockMonitor:
                 jump_s=jump_ms // 1_000,
                 grace_s=GRACE_MS // 1_000,
             )
-        elif jump_ms < -STEP_MS:  # a grace period goes on, because this may undo only one of several jumps
+        elif jump_ms < -STEP_MS:
+            # Keep any running grace period, because a jump back may undo only one of several jumps forward.
             self._record_jump(jump_ms, to_ms, self.grace_ms)
             _logger.warning("the time has jumped back", jump_s=-jump_ms // 1_000)
-        elif not self.grace_ms:
+        elif not self.grace_ms:  # a small jump must not replace the one that began a grace period
             status.jump_ms = jump_ms
 
     def _adopt_jump(self, reading: Reading) -> None:

@@ -6,6 +6,11 @@ heartbeat succeeds only after ReadIndex confirms leadership, so a deposed leader
 
 There are two kinds of group. In `groups`, the broker assigns the partitions, for Plait's SDK and for Kafka's
 consumer protocol (KIP-848). In `classic`, a Kafka client does. *Positions* are committed offsets.
+
+A *subscription* is the name under which offsets are committed, such as a group's. A *seek* moves its offsets, and
+its readers then resume from there. `replica.ready` means that this node leads the coordinator partition.
+
+Rule: a group is deleted only while it has no members, and a topic's state only after the topic was deleted.
 """
 
 from __future__ import annotations
@@ -72,9 +77,16 @@ MemberKey = tuple[str, str]
 """(consumer group name, member id)."""
 
 SNAPSHOT_FORMAT = 4
-"""Newest snapshot format. Formats 2 (groups) and 3 (transactions) are written while they suffice; 1 never."""
+"""Newest snapshot format.
+
+Format 1 has the offsets, 2 adds groups, 3 transactions and 4 classic groups. A snapshot uses the oldest format
+from 2 on that can hold the state, so that older nodes can read it.
+"""
 LEVEL_7_PREFIX = b"\xf7"
-"""Precedes each command from LEVEL_7 on, and selects the limits with which it is applied."""
+"""Precedes each command that is written at feature level 7 or above.
+
+A command without it is applied with the limits of level 6, so replaying an old log gives the same results.
+"""
 REWIND_COMMAND = 246
 """First byte of the command that moves the log time back after a clock error. The new time follows as CBOR."""
 HEARTBEAT_WAIT_MS_MAX = 30_000
@@ -120,6 +132,7 @@ class CoordinatorState:
             return apply_group_offsets(self, command)
         if kind == HEARTBEAT_COMMAND:
             heartbeat = decode_heartbeat(command)
+            # A name belongs to one kind of group. This group may replace a classic one that has no members.
             self.classic.check_unused(heartbeat.group)
             status, woken = apply_heartbeat(self.groups, heartbeat)
             self.classic.forget(heartbeat.group)
@@ -141,7 +154,8 @@ class CoordinatorState:
             self.classic.check_commit(
                 decoded.subscription, member_id="", generation=-1, instance_id=None, transactional=False
             )
-        elif isinstance(decoded, CommitOffsets):  # Kafka consumers would not notice the seek
+        elif isinstance(decoded, CommitOffsets):
+            # Refuse a seek while a classic group has members, because they would not notice it.
             self.classic.check_unused(decoded.subscription)
         self.positions.apply_command(index, command)
         if isinstance(decoded, CommitOffsets) and decoded.is_seek:
@@ -214,6 +228,7 @@ class CoordinatorState:
             self.on_emptied(name)
 
     def _delete_group(self, index: int, name: str, *, unstages: bool) -> None:
+        """Delete an empty group and its offsets. With `unstages`, also those pending in open transactions."""
         if self.classic.has_members(name) or self.groups.group(name) is not None:
             raise InUse(f"group {name} has members; nothing was deleted: stop its consumers first")
         offsets_before = len(self.positions)
@@ -342,7 +357,10 @@ class Coordinator(Actor):
             self.replica.submit(bytes([REWIND_COMMAND]) + cbor2.dumps(self.wall_ms()))
 
     def expiry_time_ms(self) -> int:
-        """Return the time by which unused offsets expire, which is 0 in the grace period after a clock jump."""
+        """Return the present time for the purpose of expiring unused offsets.
+
+        For a while after the clock has jumped forward this is 0, so that a wrong clock expires nothing.
+        """
         return self.wall_ms() if self.host.clock.monotonic_ns() >= self._clock_status.grace_until_ns else 0
 
     def _note_empty(self, name: str) -> None:

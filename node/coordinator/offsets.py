@@ -12,13 +12,19 @@ Log commands, big-endian:
     resolve start        6 | topic id u64 | length u16 | name | partition u32 | pending start i64 | offset i64
 
 A Kafka client's commit ends with a CBOR array that has [leader epoch, metadata] for each offset. In such a
-commit, a negative offset deletes the stored one. In any other commit it is a pending start (feature level 7, see
-plait/wire/native/pending.py) in a partition that had no leader when the subscription began. A pending start never
-replaces a stored value, and only native readers see it. The coordinator resolves it to an offset when the
-partition returns.
+commit, a negative offset deletes the stored one.
 
+In any other commit, a negative offset is a *pending start* (feature level 7, see plait/wire/native/pending.py). It
+encodes where a new subscription should begin, such as at a time, in a partition that had no leader to look up the
+offset. A pending start never replaces a stored value, and only native readers see it. The coordinator resolves it
+to an offset when the partition returns.
+
+A *subscription* is the name under which a reader or a consumer group commits. A *seek* moves its offsets.
 The seek epoch is the log index of the subscription's latest seek, or 0 if there was none. A commit with another
 epoch is rejected, so a reader that missed a seek cannot undo it.
+
+Rule: offsets are removed only on a command, or by expiry. They expire only if Kafka clients alone have committed
+them, and their group has had neither members nor commits for RETENTION_MS.
 """
 
 from __future__ import annotations
@@ -62,7 +68,7 @@ ANY_SEEK = -1
 """Value of `seek_epoch` that skips the check for a seek that the committing reader has missed."""
 
 NO_SEEK_BASE = 1 << 62
-"""Added to the topic id to form the seek epoch (id of the latest seek) of a subscription that has had no seek.
+"""Clients get this plus the topic id as the seek epoch, where the store has 0 because there was no seek.
 
 Readers send it back with each commit, so their commits cannot apply to a recreated topic with the same name.
 """
@@ -178,9 +184,9 @@ def _encode_commit(command: CommitOffsets) -> bytes:
     name = _encode_name(command.subscription)
     kind = _SEEK if command.is_seek else _COMMIT
     head = _COMMIT_HEAD.pack(kind, command.topic_id, command.log_time_ms, len(name), len(positions))
-    since = _HEAD.pack(_FENCED_COMMIT, command.seek_epoch) if command.seek_epoch != ANY_SEEK else b""
+    fence = _HEAD.pack(_FENCED_COMMIT, command.seek_epoch) if command.seek_epoch != ANY_SEEK else b""
     packed = (_POSITION.pack(*position) for position in positions)
-    return b"".join((since, head, name, *packed, _encode_annotations(command)))
+    return b"".join((fence, head, name, *packed, _encode_annotations(command)))
 
 
 def _encode_annotations(command: CommitOffsets) -> bytes:
@@ -245,6 +251,7 @@ class OffsetStore:
         self.last_log_time_ms = 0
         """The latest commit timestamp. Only `cap_times` lowers it."""
         self._snapshot_views: TableViews[str] = TableViews()
+        """Lets the snapshots in progress save a subscription's row before it changes."""
 
     def __len__(self) -> int:
         return self._count
@@ -279,6 +286,7 @@ class OffsetStore:
             name = command.subscription
             topic_id = command.topic_id
             stored = self._topics.get(name, {}).get(topic_id, {})
+            # These partitions will have a value: all, except those whose offset a Kafka client deletes.
             kept = {number for number, offset in command.positions if offset >= 0 or not command.annotations}
             new += len(kept.difference(stored))
             for (number, _), annotation in zip(command.positions, command.annotations, strict=False):
@@ -342,7 +350,7 @@ class OffsetStore:
             self._drop_pending(command.subscription, command.topic_id, [command.partition])
 
     def _drop_pending(self, subscription: str, topic_id: int, partitions: Iterable[int]) -> None:
-        """Remove from the index those of `partitions` in which the subscription has no pending start."""
+        """Update `_pending` for those of `partitions` in which the subscription no longer has a pending start."""
         if not self._pending:
             return
         for partition in partitions:
@@ -355,6 +363,7 @@ class OffsetStore:
     def _annotate(self, command: CommitOffsets) -> None:
         """Update the leader epochs, metadata and expiry of a subscription that Kafka clients use."""
         name = command.subscription
+        # If the name already has offsets at its first Kafka commit, they are a native client's.
         kafka = self._kafka.setdefault(name, _KafkaState(expires=name not in self._topics))
         kafka.idle_since_ms = 0
         if not command.annotations and not command.is_seek:
@@ -368,7 +377,10 @@ class OffsetStore:
                 self._metadata_bytes += _size_bytes(annotation)
 
     def restart_expiry(self, subscription: str) -> None:
-        """Note a use that `expire` may not have seen, because it runs only when some group commits."""
+        """Restart a group's idle time, because it has just had members.
+
+        `expire` runs only when some group commits, so it may never have seen those members.
+        """
         if subscription in self._kafka:
             self._snapshot_views.before_change(subscription)
             self._kafka[subscription].idle_since_ms = 0
@@ -438,6 +450,7 @@ class OffsetStore:
         return {name: self._offset(name, topic_id, partition) for name in names}
 
     def _offset(self, subscription: str, topic_id: int, partition: int) -> int:
+        """Return the stored offset or pending start, or 0 if there is none."""
         stored = self._topics.get(subscription, {}).get(topic_id, {})
         offset, _ = stored.get(partition, (0, 0))
         return offset

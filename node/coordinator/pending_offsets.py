@@ -1,14 +1,16 @@
 """Transactional offset commits, and the replicated transaction state of a coordinator partition.
 
-Offsets are staged on the subscription's coordinator, which may differ from the transaction's, and take effect when
-the transaction commits. Until it ends, reads of the subscription's offsets are rejected, because a reader that
-resumed from the old offsets could process records twice (KIP-447).
+A *subscription* is the name under which a reader or a consumer group commits. A transaction's offsets are *staged*
+on the subscription's coordinator, which may differ from the transaction's, and take effect when the transaction
+commits. Until it ends, reads of the subscription's offsets are rejected, because a reader that resumed from the
+old offsets could process records twice (KIP-447).
 
-A Kafka producer's offsets name only its epoch. Like its batches in a partition, they join the transaction that the
-transaction coordinator has opened here.
+A *serial* identifies one transaction of a producer: it packs the producer's epoch and a transaction number. The
+`epoch` fields here hold serials, with one exception. A Kafka producer knows only its bare epoch, which
+`StageGroupOffsets` and `StagedOffsets.check_open` take. Its offsets join the transaction that `OpenOffsets` has
+opened here.
 
-A *serial* identifies one transaction of a producer (cluster/transactions/serials.py). Only a Kafka client's
-commits have `annotations`, so the code recognizes them by that.
+Only a Kafka client's commits have `annotations`, so the code recognizes them by that.
 """
 
 from __future__ import annotations
@@ -62,6 +64,7 @@ class StagedOffsets:
         self.positions = positions
         self._open: dict[int, _Staged] = {}  # by producer id
         self._fences = Fences()
+        """Remembers ended transactions, so that a delayed request cannot reopen one."""
         self._count = 0
         self.log_time_ms = 0
 
@@ -143,7 +146,7 @@ class StagedOffsets:
         """Store a transaction's staged offsets on commit, or discard them on abort. Idempotent."""
         self.log_time_ms = max(self.log_time_ms, command.log_time_ms)
         staged = self._open.get(command.producer_id)
-        if staged is not None and staged.epoch <= command.epoch:
+        if staged is not None and staged.epoch <= command.epoch:  # an older transaction is aborted
             del self._open[command.producer_id]
             for commit in staged.commits.values():
                 self._count -= _size(commit)

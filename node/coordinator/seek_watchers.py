@@ -1,4 +1,8 @@
-"""Long polls that notify stream readers of a seek. They exist only in the coordinator leader's memory."""
+"""Long polls that notify stream readers of a seek. They exist only in the coordinator leader's memory.
+
+A *subscription* is the name under which readers commit offsets. A *seek* moves those offsets, and the readers must
+then resume from there.
+"""
 
 from __future__ import annotations
 
@@ -23,9 +27,12 @@ class Position(NamedTuple):
     """A stream subscription's committed offsets, and a number that identifies its latest seek."""
 
     seek_epoch: int
-    """Log index of the latest seek, or 0 if there was none (sent to clients as NO_SEEK_BASE + topic id)."""
+    """Log index of the latest seek, or 0 if there was none."""
     offsets: list[tuple[int, int]]
-    """Pairs of (partition, next offset to read or pending start), omitting partitions without a commit."""
+    """Pairs of (partition, next offset to read), omitting partitions without a commit.
+
+    A negative offset is a placeholder for a start position that has not been looked up yet.
+    """
 
 
 class SeekWatchers:
@@ -33,8 +40,9 @@ class SeekWatchers:
 
     def __init__(self, position: Callable[[str, int], Position]) -> None:
         self._position = position
-        self._waiting: dict[int, tuple[SubscriptionKey, Promise[Position]]] = {}
-        self._by_subscription: dict[SubscriptionKey, dict[int, None]] = {}  # empty dicts are removed
+        self._waiting: dict[int, tuple[SubscriptionKey, Promise[Position]]] = {}  # by the poll's number
+        self._by_subscription: dict[SubscriptionKey, dict[int, None]] = {}
+        """The numbers of each subscription's polls, as an ordered set. Empty ones are removed."""
         self._deadlines: Deadlines[int] = Deadlines()
         self._number = 0
 

@@ -1,8 +1,13 @@
 """The transaction coordinator: two-phase commit and transaction timeouts.
 
-Once a commit or abort is in the log, the leader sends a marker to every participant until all have confirmed, and
-then responds. The record that the transaction is finished shares the sync of the next command. A new leader
-resumes from the replicated transaction table. Markers are idempotent.
+A transaction is *decided* once its commit or abort is in the log. The leader then sends a marker to every
+participant, which is a Raft group, until all have confirmed, and then responds. A FinishTransaction command
+records that the transaction has ended. It waits briefly for the next command, so that both share one disk sync.
+
+A new leader resumes from the replicated transaction table. Markers are idempotent.
+
+A *serial* identifies one transaction of a producer: it packs the producer's epoch and a transaction number. The
+`epoch` fields of markers and of ExtendTransaction's result hold a serial. For a native producer, both are equal.
 """
 
 from __future__ import annotations
@@ -83,8 +88,9 @@ class TransactionCoordinator(Actor):
         """Commit and abort requests that are waiting for the participants."""
         self._wait_deadlines: Deadlines[TransactionKey] = Deadlines()
         self._unrecorded: list[TransactionKey] = []
-        """Finished transactions whose FinishTransaction is submitted by `_record_ns`."""
+        """Transactions that all participants have confirmed, and whose FinishTransaction is not submitted yet."""
         self._record_ns: int | None = None
+        """When those commands are submitted at the latest."""
 
     @property
     def group(self) -> Group | None:
@@ -252,7 +258,8 @@ class TransactionCoordinator(Actor):
             self._respond(key)
         else:
             left_ms = transaction.began_ms + transaction.timeout_ms - self._wall_ms()
-            if left_ms < -DOWNTIME_MS:  # the nodes may be following a jump of their clocks, one after another
+            # So long a delay suggests that this node's clock has jumped, and not that the producer is late.
+            if left_ms < -DOWNTIME_MS:
                 left_ms = CLOCK_GRACE_MS
             left_ms = min(left_ms, transaction.timeout_ms)  # the previous leader's clock may have been ahead
             self._timeouts.set(name, now_ns + max(0, left_ms) * NS_PER_MS)
@@ -310,7 +317,7 @@ class TransactionCoordinator(Actor):
         self._wait_deadlines.drop(key)
         name, producer_id, serial = key
         transaction = self.latest(name)
-        finished = True  # only an ended transaction is replaced
+        finished = True  # if a newer transaction has the id, this one must have ended
         if transaction is not None and transaction.producer_id == producer_id and transaction.serial == serial:
             finished = transaction.has_ended
         for promise, decision in self._waiting.pop(key, ()):

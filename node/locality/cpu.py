@@ -15,9 +15,10 @@ CHANNEL = "cpu-use"
 """Peer channel. Needs feature level 9."""
 TIMEOUT_MS = 1_000
 SPARE_PERCENT = 70
-"""A node that uses less may be given the partitions whose clients are near it."""
+"""A node that uses less of its core may take over the leadership of partitions whose clients are near it."""
 OVERLOADED_PERCENT = 90
 OVERLOADED_WINDOWS = 6
+"""A node is overloaded after this many measuring windows in a row at OVERLOADED_PERCENT or more."""
 
 
 class AskCpuUse(Message):

@@ -1,4 +1,4 @@
-"""Sets the home of each partition that this node leads: the host near its clients.
+"""Sets the home of each partition that this node leads: the host near its clients, which should lead it.
 
 A home changes in two cases, and only if the node that would then lead is healthy and has CPU to spare:
 
@@ -6,6 +6,8 @@ A home changes in two cases, and only if the node that would then lead is health
 - This node is overloaded. Some of its busy partitions then lose their home.
 
 The catalogue stores the homes, so they outlast restarts. The leader balancer does the transfers.
+
+Traffic is counted in *windows* of a fixed length, and the homes are reviewed at the end of each.
 """
 
 from __future__ import annotations
@@ -32,7 +34,7 @@ from replication.runtime.environment import NS_PER_MS
 from replication.runtime.pacing import paced
 
 MOVES_PER_WINDOW = 128
-"""The next window shows what these have cost their new leaders."""
+"""Bounds the moves of one review, so that the next one sees their effect on the new leaders' CPU use."""
 SHED_FRACTION = 4
 """An overloaded node gives up one in this many of its busy partitions per window."""
 POLL_MS = 500
@@ -43,6 +45,7 @@ _logger = structlog.get_logger("plait.node")
 class _Move(Struct, frozen=True):
     group: int
     home: int
+    """The id of the host, or 0 to remove the partition's home."""
     leader: int
     """The node that leads the partition once it has that home."""
     requests: int
@@ -116,7 +119,8 @@ class Homes:
                     shed.append(move)
         for move in await self._apply(following, MOVES_PER_WINDOW, "their clients are in another rack"):
             self._trends.on_moved(move.group)
-        if busy > 1:  # a lone partition would only take the overload with it
+        # Moving the only busy partition would just overload its next leader.
+        if busy > 1:
             limit = min(max(1, busy // SHED_FRACTION), MOVES_PER_WINDOW)
             await self._apply(shed, limit, "this node has no CPU to spare")
 
@@ -142,7 +146,7 @@ class Homes:
         return self._with_home(group, goals, busiest, by_host)
 
     def _with_home(self, group: int, goals: LeaderGoals, home: Node | None, by_host: Counter[int]) -> _Move | None:
-        """Return the move to another home, or None if the leader would be the same, as for a pinned partition."""
+        """Return the move to another home, or None if that would not take the leadership to another node."""
         before = choose_leader(goals, self._is_healthy, self._node_id)
         after = choose_leader(replace(goals, home=home), self._is_healthy, self._node_id)
         if after in (before, self._node_id):
@@ -157,6 +161,7 @@ class Homes:
         chosen = sorted(possible, key=lambda move: move.requests, reverse=True)[:limit]
         if not chosen:
             return []
+        assert all(move.leader != self._node_id for move in chosen), "a move must lead away from this node"
         try:
             await self._submit(SetHomes([[move.group, move.home] for move in chosen], self._clock.wall_ms()))
         except PlaitError:  # the next window tries again

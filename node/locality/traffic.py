@@ -7,16 +7,16 @@ from collections import defaultdict
 from msgspec import Struct, field
 
 Traffic = defaultdict[tuple[int, int], int]
-"""Requests that carry or settle messages, by Raft group and entry node.
+"""Counts publishes, reads and acks, by (Raft group, node to which the client is connected).
 
-It is a plain dictionary, so that counting costs a request no call.
+It is a plain dictionary, so that counting adds no Python call to a request.
 """
 BYTES_PER_REQUEST = 16 * 1024
 """A publish counts as one request, plus one for every BYTES_PER_REQUEST of its size."""
 
 
 class Activity(Struct, frozen=True):
-    """What a node has done in the last window."""
+    """What a node has done in the last measuring window."""
 
     cpu_percent: int = 0
     requests_per_s: dict[int, float] = field(default_factory=dict)

@@ -12,9 +12,12 @@ from collections.abc import Mapping
 from msgspec import Struct
 
 MAJORITY_PERCENT = 75
-"""Well above two thirds, so that a partition with publishers in one rack and consumers in another stays."""
+"""The share of a window's requests that one rack needs.
+
+It is well above two thirds, so that a partition with publishers in one rack and consumers in another stays.
+"""
 REQUESTS_MIN = 5
-"""Per window. Less traffic is not worth the pause of a move."""
+"""The requests that one rack needs in a window. Less traffic is not worth the pause of a move."""
 WINDOWS = 2
 """Consecutive windows before a partition's first move."""
 BACKOFF_FACTOR = 4

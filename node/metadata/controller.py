@@ -3,6 +3,13 @@
 The controller writes the decisions of cluster/placement/rebalance.py to the catalogue, and each group's leader
 carries them out (node/raft_groups/reassignment.py). It has no durable state; a new catalogue leader scans all
 groups again. It surveys the load first (load_survey.py), or it would undo the moves that were made for load.
+
+The *catalogue* is the cluster's replicated metadata. A group's assignment is *unsettled* while its replicas move.
+A *shard* is one of the nodes that a host runs to use several cores. A host's id is the node id of its first shard.
+A node's `incarnation` counts its starts.
+
+Rule: a node is removed only once it is leaving and has no replicas. A move begins only in a group that has a
+majority of its replicas up.
 """
 
 from __future__ import annotations
@@ -34,7 +41,7 @@ _logger = structlog.get_logger("plait.controller")
 SCAN_GROUPS = 200
 """Maximum Raft groups checked for rebalancing before the controller yields to other work."""
 SCAN_CHOICES = 1_200
-"""The same limit on groups times hosts, since each host is considered for each group."""
+"""Maximum (group, host) pairs in one such chunk. Each host is considered for each group."""
 SCAN_INTERVAL_MS = 50
 """Pause between chunks of a rebalancing scan."""
 LIVENESS_INTERVAL_MS = 500
@@ -81,7 +88,8 @@ class Controller(Actor):
         self._unreachable: dict[int, int] = {}  # monotonic ns at which each node became unreachable
         self._unscanned: Iterator[int] | None = None  # groups remaining in this scan
         self._rescan = False  # the cluster changed after the scan began
-        self._urgent = False  # the cluster changed after the catalogue's group and unfinished moves were checked
+        self._urgent = False
+        """Whether the catalogue's own group and the unfinished moves must be checked again, ahead of the scan."""
 
     def on_leadership(self, leads: bool) -> None:
         """Restart or stop the controller when this node gains or loses the catalogue's leadership."""
@@ -176,6 +184,7 @@ class Controller(Actor):
             node for node in self._catalogue.nodes() if node.incarnation and node.node_id not in self._unreachable
         ]
         shards_up = Counter([node.host_id for node in up])
+        # Only a first shard can match, because only its node id is also a host id.
         return {(node.node_id, node.shards) for node in up if shards_up.get(node.node_id, 0) >= node.shards}
 
     def _on_survey(self, taken: Promise[Survey]) -> None:
@@ -237,7 +246,7 @@ class Controller(Actor):
         for group in list(self._catalogue.assignments.unsettled):
             assignment = self._catalogue.assignment(group)
             if self._in_flight >= COMMANDS_MAX:
-                self._urgent = True
+                self._urgent = True  # check the remaining groups in a later step
             elif assignment is not None:
                 move = plans.plan_move(group, assignment)
                 if move is not None and is_obsolete(assignment, move.placements, plans.cluster):
@@ -270,9 +279,11 @@ class Controller(Actor):
         self._survey.count_as_moved(group, assignment.nodes, nodes, self._catalogue.host_of)
         places = [[node, int(votes)] for node, votes in move.placements]
         if group == METADATA_GROUP or self._catalogue.features < LEVEL_9:
-            self._propose(Reassign(group, assignment.epoch, places, [], 0))
+            self._propose(Reassign(group, assignment.epoch, places, renew=[], log_time_ms=0))
         else:
-            self._propose(ExplainedMove(group, assignment.epoch, places, [], 0, move.reason.value))
+            self._propose(
+                ExplainedMove(group, assignment.epoch, places, renew=[], log_time_ms=0, reason=move.reason.value)
+            )
 
     def _plans(self) -> ReplicaPlans:
         return ReplicaPlans(self._catalogue, self._is_up, survey=self._survey)

@@ -1,4 +1,8 @@
-"""The number of coordinator partitions. It is fixed at bootstrap, because names are hashed to them."""
+"""The number of coordinator partitions. It is fixed at bootstrap, because names are hashed to them.
+
+Coordinators store consumer groups, offsets and transactions, like Kafka's `__consumer_offsets`. A *shard* is one
+of the nodes that a host runs to use several cores.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,9 @@
 
 Raft cannot do that, because a follower must store entries before it acknowledges them. The node still needs the
 catalogue to route its clients' requests, so it polls a peer for the commands that the peer has applied.
+
+The *catalogue* is the cluster's replicated metadata. A *withdrawn* peer has left replication because its own disk
+hangs.
 """
 
 from __future__ import annotations
@@ -114,6 +117,7 @@ class CatalogueCopier:
         peers = self._peers
         clock = self._environment.clock
         attempts = 0
+        # After the disk has recovered, go on until the local Raft replica knows a leader again.
         while self._is_stalled or not self._raft_leader():
             attempts += 1
             sources = [node for node in peers.nodes_up() if node not in peers.withdrawn]
@@ -151,7 +155,9 @@ class CatalogueCopier:
         """Apply a peer's snapshot or command. Return False if this node leads the catalogue."""
         if self._raft_leader() == self._peers.identity.node_id:
             return False  # a leader returns each command's result to its submitter, so it must apply them itself
-        self.copied_index = self._catalogue.applied_index  # Raft may have applied more meanwhile
+        # `change` skips whatever is not above `copied_index`. Raise that first, because Raft may have applied the
+        # same commands during the poll.
+        self.copied_index = self._catalogue.applied_index
         change()
         self.copied_index = self._catalogue.applied_index
         return True

@@ -1,4 +1,7 @@
-"""This node's place on its host, which may run several nodes as shards."""
+"""This node's place on its host, which may run several nodes as shards.
+
+Each *shard* is a process with its own node id and data directory. A host's id is the node id of its first shard.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +39,8 @@ async def declare_shards(metadata: Metadata, shard: Shard, clock: Clock) -> None
             "pass the host's directory to --data, and do not rename what is inside"
         )
     for other in metadata.catalogue.shards_of(own.node_id):
-        # A surplus shard whose data directory is gone cannot hand over its replicas.
+        # A shard beyond the new count must hand over its replicas. If its data directory is gone it cannot, so
+        # refuse to start if it had the only copy of a partition.
         if other.shard >= shard.count and other.node_id not in shard.siblings:
             metadata.catalogue.check_dispensable(other)
     is_unchanged = own.shards == shard.count and own.shared_native == shard.native

@@ -1,5 +1,7 @@
 """The node's persistent identity: node id, disk id, start count and known peers.
 
+An *incarnation* is one start of a node, identified by the start count and a random nonce (or token).
+
 Each start is synced to disk before the node contacts a peer under the new incarnation. Two copies are updated in
 place, one after the other, so a torn write or bad sector cannot destroy both. The copies are preallocated, so a
 node with a full disk can still start. Losing both is equivalent to losing the disk.
@@ -35,12 +37,16 @@ COPY_BYTES = 16 << 10
 
 _FORMAT = 3
 _FIRST_FIELDS = 4
+"""The number of fields that every format has."""
 _CRC = Struct(">I")
 _TEMP_SUFFIX = ".tmp"
 
 
 class PeerContact(msgspec.Struct, frozen=True):
-    """Which process start of this node last connected to which start of a peer. Detects rolled-back disks."""
+    """The start counts of this node and of a peer at their last connection.
+
+    If the peer later appears without that start in its history, its disk was rolled back.
+    """
 
     incarnation: Incarnation
     """The peer's start count and that start's random nonce."""
@@ -70,7 +76,7 @@ class NodeIdentity(msgspec.Struct, frozen=True):
     def started(self, nonce: int) -> NodeIdentity:
         """Return the identity for the next start, recording its random nonce."""
         number = self.starts + 1
-        needed = {contact.start for contact in self.contacts.values()}
+        needed = {contact.start for contact in self.contacts.values()}  # peers will check these nonces
         return replace(
             self, starts=number, start_nonces=trim_history({**self.start_nonces, number: nonce}, needed)
         )
@@ -170,7 +176,9 @@ def _create_copy(disk: Disk, name: str, body: bytes) -> None:
     try:
         disk.sync_folder("")
     except OSError:
-        disk.unlink(name)  # a later sync would not write this name, so the next start must create it again
+        # After a failed sync, a later one may succeed without making the rename durable. Remove the file, so that
+        # the next start creates it again.
+        disk.unlink(name)
         raise
 
 

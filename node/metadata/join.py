@@ -3,6 +3,9 @@
 The new node sends JOIN with its disk id and addresses to any member, and proves that it knows the cluster secret
 (CHALLENGE, CONFIRM). The member submits AddNode to the catalogue and replies JOINED with the new node id and the
 peer addresses. The new node then connects, replicates the catalogue and registers as usual.
+
+Rule: a member admits no node of another cluster and no removed node. A new node takes the place of one in
+--initial only after the operator has drained or removed that one.
 """
 
 from __future__ import annotations
@@ -31,7 +34,10 @@ WARN_INTERVAL_MS = 5_000
 RETRIABLE_CODES = ("busy", "disk")
 """Rejection codes after which a join is retried."""
 SHARD = "shard"
-"""The key in a JOIN's extras for the number of a shard, which joins through its host's first one."""
+"""The key of the shard number in a JOIN's extras.
+
+A host may run several nodes, called shards. All but the first join through that first one.
+"""
 ADDRESS_BYTES_MAX = HANDSHAKE_BYTES_MAX - 512
 ADDRESS_OVERHEAD_BYTES = 9
 """What the node id and the encoding add to each address."""
@@ -85,7 +91,7 @@ async def _try_join(
         with trio.fail_after(RESPONSE_TIMEOUT_MS / 1_000):
             return await request_join(stream, join, Authenticator(key, DIALER, environment.random))
     except RemoteRefusal as refusal:
-        # An unauthenticated peer may not be a member.
+        # Only a member can refuse for good, and a peer that has not proved the secret might not be one.
         if refusal.code in RETRIABLE_CODES or not refusal.authenticated:
             return refusal.message
         raise BadRequest(f"{address[0]}:{address[1]} rejected the join request: {refusal.message}")
@@ -116,7 +122,7 @@ class JoinHandler:
                 f"{self._cluster!r}): join that cluster, or start the node with another --data directory. "
                 "Keep this one: after `plait recover`, it may hold the only copy of newer writes",
             )
-        if join.cluster:
+        if join.cluster:  # an existing member; a new node does not know the cluster's name
             if catalogue.node_was_removed(join.node):
                 raise Refusal(
                     "removed",
@@ -126,7 +132,7 @@ class JoinHandler:
             return self._joined(join.node)
         if not join.peer:
             raise Refusal("malformed", "the join request has no peer address")
-        if join.node:
+        if join.node:  # it asks to replace this node of --initial
             self._check_replaceable(join)
         shard = join.extras.get(SHARD, 0)
         if type(shard) is not int:

@@ -1,6 +1,9 @@
 """Collects the size and the traffic of each partition for the controller.
 
 The controller asks each host's first shard, which asks the others. Nothing is stored or replicated.
+
+A *shard* is one of the nodes that a host runs to use several cores. A host's id is the node id of its first shard.
+The controller uses the survey to move replicas away from full disks and busy cores.
 """
 
 from __future__ import annotations
@@ -32,7 +35,10 @@ SHARD_TIMEOUT_MS = 1_000
 HOST_TIMEOUT_MS = 2_000
 NEGLIGIBLE_BYTES = 16 * 1024
 DISK_MARGIN = 0.03, 0.10
-"""The lower and upper bound of the tolerated imbalance, as a fraction of a host's space for logs."""
+"""The smallest and the largest margin by which a host's disk use may exceed the mean.
+
+Both are fractions of the host's space for logs.
+"""
 TRAFFIC_MARGIN = 10.0, math.inf
 """The same bounds for traffic, in requests per second."""
 BUSY_PERCENT = 50
@@ -50,7 +56,7 @@ class NodeReport(Struct, frozen=True):
     free_bytes: int
     """The free space above the threshold at which publishes stop."""
     file_bytes: int
-    """Includes what has been deleted or moved away, until compaction frees it."""
+    """The size of the node's log files. It includes deleted and moved data, until compaction frees that."""
     stored_bytes: dict[int, int]
     """By Raft group."""
     activity: Activity
@@ -82,6 +88,7 @@ class LoadSurvey:
         active = {node.node_id for node in self._catalogue.nodes() if node.state == "active"} & reports.keys()
         disks = await self._disks(reports, active, Margin(percent, *DISK_MARGIN))
         cores = await self._cores(reports, active, Margin(percent, *TRAFFIC_MARGIN))
+        # An overload must last for several surveys, so carry on the previous survey's counts.
         disks.count_survey(previous.disks, hosts)
         busy = [node for node in active if reports[node].activity.cpu_percent >= BUSY_PERCENT]
         cores.count_survey(previous.cores, busy)
@@ -104,7 +111,8 @@ class LoadSurvey:
                     used[self._catalogue.host_of(node)] += size_bytes
         capacities = self._capacities(reports, active)
         for host, capacity in capacities.items():
-            if not reports[host].free_bytes:  # it is full, even if other files have filled it
+            # A disk without free space counts as full, even if other programs' files have filled it.
+            if not reports[host].free_bytes:
                 used[host] = max(used[host], capacity)
         return Usage(sizes, used, capacities, margin)
 
@@ -129,7 +137,8 @@ class LoadSurvey:
                 if goals is None:
                     continue
                 used[choose_leader(goals, lambda node: True)] += rate
-                # A partition that follows its clients, or is pinned to a rack, ignores its preferred leader.
+                # The controller moves traffic by changing preferred leaders. A `home` (a host near the clients)
+                # or a pinned rack overrides those, so it cannot move such a partition's traffic.
                 if goals.home is None and goals.pinned_rack is None:
                     movable[group] = movable.get(group, 0) + rate
         capacities = dict.fromkeys(active, 1)  # each node has one core

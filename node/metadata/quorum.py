@@ -24,10 +24,12 @@ class Quorum(Struct, frozen=True, array_like=True):
 
 
 def quorum_of(leader: Group | None) -> Quorum:
-    assert leader is not None, "it has confirmed that it leads"
+    assert leader is not None, "the caller has confirmed that the local replica leads"
     assert leader.core is not None
     last_index = leader.core.log.last_index
-    members = [QuorumMember(leader.leader_node, leader.membership.is_voter(leader.replica), last_index, True)]
+    members = [
+        QuorumMember(leader.leader_node, leader.membership.is_voter(leader.replica), last_index, is_current=True)
+    ]
     members += [
         QuorumMember(
             follower.node, follower.voter, follower.index, follower.caught_up and follower.index == last_index

@@ -30,7 +30,11 @@ EXCHANGE_INTERVAL_MS = 500
 
 
 class AddressExchange:
-    """Finds the other members until this node has registered. The catalogue needs a majority to supply them."""
+    """Exchanges addresses with the other members until this node has registered.
+
+    Addresses normally come from the cluster's metadata. But that can be updated only by a majority, whose nodes
+    must first find each other.
+    """
 
     def __init__(
         self, environment: Environment, peers: Peers, addresses: PeerAddresses, own: Address | None
@@ -54,7 +58,8 @@ class AddressExchange:
                 addresses = [peers.link(node).address for node in peers.nodes_up()]
                 connected = [address for address in addresses if address]
                 for member in dict.fromkeys([*seeds, *connected]):
-                    with suppress(BadRequest):  # the peer links report another cluster or a removal
+                    # Ignore a refusal for a wrong cluster or a removed node. The ordinary peer links report those.
+                    with suppress(BadRequest):
                         for joined in await ask_members(self._environment, [member], join, key):
                             missing = {node: at for node, at in joined.addresses.items() if not peers.is_up(node)}
                             self._addresses.announce(missing)
@@ -65,7 +70,7 @@ class AddressExchange:
     async def _answer(self, join: Join) -> Joined:
         if join.cluster != self._peers.identity.cluster_id:
             raise Refusal("busy", "this node is not a member of its cluster yet: retry, or try another node")
-        if join.node in self._peers.nodes_known():  # any other node may have been removed
+        if join.node in self._peers.nodes_known():  # ignore an unknown node: it may have been removed
             try:
                 split_address(join.peer)
             except ValueError:

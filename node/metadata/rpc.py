@@ -94,7 +94,11 @@ class ReadVersion(Message):
 
 
 class ReadVersionAsWitness(Message):
-    """Like ReadVersion. The sender's Raft term may save the leader a round of heartbeats (see `Witness`)."""
+    """Like ReadVersion, with the sender's Raft term.
+
+    If the sender and the leader form a majority in that term, the leader needs no round of heartbeats to confirm
+    that it still leads.
+    """
 
     TAG = "read"
     replica: int

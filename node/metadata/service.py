@@ -103,7 +103,11 @@ class Metadata:
         self.incarnation = 0
         self.has_archive = environment.objects is not None
         self.create_deferred: Callable[[str], Awaitable[None]] = lambda name: resolved(None).wait()
-        """Adds a temporary queue of this name to the catalogue, if a connection has one."""
+        """Adds a temporary queue of this name to the catalogue, if there is one.
+
+        A new temporary queue exists only on its connection's node at first, because many are deleted again at
+        once.
+        """
         self.on_change: Callable[[Result | None], None] = lambda result: None
         """Called with the result of each catalogue change, or with None after a snapshot is installed."""
         self.nodes_without_space: Callable[[], list[int]] = list
@@ -115,6 +119,7 @@ class Metadata:
         self._peers = peers
         self._rpc = CatalogueRpc(peers, self.replica.submit, self._confirmed_version, self._confirmed_quorum)
         self._voter_reads = VoterReads(peers, self.replica)
+        # While the local disk is stalled, the copier fetches commands from a peer and applies them ahead of Raft.
         self.copier = CatalogueCopier(
             environment, peers, self.catalogue, self._raft_leader, self.apply_command, self.restore
         )
@@ -332,7 +337,8 @@ class Metadata:
 
     def is_known_to_exist(self, topic: Topic | None) -> bool:
         """Return whether a topic or queue that the local catalogue has needs no read barrier."""
-        if topic is None or may_end_by_itself(topic.settings):  # automatic deletion waits for no node
+        # An automatic deletion does not wait for all nodes, so this one may have missed it.
+        if topic is None or may_end_by_itself(topic.settings):
             return False
         return self.has_confirmed_changes()
 
@@ -340,13 +346,15 @@ class Metadata:
         self._nodes_changed_ns = self._clock.monotonic_ns()
 
     def _reach_version(self, version: int) -> Promise[None]:
+        """Resolve once the local catalogue has `version`, for a peer that waits for this node."""
+
         async def catch_up() -> None:
             if self.catalogue.features < LEVEL_9:  # an older leader may send its commit index only on request
                 with suppress(PlaitError):
                     await self.read_barrier()
             await self.wait_for_version(version)
 
-        if not self.incarnation:
+        if not self.incarnation:  # the start count, which is 0 until this node has registered
             return rejected(Unavailable(f"node {self.node_id} is starting, and catches up before it serves"))
         return spawn(self._tasks, "catalogue/catch up", catch_up())
 
@@ -404,6 +412,7 @@ class Metadata:
         return result
 
     def snapshot(self) -> bytes | None:
+        """Serialize the catalogue, or return None while copied commands have put it ahead of the local log."""
         group = self.replica.group
         is_ahead_of_log = group is not None and group.applied_index < self.copier.copied_index
         return None if is_ahead_of_log else self.catalogue.snapshot()
@@ -416,8 +425,9 @@ class Metadata:
         copier = self.copier
         is_installed = self.catalogue.install(staged, copier.copied_index)
         self._tasks.spawn("catalogue/free", TimeSlice(self._clock).finish, staged.free())
-        if not is_installed:
-            copier.copied_index = self.catalogue.applied_index  # Raft applies the log again from the snapshot
+        if not is_installed:  # the copier has already brought the catalogue further
+            # Raft will apply the log from the snapshot on. Skip the commands that the catalogue has.
+            copier.copied_index = self.catalogue.applied_index
             return
         copier.on_installed()
         self.visibility.on_applied(None)
@@ -434,9 +444,11 @@ class Metadata:
     async def submit(self, command: Command) -> Value:
         """Submit a command and wait until the local catalogue has applied it. Raises the command's error.
 
-        If nodes read its effect without a barrier, wait for all of them.
+        Nodes read some data, such as users, without a read barrier. After a change of such data (`ReadLocally`),
+        also wait until every connected node has applied it.
         """
         if self.catalogue.features >= LEVEL_9:
+            # Create and resize topics with the newer commands, which place replicas more evenly.
             command = spread(command)
         # Check before proposing: a node that cannot decode a log entry has to stop at it.
         check_features(feature_to_propose(command), self.catalogue.features)
@@ -469,7 +481,10 @@ class Metadata:
         return group.leader_node if group is not None else 0
 
     def _confirmed_version(self, witness: Witness | None) -> Promise[int]:
-        """Confirm leadership and return the catalogue version that a linearizable read must see."""
+        """Confirm leadership and return the catalogue version that a linearizable read must see.
+
+        A `witness` is the asking node's Raft term, which may be enough to confirm the leadership.
+        """
         if witness is not None and is_confirmed_by(self.replica.group, witness):
             return resolved(self.catalogue.version)
         if self.catalogue.features < LEVEL_9:
@@ -477,6 +492,7 @@ class Metadata:
         return self._voter_reads.confirm().and_then(self._version_if)
 
     def _version_if(self, is_confirmed: bool) -> Promise[int]:
+        """Return the catalogue version, after a ReadIndex unless the leadership `is_confirmed` already."""
         if is_confirmed:
             return resolved(self.catalogue.version)
         return self.replica.when_current(lambda: self.catalogue.version)

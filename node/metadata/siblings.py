@@ -1,4 +1,7 @@
-"""Requests to the other shards of this node's host, for state that is not replicated."""
+"""Requests to the other shards of this node's host, for state that is not replicated.
+
+A *shard* is one of the nodes that a host runs to use several cores.
+"""
 
 from __future__ import annotations
 

@@ -30,7 +30,10 @@ CATCH_UP_MS = 5_000
 """Time limit for a node's catalogue to catch up with a version."""
 
 ReadLocally = AccountCommand | Definition | ChangeTopic | ResizeTopic
-"""The commands that change what logins, declarations and Metadata read. A requested deletion is waited for too."""
+"""The commands whose effects nodes read without a barrier, for logins, declarations and Kafka's Metadata.
+
+A client's deletion of a topic or queue also waits for all nodes, although it is not listed here.
+"""
 
 
 class AwaitVersion(Message):
@@ -46,9 +49,15 @@ class CatalogueVisibility:
         self._reach_version = reach_version
         self._confirmed: dict[int, int] = {}  # the version that each node is known to have
         self.awaited_version = 0
-        """The highest version for which a peer has waited here. The peer may have given up since."""
+        """The highest version that a peer has asked this node to reach.
+
+        The peer may have timed out and confirmed the change, so an older local copy must not be trusted.
+        """
         self._declared_ns: OrderedDict[str | None, int] = OrderedDict()
-        """When each exchange, or a binding to each destination, was recently declared. None stands for all."""
+        """The times of recent declarations, by the name of the exchange or of the binding's destination.
+
+        The key None is a snapshot, which may have declared any name.
+        """
         peers.serve(CHANNEL, self._serve)
 
     def on_applied(self, command: Command | None) -> None:

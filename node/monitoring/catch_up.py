@@ -104,7 +104,11 @@ class CatchUpCheck:
         return leaders
 
     def _is_awaited(self, group: Group) -> bool:
-        """Return false for a learner, which no majority needs, and for a replica that cannot catch up."""
+        """Return whether readiness waits for this replica.
+
+        It does not wait for a learner, which no majority needs, nor for a replica that has failed or has no
+        quorum.
+        """
         if group.core is None or group.role is Role.FENCED:
             return False
         is_voter = self._groups.node_id in group.membership.voters.values()
@@ -115,9 +119,9 @@ class CatchUpCheck:
         return group is not None and group.applied_index < index and self._is_awaited(group)
 
     async def _ask(self, node: int) -> dict[int, int] | None:
-        """Return the index to reach in each group that `node` leads, or None if it only reports that there is lag.
+        """Return the index to reach in each group that `node` leads and in which this node lags.
 
-        Raises PlaitError.
+        An older node cannot give indexes. The result is then None while this node lags. Raises PlaitError.
         """
         targets: dict[int, int] = {}
         try:

@@ -185,7 +185,7 @@ class MetricsCollector:
         page.put(metrics.COMPACTION_READ, compaction.read_bytes)
         page.put(metrics.COMPACTION_WRITTEN, compaction.written_bytes)
 
-    # these yield to the event loop while they count
+    # The next two methods go through all replicas, so they yield to the event loop in between.
 
     async def _count_groups(self, page: Page, node: MonitoredNode) -> ReplicaSum:
         totals = ReplicaSum()

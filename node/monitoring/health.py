@@ -1,6 +1,9 @@
 """Liveness and readiness checks.
 
 They work before the node is open: a node that waits for a quorum is live, and reports its startup stage.
+
+The *catalogue* is the cluster's replicated metadata. A *shard* is one of the nodes that a host runs to use several
+cores.
 """
 
 from __future__ import annotations
@@ -32,7 +35,7 @@ class Health:
     def __init__(self, *, is_listening: bool = True) -> None:
         self._stage = RECOVERING
         self.is_listening = is_listening
-        """Whether every listener accepts clients. They open after the node."""
+        """Whether every listener accepts clients. The listeners open after the node has started."""
         self.store: Store | None = None
         self.peers: Peers | None = None
         self.metadata: Metadata | None = None

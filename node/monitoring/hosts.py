@@ -1,4 +1,7 @@
-"""Reports on a host as a whole. Its first shard serves HTTP, and asks the others for their health and metrics."""
+"""Reports on a host as a whole. Its first shard serves HTTP, and asks the others for their health and metrics.
+
+A *shard* is one of the nodes that a host runs to use several cores.
+"""
 
 from __future__ import annotations
 
@@ -39,13 +42,15 @@ class HostMonitor:
         siblings.serve("metrics", lambda: spawn(tasks, "shard metrics", collector.collect()).map(Page.to_rows))
 
     async def failures(self) -> tuple[list[str], list[str]]:
-        """Return why the other shards are not live, and why not ready. The supervisor restarts those that exit."""
+        """Return the other shards' liveness failures, and their readiness failures."""
         not_live: list[str] = []
         not_ready: list[str] = []
         for number, answer in (await self._siblings.ask("health")).items():
-            live, ready = answer if answer is not None else ([], ["it is starting or does not respond"])
-            not_live += (f"shard {number}: {reason}" for reason in live)
-            not_ready += (f"shard {number}: {reason}" for reason in ready)
+            if answer is None:  # that is no liveness failure, because the supervisor restarts a shard that exits
+                answer = [], ["it is starting or does not respond"]
+            liveness_failures, readiness_failures = answer
+            not_live += (f"shard {number}: {reason}" for reason in liveness_failures)
+            not_ready += (f"shard {number}: {reason}" for reason in readiness_failures)
         return not_live, not_ready
 
     async def add_shards(self, own: Page) -> Page:
@@ -100,6 +105,6 @@ def _shard_status(node: Node, first: Node, report: Mapping[str, Any] | None) -> 
     status: dict[str, Any] = {"node": node.node_id, "shard": node.shard}
     if report is not None:
         status["leads"] = report["leads"]
-    if node.state != first.state:
+    if node.state != first.state:  # only this shard leaves, as when the host's shard count was lowered
         status["leaving"] = True
     return status

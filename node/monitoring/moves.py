@@ -1,4 +1,7 @@
-"""Lists the partitions that are moving, for the cluster's status."""
+"""Lists the partitions that are moving, for the cluster's status.
+
+A partition's assignment is *unsettled* while its replicas move to other nodes.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,7 @@ def describe_moves(catalogue: Catalogue) -> dict[str, Any]:
 
 
 def _describe(catalogue: Catalogue, group: int, assignment: Assignment) -> dict[str, Any]:
-    # Only a move that an operator requested records its origin.
+    # `origin`, the placement before the move, is recorded only if an operator requested the move.
     reason = Reason.REQUEST.value if assignment.origin is not None else assignment.reason
     return {
         "partition": partition_name(catalogue, group),

@@ -18,17 +18,21 @@ LISTED_UNHEALTHY = 30
 NO_LEADER = "no leader"
 TOO_FEW_REPLICAS = "too few replicas"
 MOVE_DEFERRED = "move deferred"
+"""The partition should move, but that waits for a node that is down."""
 PROBLEMS = (NO_LEADER, TOO_FEW_REPLICAS, MOVE_DEFERRED)
 """In order of severity."""
 
 CaughtUp = Sequence[Collection[int]]
 """The nodes of a Raft group's caught-up voters, and those of its caught-up learners."""
 Leaderships = Mapping[int, CaughtUp]
-"""By Raft group, for those that a node leads with a majority."""
+"""One node's report: the caught-up replicas of each Raft group that it leads with a majority."""
 
 
 def caught_up(leader: Group, lagging: Collection[int]) -> CaughtUp:
-    """Report on a group, given its lagging replicas. A new voter counts once the old voters are not needed."""
+    """Return the nodes of a group's voters and learners, without its `lagging` replicas.
+
+    While the voters change by joint consensus, the old (`outgoing`) ones count.
+    """
     membership = leader.membership
     voters = membership.outgoing or membership.voters
     return [
@@ -38,7 +42,7 @@ def caught_up(leader: Group, lagging: Collection[int]) -> CaughtUp:
 
 
 class PartitionHealth:
-    """Judges every Raft group once."""
+    """Checks all Raft groups against one set of reports. Create one for each status request."""
 
     def __init__(
         self,

@@ -40,7 +40,10 @@ class Page:
         return [[*astuple(metric), list(samples.items())] for metric, samples in self._values.items()]
 
     def add_rows(self, rows: Iterable[Any], label: str, value: str) -> None:
-        """Add the result of `to_rows` with one more label, except for metrics that this page has without it."""
+        """Add the result of another page's `to_rows`, and give each sample the extra `label`.
+
+        Skip a metric that this page already has without that label, such as one that describes the whole host.
+        """
         for name, kind, text, labels, samples in rows:
             if Metric(name, kind, text, tuple(labels)) not in self._values:
                 labelled = self._values.setdefault(Metric(name, kind, text, (*labels, label)), {})

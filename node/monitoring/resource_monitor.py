@@ -1,4 +1,7 @@
-"""Samples disk and memory pressure for admission control, and measures event loop lag."""
+"""Samples disk and memory pressure for admission control, and measures event loop lag.
+
+A *shard* is one of the nodes that a host runs to use several cores.
+"""
 
 from __future__ import annotations
 
@@ -22,9 +25,15 @@ SHARD_WAL_FILES = 3
 """The free-space threshold leaves each shard of a host room for this many WAL files."""
 RELEASE_PERCENT = 50
 RELEASE_SAMPLES = 10
-"""Freed memory still counts as used. From RELEASE_PERCENT on, it returns to the system every RELEASE_SAMPLES."""
+"""Above RELEASE_PERCENT of the memory limit, freed memory is returned to the system once in this many samples.
+
+Until then it still counts as used.
+"""
 COLLECT_SAMPLES = 50
-"""At the limit, garbage is also collected: a node that refuses work allocates too little to trigger that."""
+"""At the memory limit, the garbage collector runs once in this many samples.
+
+A node that refuses work allocates too little to trigger it.
+"""
 STALL_MS = 500
 """Event loop lag that is logged as a stall."""
 REFUSALS_MS = 10_000
@@ -116,7 +125,8 @@ class ResourceMonitor:
         limit = (self._memory_bytes_max or default_limit) // self._shards
         pressure.input.memory_bytes_max = limit
         pressure.memory_percent = memory.used_bytes * 100 // limit if limit else 0
-        # The memory of requests must not be what reaches the limit, or they would wait for themselves.
+        # Publishes stop at 100%. If only unanswered requests take the node that far, stay below it. Otherwise
+        # they would wait for memory that is freed only when they are answered.
         if memory.used_bytes - pressure.request_memory_bytes < limit:
             pressure.memory_percent = min(pressure.memory_percent, 99)
         if pressure.memory_percent >= RELEASE_PERCENT and self._samples % RELEASE_SAMPLES == 0:

@@ -1,6 +1,8 @@
 """Collects the data for `plait cluster status` by querying all nodes in parallel.
 
 The node list comes from the local catalogue, and the stats may be a second old.
+
+The status lists hosts. A host may run several nodes, called *shards*, whose reports are merged.
 """
 
 from __future__ import annotations
@@ -93,7 +95,7 @@ class StatusService:
         self._lock = trio.Lock()
         self._cached: dict[str, Any] = {}
         self._cached_ns = 0
-        self._led: Leaderships = {}  # counted with `_cached`
+        self._led: Leaderships = {}  # the groups that this node leads; refreshed together with `_cached`
         peers.serve(CHANNEL, self._serve)
 
     async def cluster(self) -> dict[str, Any]:
@@ -114,7 +116,7 @@ class StatusService:
                 if payload:  # version 0.1 sends none
                     led[node_id] = dict(cbor2.loads(bytes(payload)))
             except (PlaitError, LookupError, TypeError, ValueError, cbor2.CBORError):
-                continue  # reported with `heard` false
+                continue  # the status shows that this node has not answered
         _shorten(reports)
         up = {*reports, *self._peers.nodes_connected()}
         hosts: dict[int, list[Node]] = {}

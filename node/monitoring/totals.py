@@ -1,4 +1,9 @@
-"""Sums over a node's partitions and Raft replicas, for metrics and status."""
+"""Sums over a node's partitions and Raft replicas, for metrics and status.
+
+`group.ready` means that the local replica leads. `waiting` counts the internal messages in actors' mailboxes. A
+*lease* is a delivery that awaits its ack. A *quiesced* replica is idle and exchanges no heartbeats. A *fenced*
+replica was taken out of service after a failure.
+"""
 
 from __future__ import annotations
 
@@ -41,6 +46,7 @@ class PartitionSum(Struct):
             self.consumers += partition.dispatcher.consumer_count(name)
 
     def add(self, other: PartitionSum) -> None:
+        """Add a topic's sums to the node's. `archived_bytes` is left out, because it is reported only by topic."""
         self.partitions += other.partitions
         self.led += other.led
         self.backlog_records += other.backlog_records

@@ -58,6 +58,7 @@ class _Outbox(Struct):
     """What one peer has not acknowledged yet."""
 
     groups: dict[int, None] = field(default_factory=dict)
+    """The Raft groups whose leadership is still to be announced."""
     due: bool = True
     in_flight: bool = False
 
@@ -80,6 +81,7 @@ class Announcements(Actor):
         self._led: dict[int, int] = {}  # term by group
         self._leaders = LeaderTable()
         self._outboxes: dict[int, _Outbox] = {}
+        """By peer. Removing an outbox makes `handle` send that peer everything again."""
         self._missing: dict[str, MissingListener] = {}  # by this node's listener
         self._listed_until_ns: dict[int, int] = {}  # by node that went down
         self._starting = {self.node_id: True}  # by node: whether it has yet to open its listeners
@@ -130,8 +132,8 @@ class Announcements(Actor):
             own.expedite_election()  # the client sends no request until it learns of a leader
         announced = self._leaders.leader(group)
         if announced is not None:
-            fills_gap = announced.term == term and not node
-            if announced.term > term or fills_gap:
+            names_unknown_leader = announced.term == term and not node
+            if announced.term > term or names_unknown_leader:
                 node = announced.node_id
                 term = announced.term
         return Leader(node if self.is_up(node) else 0, term)
@@ -176,7 +178,8 @@ class Announcements(Actor):
         for listener, missing in self._missing.items():
             names = []
             for node in self._catalogue.nodes():
-                serves_clients = node.shard < node.shards  # a surplus shard only hands over its replicas
+                # A host runs `shards` nodes. One with a higher number is leaving, and opens no listeners.
+                serves_clients = node.shard < node.shards
                 has_listener = listener in self._addresses.get(node.node_id, ())
                 if serves_clients and not has_listener and self._has_started(node.node_id):
                     names.append(f"{node.node_id} ({node.name})")

@@ -59,7 +59,7 @@ class CommandReplica(Actor):
         self.group: Group | None = None
         self._refusal = refusal
         self._on_role_change = on_role_change
-        self.settled = trio.Event()  # set once the replica leads or is fenced
+        self.settled = trio.Event()  # set once the replica leads, or has failed for good (Role.FENCED)
         self.failure = ""
         self.ready = False
         """Whether this replica is the leader and accepts commands."""

@@ -78,7 +78,7 @@ class ControlledShutdown:
     async def run(self) -> None:
         """Transfer as many leaderships as possible in time."""
         for group in self._groups():
-            group.retire()
+            group.retire()  # it no longer campaigns or accepts a transfer
         led = len(self._led_groups())
         if not led:
             await self._announce()  # peers must not send clients here either
@@ -112,6 +112,8 @@ class ControlledShutdown:
                 continue
             self._attempts[group.group] = self._attempts.get(group.group, 0) + 1
             self._offers[successor.node] = self._offers.get(successor.node, 0) + 1
+            assert successor.voter, "only a voter can lead"
+            assert self.may_lead(successor.node), "a successor must be up and stay up"
             transfers.append(group.transfer(successor.replica))
             if len(transfers) == TRANSFERS:
                 break
@@ -142,10 +144,10 @@ def choose_successor(
     offers: Mapping[int, int],
     wait_ms: Callable[[int], int] = lambda node: 0,
 ) -> FollowerStatus | None:
-    """Choose a group's next leader.
+    """Choose a group's next leader among the voters whose nodes `may_lead`.
 
-    Prefer caught-up voters, then the node with the least `wait_ms` until it would be given leaderships anyway, and
-    then the node that was offered the fewest.
+    Prefer those that have caught up. Then prefer the lowest `wait_ms(node)`, which is how long a slow or newly
+    restarted node would still decline ordinary transfers. Last, prefer the node with the fewest `offers` so far.
     """
 
     def rank(follower: FollowerStatus) -> tuple[int, ...]:

@@ -2,7 +2,9 @@
 
 A node that is low on space gives up its leaderships (node/raft_groups/preferred_leader.py). A partition blocks
 publishes while no majority of its replicas has space (cluster/admission/partition.py). A node whose disk hangs
-withdraws from replication (`Peers.set_withdrawn`).
+*withdraws* from replication: it exchanges no Raft messages, so its groups elect other leaders.
+
+Rule: a node withdraws only if a majority of the hosts that are up remains without it.
 """
 
 from __future__ import annotations
@@ -84,7 +86,7 @@ class DiskAlarms:
     def update(self, now_ns: int, storage: Storage, hung: bool = False, backlogged: bool = False) -> None:
         """Record the local disk's state and report it to peers that are out of date. Called periodically."""
         peers = self._peers
-        peers.drops_entries = backlogged
+        peers.drops_entries = backlogged  # too many entries wait for the disk; leaders resend dropped ones
         should_withdraw = hung and self._others_can_serve()
         if should_withdraw != peers.has_withdrawn:
             peers.set_withdrawn(peers.identity.node_id, should_withdraw)
@@ -109,8 +111,11 @@ class DiskAlarms:
     def _others_can_serve(self) -> bool:
         """Return whether a majority of the hosts that are up remains without this one, so that withdrawing helps.
 
-        A node that is down never counts: this one may lead the catalogue, and then nobody can declare it dead.
-        Of nodes that withdrew at the same time, as when shared storage stalls, those with higher ids return.
+        Hosts that are down are left out without waiting until they are declared dead. That needs the leader of the
+        cluster's metadata, which may be this hung node.
+
+        Too many nodes may withdraw at once, as when shared storage stalls. Those with higher ids then return
+        first, so a withdrawn node counts them as serving.
         """
         peers = self._peers
         own = peers.identity.node_id

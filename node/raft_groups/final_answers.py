@@ -1,7 +1,8 @@
-"""Confirms that a node still leads before it refuses a request for good. A success needs no check: it commits.
+"""Confirms that a node still leads before it refuses a request for good.
 
 A leader that was paused or cut off does not know that it was replaced, and decides from an outdated state. Its
-refusal therefore waits for ReadIndex. If that fails, the request gets NotLeader and goes to the new leader.
+refusal therefore waits for Raft's ReadIndex. If that fails, the request gets NotLeader and goes to the new leader.
+A successful write needs no such check, because only a current leader can commit it.
 """
 
 from __future__ import annotations

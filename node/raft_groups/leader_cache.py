@@ -28,7 +28,7 @@ class LeaderCache:
         self._table = LeaderTable()
 
     def leader(self, group: int) -> Leader | None:
-        """Return a group's last known leader and term, for a request that waits for it."""
+        """Return a group's last known leader and term. A request is waiting, so also hurry any election."""
         own = self._group_of(group)
         if own is not None:
             own.expedite_election()
@@ -46,7 +46,10 @@ class LeaderCache:
         return [node for node in self._replicas_of(group) if node != self.node_id]
 
     def on_served(self, group: int, node: int) -> None:
-        """Remember the node that a search found. A group's first choice may never send a hint."""
+        """Remember a node that has served a request as the group's leader, unless one is known.
+
+        If a search finds the leader at its first try, no NotLeader hint ever names it.
+        """
         self._table.assume(group, node)
 
     def on_not_leader(self, group: int, node: int, error: NotLeader) -> None:

@@ -1,10 +1,10 @@
 """Decides whether a peer should be given leaderships now. Moving them to the wrong node stalls their clients.
 
-A peer has to wait if it went down repeatedly, since each loss costs an election. It also waits if it was slow when
+A peer has to wait if it went down repeatedly, since each *loss* costs elections. It also waits if it was slow when
 it went down, since it needs some seconds to find out whether it still is.
 
 A peer declines while it could not serve: until it has started and caught up, while it lacks a link that another
-node has, and while its catalogue is behind (settings_barrier.py). It also declines for a while after a restart, if
+node has, and while its copy of the cluster's metadata is behind. It also declines for a while after a restart, if
 clients may still be connecting to an IP address that it had before.
 """
 
@@ -48,7 +48,11 @@ class OfferAnswer(Message):
 
 
 class SlowHostAnswer(OfferAnswer):
-    """A host knows before its peers that it is slow. They would otherwise hand its leaderships straight back."""
+    """Accepts, but warns that this host is slow, so the sender transfers only as a last resort.
+
+    A host learns that it is slow before its peers do. Without this answer, they would hand back the leaderships
+    that it has just given up.
+    """
 
     state: Literal["slow"]
 
@@ -86,7 +90,7 @@ class LeadershipOffers:
         self._hold_ns = hold_ms * NS_PER_MS
         self._losses_ns: dict[int, list[int]] = defaultdict(list)  # by node: when it went down
         self._lost_while_slow: set[int] = set()
-        self._suspect_until_ns: dict[int, int] = {}  # by node
+        self._suspect_until_ns: dict[int, int] = {}  # by node that went down while slow, and has returned
         peers.serve(CHANNEL, self._on_offer)
         peers.on_node.append(self._node_changed)
 
@@ -98,11 +102,11 @@ class LeadershipOffers:
             held_until_ns = losses_ns[-1] + earlier_losses * self._hold_ns
             if self._clock.monotonic_ns() < held_until_ns:
                 return resolved(False)
-        # While this node lacks a link that its peers have, even a slow peer serves clients better.
+        # `bridges` are peers that reach nodes which this one cannot. Then even a slow peer serves clients better.
         allows_slow = bool(self._outages.bridges)
         if self._may_still_be_slow(node) and not allows_slow:
             return resolved(False)
-        if self._catalogue.features < LEVEL_8:
+        if self._catalogue.features < LEVEL_8:  # older nodes do not answer offers
             return resolved(True)
         request = OfferLeadership(self._catalogue.version)
         call = self._peers.call(node, CHANNEL, request.to_head(), timeout_ms=TIMEOUT_MS)

@@ -1,8 +1,11 @@
-"""Tells the partitions whose nodes are down from those that only this node cannot reach.
+"""Distinguishes the partitions whose nodes are down from those that only this node cannot reach.
 
-Clients should leave this node for the second kind only. While a peer is down, this node asks a few random hosts
-whether they reach it, and all hosts once one does. A host that reaches every such peer is a *bridge*. This node
-hands its leaderships to the bridges (preferred_leader.py).
+Only in the second case would clients be better off on another node. While a peer is unreachable, this node asks a
+few random hosts whether they reach it. Once one does, it asks all hosts. A host that reaches every such peer is a
+*bridge*. This node hands its leaderships to the bridges (preferred_leader.py).
+
+A *shard* is one of the nodes that a host runs to use several cores. A *withdrawn* node has left replication
+because its disk hangs.
 """
 
 from __future__ import annotations
@@ -29,9 +32,12 @@ HOSTS_ASKED = 4
 ASK_MS = 1_000
 """Interval and timeout of the requests."""
 AGREEING_ANSWERS = 5
-"""How many answers in a row must name a node. Nodes do not all notice a loss or a return at the same moment."""
+"""How many of a peer's answers in a row must name a node before it counts as reachable from there.
+
+One is not enough, because nodes do not all notice a loss or a return at the same moment.
+"""
 BRIDGE_ANSWERS = 3
-"""How many are enough to move leaderships, which is harmless if the link is about to return."""
+"""The same number for choosing bridges. It is lower, because a needless transfer of leaderships is harmless."""
 
 
 class NodeList(Message):
@@ -110,6 +116,7 @@ class Outages(Actor):
         return not self._lacks_majority(group, self._down() - reached)
 
     def lacked_link_since(self, time_ns: int) -> bool:
+        """Return whether, at any time after `time_ns`, this node lacked a link that other nodes had."""
         return bool(self.bridges) or (self._bridged_ns is not None and self._bridged_ns > time_ns)
 
     def handle(self, messages: list[Any]) -> None:
@@ -157,7 +164,7 @@ class Outages(Actor):
 
     def _update_bridges(self) -> None:
         reached_by: dict[int, set[int]] = {}  # by peer: the nodes that it reaches and this node does not
-        wanted: set[int] = set()
+        wanted: set[int] = set()  # the union of those; a bridge must reach them all
         if self._catalogue.features >= LEVEL_8:  # an older node would hand the leaderships back
             for peer, counts in self._answers.items():
                 confirmed = [node for node, count in counts.items() if count >= BRIDGE_ANSWERS]

@@ -1,14 +1,16 @@
 """Leader balancing: transfer leaderships that belong on another node.
 
 A group moves to the node that cluster/placement/leaders.py chooses, once that node accepts (leadership_offers.py)
-and its replica has caught up. The catalogue moves away from a node that is draining or leaving.
+and its replica has caught up. The leadership of the catalogue, the cluster's metadata, also leaves a node that is
+draining or leaving.
 
 A node that is low on disk space transfers all its leaderships immediately; publishes wait for the transfer
-(cluster/admission/partition.py), so producers see only a delay. So does a node with a broken peer link, since the
-node at its other end could not forward requests to it.
+(cluster/admission/partition.py), so producers see only a delay. A node with a broken peer link also gives up its
+leaderships, since the node at the other end could not forward requests to it. They go to the *bridges*: the peers
+that reach both.
 
 A slow host (node/slow_hosts) hands its leaderships to hosts that are not slow. It is given one only by a node that
-cannot serve, because a slow leader is better than none.
+is low on space, lacks a link or is leaving, because a slow leader is better than none.
 
 In every case, a transfer starts only to a replica that has caught up, and only if none is running for the group.
 """
@@ -106,7 +108,7 @@ class LeaderBalancer(Actor):
         """Like `reconcile`, after a change that concerns only these groups."""
         for number in groups:
             if number in self._led:
-                self.on_leadership(self._led[number], leads=True)
+                self.on_leadership(self._led[number], leads=True)  # the next round checks it like a new one
 
     def _schedule_round(self) -> None:
         self._update_leaving()
@@ -148,6 +150,7 @@ class LeaderBalancer(Actor):
             if replica := self._successor(group, wait_ms, is_healthy):
                 misplaced.append(_Transfer(group, replica))
         misplaced.sort(key=lambda transfer: transfer.group.quiesced)  # busy groups first: clients wait for them
+        # Check all leaderships again while work is left. Otherwise only those gained from now on.
         self._gained = None if misplaced or self._is_urgent else {}
         if self._low_disk:
             self._transfer(misplaced)
@@ -175,10 +178,11 @@ class LeaderBalancer(Actor):
             self._transfer(transfers)
 
     def _transfer(self, transfers: list[_Transfer]) -> None:
-        """Start some transfers. Over a slow link, those of earlier rounds are still running."""
+        """Start up to TRANSFERS transfers, skipping groups whose transfer from an earlier round still runs."""
         is_slow = self._is_slow(self._node_id)
         ready = (transfer for transfer in transfers if self._can_transfer(transfer.group, transfer.replica))
         for group, replica in islice(ready, TRANSFERS):
+            assert not group.is_transferring, "a running transfer must not be redirected"
             group.transfer(replica, is_slow=is_slow)  # a later round retries a failure
             if is_slow:
                 self._schedule_in(URGENT_INTERVAL_MS)
@@ -189,6 +193,7 @@ class LeaderBalancer(Actor):
         target = next((follower for follower in group.followers() if follower.replica == replica), None)
         if target is None or not target.caught_up:
             return False
+        # Publishes would stop until the follower has been sent its backlog of older entries.
         return self._is_urgent or not target.has_backlog
 
     def _update_leaving(self) -> None:

@@ -8,6 +8,9 @@ A node can go down after the controller has planned a move. Before the voters ch
 a probe entry, and waits until a majority of the new voters has stored it.
 
 A local replica that has lost acknowledged data asks the catalogue for a replacement until it gets one.
+
+Rule: completion lets the old replicas delete their data. It is reported only after the assigned membership has
+committed. Until then, the assignment is not *settled*.
 """
 
 from __future__ import annotations
@@ -123,8 +126,8 @@ class Reassigner(Actor):
             return  # already replaced or unassigned
         if len(assignment.target) + len(assignment.leaving) == 1:
             return  # there is no other replica to recover from
-        self._lost[group] = lost
-        if own in assignment.target:
+        self._lost[group] = lost  # back at the end of the line, until it is replaced
+        if own in assignment.target:  # a replica that is leaving anyway needs no replacement
             places = [[node, int(votes)] for node, votes in assignment.placements]
             self._track(group, self._submit(Reassign(group, assignment.epoch, places, [self._node_id], 0)))
 
@@ -202,6 +205,7 @@ class Reassigner(Actor):
         return _is_majority(has_probe, voters)
 
     def _track(self, group: int, pending: Promise[Any], *, retry: bool = False) -> None:
+        """Mark a step as in flight until `pending` ends. With `retry`, check the group again if it fails."""
         self._in_flight[group] = None
 
         def done(_: Promise[Any]) -> None:

@@ -1,11 +1,11 @@
 """Open, close and delete this node's Raft groups and their logs.
 
-Each replica has its own log, even if it replaces an earlier replica of the same group on this node. An initial
-replica's log id is the group id, which entries also carry on the wire, so they are written as received. Later
-replicas have other log ids and re-encode their entries.
+Each replica has its own log, even if it replaces an earlier replica of the same group on this node. An *initial*
+replica is one with which its group was created. Its log id is simply the group id. Entries arrive from the leader
+marked with the group id, so it can write them unchanged. A later replica has another log id, and re-encodes them.
 
-Only `drop` deletes a log. It first unregisters the replica, and it waits while a backup still reads the log. Its
-caller decides that the replica was removed (node/replicas.py).
+Rule: only `drop` deletes a log, and never that of the cluster's metadata. It first unregisters the replica, and it
+waits while a backup still reads the log. Its caller decides that the replica was removed (node/replicas.py).
 """
 
 from __future__ import annotations
@@ -86,21 +86,23 @@ class GroupRegistry:
         self.opened: dict[int, Group] = {}
         """The open replicas, by group id."""
         self.on_missing: Callable[[int], None] = lambda group: None
+        """Called with a group that is not open. It opens an empty queue that was left closed at startup."""
         self.gate = ApplyGate()
+        """Lets a backup pause the applying of entries in the groups."""
         self.is_being_copied: Callable[[int], bool] = lambda group: False
         """Returns whether a backup still reads a group's log, which `drop` then leaves to `drop_postponed`."""
         self._postponed: dict[tuple[int, int], None] = {}
         self.leadership_log = LeadershipLog(alone=lambda: not peers.nodes_known())
 
     def find(self, group: int) -> Group | None:
-        """Return an open replica. An idle one that is still closed begins to open."""
+        """Return a group's open replica. If there is none, call `on_missing` and return None."""
         replica = self.opened.get(group)
         if replica is None:
             self.on_missing(group)
         return replica
 
     def stored_replicas(self) -> list[tuple[int, int]]:
-        """Return (Raft group id, replica id) of each log on disk. Original replicas report INITIAL_REPLICA."""
+        """Return (Raft group id, replica id) of each log on disk. Initial replicas report INITIAL_REPLICA."""
         return sorted(split_log_id(log) for log in self._store.groups())
 
     def stored_groups(self) -> Collection[int]:
@@ -116,7 +118,7 @@ class GroupRegistry:
         return self._store.create(number)
 
     def replicas_of(self, group: int) -> list[int]:
-        """Return the ids of a Raft group's replicas on this disk. An original replica reports INITIAL_REPLICA."""
+        """Return the ids of a Raft group's replicas on this disk. An initial replica reports INITIAL_REPLICA."""
         return list(self._replicas.get(group, ()))
 
     async def open(
@@ -139,7 +141,7 @@ class GroupRegistry:
             environment.random,
             self._peers,
             self.snapshots,
-            # Clients of every node wait until their own node has applied a change of the catalogue.
+            # Send followers the metadata's commit index at once, because their clients wait for each change.
             replace(settings, pushes_commit=True) if group == METADATA_GROUP else settings,
             self.leadership_log.on_role_change,
             self.throttle,
@@ -162,6 +164,7 @@ class GroupRegistry:
 
     def drop(self, group: int, replica: int) -> None:
         """Unregister a replica and delete its data. `replica` may be INITIAL_REPLICA."""
+        assert group != METADATA_GROUP, "the catalogue's log must never be deleted"
         number = _log_id(group, replica)
         if self._in_use.get(group) == number:
             self.unregister(group)
@@ -213,7 +216,7 @@ def _log_id(group: int, replica: int) -> int:
 
 
 def split_log_id(log: int) -> tuple[int, int]:
-    """Return the Raft group and the replica id of a log. An original replica reports INITIAL_REPLICA."""
+    """Return the Raft group and the replica id of a log. An initial replica reports INITIAL_REPLICA."""
     return log & ((1 << GROUP_BITS) - 1), log >> GROUP_BITS
 
 

@@ -1,6 +1,8 @@
 """Tells the coordinators' logs from those with messages, after the cluster's metadata (the catalogue) was lost.
 
 Only the catalogue records how many coordinators there are, so the number is estimated from the logs' contents.
+
+*Coordinators* are the internal partitions that store consumer groups, offsets and transactions.
 """
 
 from __future__ import annotations
@@ -23,7 +25,7 @@ async def estimate_coordinators(logs: Mapping[int, SurvivingLog]) -> int:
 
     The coordinators are a cluster's first groups. Missing and empty logs can make N differ from their number.
     """
-    count = COORDINATORS
+    count = COORDINATORS  # the default number
     for group in range(2, COORDINATORS_MAX + 1):  # group 1 is always a coordinator
         if group not in logs:
             continue
@@ -34,13 +36,14 @@ async def estimate_coordinators(logs: Mapping[int, SurvivingLog]) -> int:
 
 
 async def _holds_user_data(source: SurvivingLog) -> bool:
+    # Only messages and Redis strings take offsets.
     if source.log.last_offset > 0 or await holds_strings(source):
         return True
 
     snapshot = source.snapshot()
     if snapshot is not None:
         _version, first_field, *_ = cbor2.loads(snapshot)
-        return isinstance(first_field, bool)  # only a partition's snapshot begins with one: `is_queue`
+        return isinstance(first_field, bool)  # only a partition's snapshot begins with a bool, `is_queue`
 
     async with aclosing(source.entries(restored=False)) as entries:
         first = await anext(entries, None)

@@ -58,11 +58,13 @@ async def _probe(network: Network, cluster: str, node: int, address: str) -> str
     except trio.TooSlowError:
         return "accepts connections but does not respond"
     except RemoteRefusal as refusal:
-        if refusal.code == "self":
+        if refusal.code == "self":  # the same cluster and the same node id
             return "is running"
         if refusal.code == NODE_REMOVED:
             return "has already been recovered as a new cluster"
-        if refusal.code != "cluster" or not cluster:  # a node with a secret or TLS does not reveal its cluster
+        # Only the code "cluster" shows that the node belongs to another cluster, and only if the probe named the
+        # right one. A node with a secret or TLS refuses earlier, with another code.
+        if refusal.code != "cluster" or not cluster:
             return "answers as a Plait node"
     except (Refusal, trio.BrokenResourceError):
         pass  # another program has the port

@@ -7,6 +7,10 @@ again. Clients compare cluster ids before they reuse any of these.
 
 A *survivor* is a data directory that can still be read. An *orphan* is a partition that has a log but is missing
 from the catalogue, the cluster's metadata. The survivors' directories are only read.
+
+A *shard* is one of the nodes that a host runs to use several cores. Each has its own data directory.
+*Coordinators* are the internal partitions that store offsets and transactions. A partition is *unconfirmed* if the
+lost nodes may have committed more than the survivors have.
 """
 
 from __future__ import annotations
@@ -73,7 +77,7 @@ class Survivor:
         store = SalvagedStore(environment)
         identity = read_identity(environment.disk) if has_identity(environment.disk) else None
         if identity is None:
-            store.problems["node.a and node.b are missing or damaged"] = None
+            store.problems["node.a and node.b are missing or damaged"] = None  # the dict is an ordered set
         return cls(store, identity)
 
     def has_end_of(self, group: int) -> bool:
@@ -219,13 +223,14 @@ class Recovery:
         source = self._logs.get(METADATA_GROUP)
         if source is not None:
             self._catalogue = await replay_catalogue(source, stop_at_gap=False)
-            # A lost entry that created a topic would give every later topic the data of another.
+            # Raft group ids are allocated in order. If a lost entry created a topic, every later topic would get
+            # the ids, and so the data, of another. Then use only the entries before the gap.
             if source.has_gaps and not self._matches_logs(source):
                 self._catalogue = await replay_catalogue(source, stop_at_gap=True)
         if not self._catalogue.cluster_id:
             self._is_catalogue_lost = True
             coordinators = await estimate_coordinators(self._logs)
-            self._apply(Bootstrap("lost", 0, {node_id: 1}, coordinators))
+            self._apply(Bootstrap("lost", log_time_ms=0, initial_nodes={node_id: 1}, coordinators=coordinators))
             self._warnings.append(
                 "The catalogue is lost, with all names, settings, exchanges and users. Authentication is off."
             )
@@ -237,7 +242,7 @@ class Recovery:
             )
 
     def _matches_logs(self, source: SurvivingLog) -> bool:
-        """Return whether the catalogue assigns to its node exactly the groups that the node has logs of."""
+        """Return whether the catalogue assigns to `source`'s node exactly the groups of which it has logs."""
         assigned = {
             group
             for group, assignment in self._catalogue.assignments.items()
@@ -287,8 +292,9 @@ class Recovery:
             self._warnings.append("Redis strings may have older values.")
 
     async def _adopt_strings(self, source: SurvivingLog) -> None:
+        """Create the internal topic of the Redis strings, which the catalogue lacks, and give it this log."""
         self._catalogue.features_used = max(self._catalogue.features_used, LEVEL_7)
-        self._apply(MoveStrings(False, [], 0))
+        self._apply(MoveStrings(is_done=False, avoid=[], log_time_ms=0))
         topic = self._catalogue.topic(STRINGS_TOPIC)
         assert topic is not None, "the topic was just created"
         await self._replay_strings(topic.groups[0], source)
@@ -298,7 +304,7 @@ class Recovery:
         assignment = self._catalogue.assignment(group)
         assert assignment is not None, "the group is in the catalogue"
         nodes = [node.node_id for node in self._catalogue.nodes()]
-        only_node = nodes[0] if len(nodes) == 1 else 0
+        only_node = nodes[0] if len(nodes) == 1 else 0  # the owner of a directory without an identity, if known
         complete_on = set()  # the nodes whose log of the group has survived to its end
         for survivor in self._survivors:
             if survivor.has_end_of(group):
@@ -344,7 +350,7 @@ class Recovery:
     def _align_mirrors(self, partitions: dict[int, ReplayedPartition]) -> None:
         """Make each partition agree with the catalogue on whether `plait mirror` still copies to it."""
         following = [name for name in self._catalogue.mirrors.names.values() if name.stage == "following"]
-        inbound_epochs: dict[int, int] = {}
+        inbound_epochs: dict[int, int] = {}  # by Raft group: the epoch of the mirror that copies into it
         for mirrored in following:
             topic = self._catalogue.topic(mirrored.name)
             if topic is not None and topic.kind == "topic" and mirrored.route.direction == "from":

@@ -1,4 +1,15 @@
-"""Make replayed states agree with each other. They may have stopped at different times, or have lost entries."""
+"""Make replayed states agree with each other. They may have stopped at different times, or have lost entries.
+
+Rule: a record is discarded only if it is unreadable, or if no survivor knows that its transaction committed.
+
+A *serial* identifies one transaction of a producer: it packs the producer's epoch and a transaction number. A
+partition's open transactions and a coordinator's earlier outcomes keep the serial in a field named `epoch`. Only a
+coordinator's current transaction has both `serial` and the bare `epoch`.
+
+A *lease* is a delivery that awaits its ack. `state.shared` has the delivery state of a queue, or of each shared
+subscription of a topic. An *outbox* lists the dead letters that have yet to reach their dead-letter queue, and a
+*redrive* moves dead letters back.
+"""
 
 from __future__ import annotations
 
@@ -46,10 +57,11 @@ def end_transactions(
 def _end_in_partition(partition: ReplayedPartition, committed: set[tuple[int, int]]) -> None:
     state = partition.state
     for producer_id, transaction in list(state.transactions.open.items()):
-        commits = (producer_id, transaction.epoch) in committed
+        serial = transaction.epoch
+        commits = (producer_id, serial) in committed
         if transaction.committed is None and not commits:
             partition.aborted_records += transaction.published
-        state.transactions.end(state.log_time_ms, producer_id, transaction.epoch, commits, transaction.until_ms)
+        state.transactions.end(state.log_time_ms, producer_id, serial, commits, transaction.until_ms)
     for name, shared in state.shared.items():
         if shared.new_dead_letters:
             state.collect_dead_letters(name, state.log_time_ms)
@@ -71,6 +83,7 @@ def _end_in_coordinator(coordinator: CoordinatorState, committed: set[tuple[int,
             producer_id = active.producer_id
             commits = (producer_id, active.serial) in committed
             if commits and active.number:  # only a Kafka producer's transactions are numbered
+                # This is the command of Kafka's EndTxn, which names the bare epoch.
                 table.apply(CompleteTransaction(name, producer_id, active.epoch, commits, log_time_ms=0))
             else:
                 table.apply(EndTransaction(name, producer_id, active.serial, commits, ABORT_REASON, log_time_ms=0))
@@ -110,9 +123,11 @@ def forget_senders(state: PartitionState) -> None:
 
 
 def align_mirror(state: PartitionState, inbound_epoch: int | None) -> None:
-    """Lock a partition against publishes only if `plait mirror finish` can unlock it.
+    """Make a partition's mirror lock agree with the catalogue, the cluster's metadata.
 
-    `inbound_epoch` is that of the mirror which, as far as the catalogue knows, still copies to the partition.
+    While `plait mirror` copies another broker's topic into a partition, the partition is locked against publishes.
+    `inbound_epoch` identifies that mirror. It is None if the catalogue knows of none. The lock must then go,
+    because `plait mirror finish` could never lift it.
     """
     known = replace(state.mirror, next_gaps=None)
     if inbound_epoch is None:
@@ -122,14 +137,14 @@ def align_mirror(state: PartitionState, inbound_epoch: int | None) -> None:
     has_missed_the_claim = known.epoch < inbound_epoch and state.next_offset == known.copied_end
     if known.is_locked or has_missed_the_claim:
         state.mirror = replace(known, epoch=inbound_epoch, is_locked=True, is_finished=False)
-    else:  # the catalogue has missed the finish
+    else:  # the mirror has finished, and the catalogue has lost the entry that says so
         state.mirror = known
 
 
 def requeue_leases(state: PartitionState) -> None:
     """Requeue leased records, without counting toward `max_deliveries`.
 
-    The new cluster refuses their receipts, so they would block their message groups until the leases time out.
+    The new cluster refuses acks for the old leases. Until those timed out, they would block their message groups.
     """
     for shared in state.shared.values():
         window = shared.window
@@ -161,7 +176,7 @@ def discard_unreadable(partition: ReplayedPartition) -> None:
         _unlock_dead_letters(shared, outbox, lost)
         for first, last in lost:
             while first <= last:
-                dropped, first = purge(shared, state.log_time_ms, first, last + 1, leased=True)
+                dropped, first = purge(shared, state.log_time_ms, first, last + 1, leased=True)  # one step
                 shared.dropped_now[DAMAGED] += dropped
     state.redrive = Redrive()
     state.discards.collect(state.shared, replicated=True)
@@ -171,7 +186,10 @@ def discard_unreadable(partition: ReplayedPartition) -> None:
 
 
 def _unlock_dead_letters(shared: SharedSubscription, outbox: Outbox, lost: Sequence[Range]) -> None:
-    """Requeue the pending dead letters that are lost, and the records of a redrive, so that a purge finds them."""
+    """Requeue the lost records that wait in the outbox, and all records that a redrive was moving.
+
+    Both are marked as dead letters, and `purge` would skip them.
+    """
     pending = [routed.entry for batch in outbox.routed.unfinished() for routed in batch.ranges]
     pending += outbox.entries()
     outbox.clear()

@@ -33,7 +33,7 @@ class SurvivingLog(Struct):
     has_gaps: bool = False
     """Whether the last replay lacked the snapshot or an entry."""
     lacks_end: bool = False
-    """Whether it lacked the last entry."""
+    """Whether the last replay lacked the log's final entry."""
 
     def snapshot(self) -> bytes | None:
         state = self.store.state(self.log)
@@ -43,7 +43,11 @@ class SurvivingLog(Struct):
         return bytes(machine_state)
 
     async def entries(self, restored: bool) -> AsyncGenerator[tuple[Entry, bool], None]:
-        """Yield each entry with whether to apply it, which is not so if the `restored` snapshot includes it."""
+        """Yield (entry, is_new), and update `has_gaps` and `lacks_end`.
+
+        If the caller has `restored` the snapshot, the entries that it covers are not new and must not be applied.
+        They are still yielded, because they hold messages.
+        """
         applied = self.log.snapshot_index if restored else 0
         self.has_gaps = False
         async for chunk in self.store.entries(self.log):
@@ -67,7 +71,7 @@ class SurvivingLog(Struct):
         except Exception as error:  # state machines assert what a complete log guarantees
             self.has_gaps = True
             problem = f"entries of log {self.log.group} cannot be applied: {type(error).__name__}"
-            self.store.problems[problem] = None
+            self.store.problems[problem] = None  # the dict is an ordered set
 
 
 class ReplayedPartition(Struct):
@@ -102,6 +106,7 @@ async def replay_partition(source: SurvivingLog, is_queue: bool) -> ReplayedPart
             if entry.record_count:
                 extend(replayed.readable, entry.base_offset, entry.base_offset + entry.record_count - 1)
                 replayed.size_bytes += len(entry.payload)
+    # Lost batches at the end keep their offsets too. A `last_offset` of 0 may mean that there were none.
     if source.lacks_end and source.log.last_offset >= max(1, state.next_offset):
         _skip_to(state, source.log.last_offset + 1)
     return replayed

@@ -1,4 +1,4 @@
-"""The index of strings: a hash table whose buckets are immutable, encoded maps.
+"""The index of Redis strings: a hash table whose buckets are immutable, encoded maps.
 
 A key takes little more than its name and 20 bytes. A snapshot is a copy of the bucket list, and a bucket's number
 is a scan cursor that stays valid through changes and on every replica.
@@ -127,7 +127,8 @@ class StringIndex(Struct):
 
     def _store(self, number: int, values: dict[str, Any]) -> None:
         if values:
-            self.buckets[number] = bytes(memoryview(_encode(values)))  # the encoder's result has spare capacity
+            # Copy the bytes, because the encoder's result has spare capacity that would stay allocated.
+            self.buckets[number] = bytes(memoryview(_encode(values)))
         else:
             self.buckets.pop(number, None)
             self.earliest_ms.pop(number, None)
@@ -138,7 +139,10 @@ def is_expired(value: Value, now_ms: int) -> bool:
 
 
 def string_prefix(namespace: str) -> str:
-    """Return the prefix of a namespace's stored names. The gateway escapes control characters in keys."""
+    """Return the prefix of a namespace's stored names.
+
+    No client's key can begin with NAMESPACE_MARK, because the gateway escapes control characters.
+    """
     return f"{NAMESPACE_MARK}{namespace}/" if namespace else ""
 
 

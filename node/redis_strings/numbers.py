@@ -10,11 +10,11 @@ _FLOAT = re.compile(rb"[+-]?(?:(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:e[+-]?[0-9]{1,4})?
 _FLOAT_BYTES_MAX = 5_120
 _FLOAT_MAX = Decimal("1.18973e4932")
 _PRECISION = Context(prec=20, traps=[])
-"""That of the C `long double` which Redis uses."""
+"""The precision of the C `long double` which Redis uses."""
 
 
 def add(current: bytes, increment: bytes) -> bytes | str:
-    """Return the sum, or an `Outcome.refusal`."""
+    """Return the sum as bytes, or the reason for a refusal as a string."""
     if not (_INTEGER.fullmatch(current) and -(2**63) <= int(current) < 2**63):
         return "not_integer"
     total = int(current) + int(increment)
@@ -22,7 +22,7 @@ def add(current: bytes, increment: bytes) -> bytes | str:
 
 
 def add_float(current: bytes, increment: bytes) -> bytes | str:
-    """Return the sum with up to 17 decimal places, or an `Outcome.refusal`."""
+    """Return the sum with up to 17 decimal places as bytes, or the reason for a refusal as a string."""
     if not all(len(operand) <= _FLOAT_BYTES_MAX and _FLOAT.fullmatch(operand) for operand in (current, increment)):
         return "not_float"
     total = _PRECISION.add(Decimal(current.decode()), Decimal(increment.decode()))

@@ -1,4 +1,8 @@
-"""Operations on strings, and their outcomes. Their MessagePack form is stored in the log."""
+"""Operations on Redis strings, and their outcomes. Their MessagePack form is stored in the log.
+
+A *name* is a Redis key. A small value is *inline*: it is part of its command, and of the in-memory index. A large
+one has a log entry of its own, and the index keeps only its digest, size and offset.
+"""
 
 from __future__ import annotations
 
@@ -10,9 +14,9 @@ from msgspec import Struct, msgpack, structs
 INLINE_BYTES_MAX = 64
 """A value up to this size, such as a counter or a lock's token, is kept in the index."""
 COMPARED_BYTES_MAX = 256 * 1_024
-"""A larger value has no digest, and equals no token."""
+"""A larger value has no digest, so the condition "equal" never holds for it."""
 NAMES_MAX = 5_000
-"""Maximum names of an operation, and of those that are applied in one step."""
+"""Maximum names in one operation, and in all operations of one request."""
 PAGE_BYTES = 4 << 20
 """The size of values after which the remaining operations are left for another request."""
 REPLY_BYTES_MAX = 64 << 20
@@ -47,7 +51,7 @@ class Value(Struct, array_like=True, gc=False):
 
 
 class Operation(Struct, array_like=True, gc=False):
-    """One atomic step. `ChangeKeys` documents the deadline and the conditions.
+    """One atomic step, whose `action` is one of these:
 
     - "get" returns the values, and "stat" only their sizes and deadlines.
     - "set" stores `values`, if all names meet the conditions.
@@ -59,9 +63,15 @@ class Operation(Struct, array_like=True, gc=False):
     names: list[str]
     values: list[Value] = []
     deadline: str = "never"
+    """How to set the expiry: "never", "keep", or with `deadline_ms`: "at" it, "after" it, or "extend" by it."""
     deadline_ms: int = 0
     conditions: list[str] = []
+    """Any of "absent", "present", "equal", "persistent", "volatile", "later" and "earlier".
+
+    The last four are about the expiry, like NX, XX, GT and LT of EXPIRE.
+    """
     token: bytes = b""
+    """The value to compare with for "equal", or the number to add."""
     wants_previous: bool = False
 
     def part(self, start: int, stop: int) -> Operation:
@@ -70,13 +80,14 @@ class Operation(Struct, array_like=True, gc=False):
 
 class Outcome(Struct, array_like=True, gc=False):
     matched: int
+    """How many names were found by a read, or changed by a write."""
     values: list[Value | None] = []
     refusal: str = ""
     """Why nothing was done: "not_integer", "overflow", "not_float", "not_finite" or "too_large"."""
 
 
 class Outcomes(Struct, array_like=True, gc=False):
-    """The outcomes of a request's first operations. The others have not run."""
+    """The outcomes of a request's operations, in order. If there are fewer, the remaining ones have not run."""
 
     now_ms: int
     items: list[Outcome]
@@ -86,11 +97,18 @@ class Command(Struct, array_like=True, gc=False):
     """A log entry. Each value that is not inline has an entry of its own, just before it."""
 
     request: tuple[int, int] | None
-    """(incarnation, number). A repeated request gets its first outcomes. None for the leader's own commands."""
+    """The request's id: (the sending node's process, its request number).
+
+    A retry gets the outcomes of the first attempt. The leader's own commands have None.
+    """
     operations: list[Operation] = []
     is_import: bool = False
-    """Whether the values come from the catalogue. They are ignored once a client has written."""
+    """Whether the values are being moved from the cluster's metadata, where older releases stored strings.
+
+    Such a command is ignored once a client has written here.
+    """
     expired_buckets: list[int] = []
+    """The hash buckets of the index from which to remove the expired strings."""
     rewind_to_ms: int = 0
     """The time to which the log time goes back after a clock error, or 0."""
 

@@ -1,7 +1,12 @@
-"""A replica of the strings' Raft group: admits and proposes writes, loads values, and removes expired strings.
+"""A replica of the Redis strings' Raft group: proposes writes, loads values, and removes expired strings.
 
 A small value is in the in-memory index. A large one has a log entry of its own, from which it is loaded for each
 read. Such an entry is *dead* once its string was replaced or removed, and storage can then reclaim it.
+
+A large value takes one log *offset* per KiB. One that a write has returned, as GETDEL does, is *pinned*: it stays
+readable for a while. A *rewind* sets the log's time and the deadlines back after a clock error.
+
+Rule: only the leader removes expired strings, through the log, and not while a jump of the clock may be the cause.
 """
 
 from __future__ import annotations
@@ -77,7 +82,7 @@ class StringReplica(CommandReplica):
         return self._loaded(self.when_current(lambda: self.state.read(operations, self.now_ms)))
 
     def scan(self, first_bucket: int, count: int) -> tuple[int, list[str]]:
-        """Return the next bucket or 0, and at least `count` names unless the scan ends."""
+        """Return the next bucket, or 0 at the end, and the unexpired names among about `count` strings."""
         names: list[str] = []
         now_ms = self.now_ms
         for number, values in self.state.index.scan(first_bucket):
@@ -120,7 +125,8 @@ class StringReplica(CommandReplica):
         """Return an entry for each large value, followed by the entry of the command that refers to them."""
         head, *values = command
         proposals = []
-        for value in values:  # a refused proposal leaves a gap in the offsets
+        # If Raft refuses the proposal, its offsets stay unused, which does no harm.
+        for value in values:
             proposals.append(Proposal(KIND_VALUE, self._next_offset, offsets_of(len(value)), value))
             self._next_offset += offsets_of(len(value))
         return [*proposals, Proposal(KIND_STRING_COMMAND, self._next_offset, 0, TIME.pack(self.now_ms) + head)]
@@ -154,7 +160,7 @@ class StringReplica(CommandReplica):
         )
 
     def _loaded(self, source: Promise[Outcomes]) -> Promise[Outcomes]:
-        """Return a promise of the same outcomes, with the values that are in the log."""
+        """Return a promise of the same outcomes, after their large values have been read from the log."""
         promise: Promise[Outcomes] = Promise()
 
         def on_done(_: Promise[Outcomes]) -> None:
@@ -188,7 +194,7 @@ class StringReplica(CommandReplica):
                     value.offset = 0
         except PlaitError as error:
             promise.reject(error)
-        promise.complete_from(source)
+        promise.complete_from(source)  # does nothing after a rejection
 
 
 def _read_bytes(values: Iterable[Value]) -> int:
@@ -264,7 +270,7 @@ class _Sweeper(Actor):
         with suppress(PlaitError):  # the next sweep, or the next leader, tries again
             while True:
                 buckets = list(islice(due, SWEEP_BUCKETS))
-                has_expired_pins = state.unpin_ms <= now_ms  # any command ends some of those
+                has_expired_pins = state.unpin_ms <= now_ms  # even an empty command ends some pins
                 if not buckets and not has_expired_pins:
                     break
                 await replica.submit(encode_command(Command(None, expired_buckets=buckets))).wait()

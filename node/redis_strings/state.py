@@ -1,10 +1,15 @@
-"""The replicated state of strings.
+"""The replicated state of Redis strings.
 
-A large value stays in its log entry, which takes one offset per KiB so that the segment cleaner's estimates follow
-the size. When the value is replaced, deleted or expired, its offsets stop being live and storage reclaims it.
+A large value stays in its log entry, which takes one offset per KiB, because storage estimates the live bytes from
+the live offsets.
+
+Rule: when the value is replaced, deleted or expired, and is not pinned, its offsets stop being live and storage
+reclaims it.
 
 Values precede their command in the log, and are *staged* until it is applied. A large value that a write returns,
 as GETDEL does, is *pinned*: it stays live for a while, so that the response can still be loaded.
+
+A *rewind* sets the log's time and the deadlines back after a clock error.
 """
 
 from __future__ import annotations
@@ -65,9 +70,12 @@ class StringState:
         self.log_time_ms = 0
         self.next_offset = 1
         self.is_written = False
-        """Whether a client has written."""
+        """Whether a client has written. From then on, imports of an older release's strings are ignored."""
         self.pinned: OrderedDict[int, tuple[int, int]] = OrderedDict()
-        """By offset: when the pin ends, and the value's size if it has left the index meanwhile."""
+        """By offset: (when the pin ends, the bytes to free then).
+
+        The size is 0 while the value is in the index.
+        """
         self.due_ms: float = inf
         """No string expires before this time, except after a rewind. Not replicated."""
         self.is_rewinding = False
@@ -90,7 +98,8 @@ class StringState:
         command = _decode_command(memoryview(payload)[TIME.size :])
         if command.rewind_to_ms:
             self._rewind(TimeShift.rewind(self.log_time_ms, command.rewind_to_ms))
-        # The last offset by first offset. `_execute` removes the values that it stores, and the rest is freed.
+        # `unused` maps each staged value's first offset to its last. `_execute` takes out the values that it
+        # stores, and the others are freed below.
         unused = dict(self._staged)
         # The command's values are the last staged ones. Any earlier ones are from a leader that failed before
         # their command was replicated.
@@ -100,7 +109,7 @@ class StringState:
                     continue
                 if self._staged:
                     value.offset, _ = self._staged.pop()
-                else:  # missing only in a salvaged log
+                else:  # the value's entry was lost, and `plait recover` is replaying the log
                     value.offset = 0
         self._staged = []
         try:

@@ -1,12 +1,17 @@
 """Collect single messages into record batches, with one accumulator per partition for all of a node's clients.
 
-An accumulator sends a batch after this event loop turn, and more while that commits (pipelining.py). Each
-names the batch before it, and the leader refuses it unless it has accepted that one. After a refusal, batches
-go one at a time, so that the refused one can be split and resent without reordering. The forwarder handles leader
-changes.
+An accumulator sends a batch after this event loop turn, and further batches while that one commits
+(pipelining.py). Each batch names the one before it, and the leader refuses it unless it has accepted that one.
+After a refusal, batches go one at a time, so that the refused one can be split into *parts* and resent without
+reordering. The forwarder handles leader changes.
 
-A message with flow control waits through any overload or outage. Others fail after PUBLISH_WAIT_MS, or at once if
-the cause will last, so that their clients get a response.
+A message has *flow control* (`flow`) if its gateway can slow the client down. Such a message waits through any
+overload or outage. Others fail after PUBLISH_WAIT_MS, or at once if the cause will last, so that their clients get
+a response.
+
+A full queue refuses a batch with the reason "backlog". If its policy is to dead-letter what it refuses, the
+messages are sent again as a REJECTED batch, and their clients then get the original error. A batch *stalls* if it
+may have been stored, but no leader is found to confirm that.
 """
 
 from __future__ import annotations
@@ -83,7 +88,10 @@ class WaitingMessage(Promise[int]):
 
 
 class SharedBatch(Protocol):
-    """One round of a fanout (fanout.py)."""
+    """A batch that an exchange sends to many queues (`_Round` in fanout.py).
+
+    A queue either reports that it has stored the batch, or takes its own copies of the messages and answers those.
+    """
 
     batch: bytes
     header: BatchHeader
@@ -194,7 +202,7 @@ class Accumulator(Actor):
     def _send(
         self, batch: bytes, header: BatchHeader, messages: list[WaitingMessage], shared: SharedBatch | None = None
     ) -> None:
-        # A batch must not wait for room in a blocking queue that has room for a part of it.
+        # A blocking queue may have room for only a part of the batch. Have it refuse at once, so as to split it.
         wait_ms = 0 if header.count > 1 and self._blocks else PUBLISH_WAIT_MS
         pending = PendingPublish(batch, len(batch), header, f"accumulator/{self._group}", self._sent_ns, wait_ms)
         pending.kind = BatchKind.DIVISIBLE if self._rejection is None else BatchKind.REJECTED
@@ -216,7 +224,7 @@ class Accumulator(Actor):
         self._records_max = _batch_limit(BATCH_RECORDS, limits.backlog_records, limits.records_per_s)
         self._bytes_max = _batch_limit(self._owner.batch_bytes, limits.backlog_bytes, limits.bytes_per_s)
         self._blocks = limits.overflow == "block"
-        # Batches that queue at the leader would keep this node's clients from taking turns.
+        # Under these limits batches would queue at the leader, where this node's clients cannot take turns.
         self._may_pipeline = not (self._blocks or limits.records_per_s or limits.bytes_per_s)
         self._dead_letters_rejected = length is not None and length.dead_letters_rejected
 
@@ -254,7 +262,8 @@ class Accumulator(Actor):
 
     def _on_result(self, sent: _Sent, result: Promise[Published]) -> None:
         error = result.error
-        sent.pending.on_stall = None  # or the batch would be freed only by the garbage collector
+        # Break the reference cycle, so that the batch is freed without the garbage collector.
+        sent.pending.on_stall = None
         if sent.shared is not None:
             is_counted = False  # whether the fanout answers the messages itself
             if error is None:
@@ -297,7 +306,10 @@ class Accumulator(Actor):
             _reject(sent.messages, final)
 
     def _take_back_refused(self) -> None:
-        """Return refused batches to the line, newest first. Only the oldest one's error says what to do."""
+        """Put the messages of refused batches back among the waiting ones, newest batch first.
+
+        Only the oldest batch's error is acted on. The later ones could not have been stored without it.
+        """
         while self._sent:
             error = self._sent[-1].pending.promise.error
             if error is None:  # still in flight
@@ -375,7 +387,8 @@ class Accumulator(Actor):
         """Respond to the clients without flow control, while a batch that may be stored waits for a leader."""
         messages = sent.messages if sent.shared is None else sent.shared.copies_for(self)
         if not any(message.flow for message in messages):
-            sent.pending.on_stall = None  # no client waits, so let it fail
+            # No message has flow control, so let the forwarder fail the whole batch at its next check.
+            sent.pending.on_stall = None
             sent.pending.stalled_ns = 0
             return
         unsent = self._take_parts(lambda message: message.flow is None) + self._take_impatient(0)
@@ -439,7 +452,10 @@ def too_many_waiting_error(place: str) -> Overloaded:
 
 
 def is_buffer_full(error: PlaitError) -> bool:
-    """Return whether this node holds too many messages. A leader's admission gives the same `reason`."""
+    """Return whether an error comes from `too_many_waiting_error`.
+
+    Its `reason` does not show that, because a partition's leader uses the same one.
+    """
     return isinstance(error, Overloaded) and error.buffer_bytes is not None
 
 

@@ -5,7 +5,8 @@ and its last delivery. Leases are replicated under that id, so the client sees o
 cancelled if the queue is deleted, or if a search takes REATTACH_MS while no other partition serves it. An AMQP
 consumer waits indefinitely, as on a quorum queue, because few AMQP programs consume again after a cancel.
 
-A *lease* is the leader's record that it has delivered a message to a consumer and awaits the ack.
+A *lease* is the leader's record that it has delivered a message to a consumer and awaits the ack. An AMQP
+consumer's leases never time out, so its `lease_ms` is NO_DEADLINE_MS. A *run* is a range of consecutive records.
 """
 
 from __future__ import annotations
@@ -97,6 +98,7 @@ class ConsumerProxy:
         self.throttled = False
         self.closed = False
         self.delivered: Delivered = NOTHING_DELIVERED
+        """The (lease id, offset) of the last delivered record. Later deliveries compare as greater."""
         self.session: _Session | None = None
         """The session with the remote leader, while attached or attaching there."""
         self.timed_out: Callable[[], None] = lambda: self.pause(False)
@@ -159,8 +161,9 @@ class ConsumerProxy:
     def close(self, *, cancelled: bool = False, loss: Loss = CRASHED) -> Promise[None]:
         """Close the consumer. Resolves once its leases are released or the release is queued for retry.
 
-        `cancelled` means that the client asked for this. A consumer that has received nothing and is still
-        searching for a leader resolves at once.
+        `cancelled` means that the client asked for this. `loss` says which unacknowledged deliveries count toward
+        `max_deliveries`. A consumer that has received nothing and is still searching for a leader resolves at
+        once.
         """
         self.closed = True
         self._release = cancelled, loss
@@ -233,7 +236,9 @@ class ConsumerProxy:
             await self._search(search_ms)
         finally:
             self._searching = False
-        if self.closed and self.lease_ms == NO_DEADLINE_MS:  # the attach may have overtaken the release
+        # If the consumer was closed meanwhile, the leader may have got the release before the attach. Release
+        # again, because its new leases would never time out.
+        if self.closed and self.lease_ms == NO_DEADLINE_MS:
             self._router.release_leases(self, *self._release)
 
     async def _search(self, search_ms: int) -> None:
@@ -310,6 +315,7 @@ class _Session:
         self.stream: ReorderBuffer[_Delivery] = ReorderBuffer()
         self.stream.begin((number, 0))  # all frames of a session form a single stream
         self._peers = peers
+        # The leader answers this request only when the session ends.
         peers.call(node, CHANNEL, OpenSession(number).to_head(), timeout_ms=FOREVER_MS).then(self._on_closed)
 
     async def attach(self, consumer: ConsumerProxy) -> int:
@@ -356,6 +362,7 @@ class _Session:
         position = 0
         runs: dict[int, list[LeasedRun]] = {}  # by consumer number
         for row in rows:
+            # Rows have no tag, so only their lengths tell them apart.
             length = len(row)
             if length == TIMED_OUT_ROW_LENGTH:
                 number = LeaseTimedOut.from_head(row).consumer
@@ -457,7 +464,9 @@ class ConsumerRouter:
     def release_leases(self, consumer: ConsumerProxy, cancelled: bool, loss: Loss) -> Promise[None]:
         """Ask the leader to release a consumer's leases, and queue a retry on failure."""
         request = ReleaseLeasesRpc([consumer.consumer_id], cancelled, loss)
-        if loss.blame == Blame.KEEP:  # the queued retry would release all leases
+        # With KEEP, a cancelled consumer can still ack what it has received. The queued retry would release those
+        # leases too, so repeat this exact request instead.
+        if loss.blame == Blame.KEEP:
             return self.call_until_applied(consumer.group, request)
         done: Promise[None] = Promise()
 

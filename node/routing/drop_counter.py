@@ -1,4 +1,7 @@
-"""Adds the messages that a full queue refused to its discards, if their publishers will not learn of it."""
+"""Reports to a full queue how many refused messages it should count as discarded.
+
+These are the messages of publishers without confirms, who never learn of the refusal.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +31,7 @@ class DropCounter(Actor):
         self._committed = 0
 
     def add(self, count: int) -> None:
-        if count and self._total == self._committed:
+        if count and self._total == self._committed:  # otherwise a report is under way, and another will follow
             self.post(None, always=True)
         self._total += count
 

@@ -20,10 +20,14 @@ from replication.runtime.environment import NS_PER_MS, Clock
 from replication.runtime.promise import Promise, all_of
 
 QUEUES_MIN = 8
+"""An exchange uses a fanout only for a message that goes to at least this many queues."""
 LINGER_SHARE = 4
 """The wait for the publishers' next messages is at most 1/LINGER_SHARE of the last round's duration."""
 ROUND_NS_MAX = 100 * NS_PER_MS
-"""How long messages wait for a round. The queues that are still busy then get copies, and delay no later round."""
+"""How long the next round waits for the running one.
+
+A queue that is still busy then takes copies of the next round's messages, so it delays no later round.
+"""
 
 
 class Fanout(Actor):
@@ -67,6 +71,7 @@ class Fanout(Actor):
             self._collecting.pop(message.client, None)
         started = _Round(messages, len(self._queues), self.host.clock, self._on_ended)
         self._round = started
+        # While this round runs, only a full batch or the time limit starts another.
         self._expected = BATCH_RECORDS
         self._due_ns = started.sent_ns + ROUND_NS_MAX
         for queue in self._queues:
@@ -76,6 +81,7 @@ class Fanout(Actor):
         if ended is self._round:
             now_ns = self.host.clock.monotonic_ns()
             self._round = None
+            # Expect one new message for each that is now confirmed.
             self._expected = len(self._waiting) + ended.header.count
             self._due_ns = now_ns + min(now_ns - ended.sent_ns, ROUND_NS_MAX) // LINGER_SHARE
             self.post(None, always=True)
@@ -124,7 +130,7 @@ class _Round:
 
 
 def is_queue_full(error: Exception) -> bool:
-    """Return whether every destination that did not store a message refused it by its overflow policy."""
+    """Return whether a publish failed only because one or more of its queues were full."""
     return isinstance(error, PlaitError) and error.reason == "backlog"
 
 

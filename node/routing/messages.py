@@ -1,7 +1,9 @@
 """The messages with which a node forwards publishes to a partition's leader, and consumes from it.
 
-Publishes and deliveries are encoded and decoded in place, because `to_head` and `from_head` would add Python calls
-to every message.
+On the wire, a message is a *head*, the list of its TAG and its fields, and a payload of bytes. For speed, the
+senders and receivers of publishes and deliveries convert heads themselves, without `to_head` and `from_head`.
+
+A *lease* is a delivery that awaits its ack.
 """
 
 from __future__ import annotations
@@ -39,9 +41,9 @@ class ForwardPublish(Message, gc=False):
     after: int = 0
     """The `number` of a publish that the leader must have accepted first, or 0."""
     kind: int = 0
-    """A `BatchKind`."""
+    """A `BatchKind`, which says how a queue's length limit treats the batch."""
     producers: bytes = b""
-    """See `Publish.producers`."""
+    """If the batch merges several publishes, the producer id, epoch and sequence number of each record."""
 
 
 PUBLISH_HEAD_LENGTH_MAX = 1 + len(ForwardPublish.__struct_fields__)  # with the tag
@@ -49,7 +51,7 @@ PUBLISH_HEAD_LENGTH_MIN = PUBLISH_HEAD_LENGTH_MAX - len(ForwardPublish.__struct_
 
 
 class PublishStored(Message, gc=False):
-    """The leading fields of `Published`, into which the receiver decodes it directly."""
+    """The result of a publish. The receiver builds a `Published` from it, so both must begin with these fields."""
 
     partition: int
     base_offset: int
@@ -163,7 +165,7 @@ class DeliveredRun(Message, gc=False):
     count: int
     size_bytes: int
     isolation_ms: int = 0
-    """Not sent if it is 0, which it always is below feature level 6."""
+    """Nonzero only for a suspected poison message. A 0 is not sent, because older nodes do not know the field."""
 
 
 class LeaseTimedOut(Message):

@@ -1,11 +1,12 @@
 """Holds a client's batches for one partition while it is overloaded or has no leader, and resends them in order.
 
 This is for clients that pipeline batches and would not keep their order when they retry, or cannot retry. Each
-batch names the one before it, and the leader refuses it unless it has accepted that one. A refusal therefore ends
-a prefix of stored batches, and the sender resends the rest.
+batch names the one before it, and the leader refuses it unless it has accepted that one. So all batches after a
+refused one are refused too, and the sender resends them together.
 
-Unacknowledged batches wait without a time limit while their client is connected. After it leaves, they wait for
-as long as the partition keeps storing them and the node has memory.
+A batch is *unacknowledged* if its client expects no response, as with Kafka's acks=0. Such batches wait without a
+time limit while their client is connected. After it leaves, their promises are *abandoned*. They then wait beyond
+their deadline only while the partition keeps storing some of them and the node has memory.
 """
 
 from __future__ import annotations
@@ -62,6 +63,7 @@ class _Sender(Actor):
         self._sent: deque[_Entry] = deque()
         self._is_sending = False
         self._draining_until_ns = 0
+        """Until this time, the partition counts as still storing unacknowledged batches."""
 
     def add(self, entry: _Entry) -> None:
         self._unsent.append(entry)
@@ -87,6 +89,7 @@ class _Sender(Actor):
             return left_ns <= 0 and entry.promise.abandoned and not is_draining
         if entry.promise.abandoned:
             return True
+        # Only a producer without an id needs to wait here for a leader. An idempotent one can retry safely.
         if isinstance(refusal, NotLeader) and entry.header.producer_id < 0:
             return left_ns < SEARCH_MS * NS_PER_MS  # another search would end after the deadline
         return left_ns <= 0 or not isinstance(refusal, Overloaded)
@@ -102,7 +105,7 @@ class _Sender(Actor):
             self._publisher.remove(self._group, self._client, self)
 
     def _has_room(self, entry: _Entry) -> bool:
-        """Return whether a batch fits the partition's default in-flight limits, so one client is never refused."""
+        """Return whether to send a batch now. One client alone must not exceed the leader's default limits."""
         fits = self._in_flight_bytes + len(entry.batch) <= IN_FLIGHT_BYTES and len(self._sent) < FORWARD_WINDOW
         return fits or not self._sent
 
@@ -116,7 +119,8 @@ class _Sender(Actor):
         wait_ms = PUBLISH_WAIT_MS if unacknowledged else max(entry.deadline_ns - now_ns, 0) // NS_PER_MS
         attempt = PendingPublish(entry.batch, len(entry.batch), entry.header, self._client, now_ns, wait_ms)
         attempt.after = self._sent[-1].attempt if self._sent else None
-        # An unknown outcome makes the client resend, which stores a batch twice unless it is idempotent.
+        # After an unknown outcome, a producer that is not idempotent would resend and duplicate the batch. Setting
+        # `on_stall` makes the forwarder keep searching for a leader instead, for up to `stall_ms`.
         if entry.header.producer_id < 0:
             attempt.on_stall = lambda error: on_wait(error, entry.promise)
         if not unacknowledged:

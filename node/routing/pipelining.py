@@ -16,7 +16,10 @@ BATCH_RECORDS = 1_000
 BATCH_BYTES = 2 << 20
 """Maximum size of a batch. A larger message is sent alone."""
 BATCHES_IN_FLIGHT = REQUESTS_KEPT
-"""A Redis stream recognizes a retry only among this many of a node's latest requests."""
+"""Maximum batches in flight to one partition.
+
+Redis streams set this bound: they recognize a retry only among this many of a node's latest requests.
+"""
 GAP_NS = NS_PER_MS
 BUSY_GAP_NS = 10 * NS_PER_MS
 """What each batch in flight adds to the gap, on an idle and on a busy node."""

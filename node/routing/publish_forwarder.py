@@ -3,6 +3,9 @@
 When the leader changes, the queue waits for all in-flight attempts to finish and then resends the unacknowledged
 publishes in order. A publish keeps its partition and request number across retries, so the leader can deduplicate
 it (node/state/forward_dedup.py). Even a non-idempotent producer therefore sees a failover only as a delay.
+
+Requests can overtake each other on a peer link. So publishes to a remote leader form a *stream*, within which the
+leader restores the order by their `sequence` numbers. After a failure, a new stream begins.
 """
 
 from __future__ import annotations
@@ -88,11 +91,16 @@ class PendingPublish(Struct, eq=False):
     after: PendingPublish | None = None
     """The client's previous publish. This one is refused unless that one is accepted."""
     kind: BatchKind = BatchKind.WHOLE
+    """DIVISIBLE marks single messages that this node has collected, and splits up if the batch is refused."""
     producers: bytes = b""
-    """See `Publish.producers`."""
+    """If the batch merges several publishes, the producer id, epoch and sequence number of each record."""
     entry_node: int = 0
+    """The node of the client's main connection, if it has connected here only to reach the leader."""
     on_stall: Callable[[PlaitError], None] | None = None
-    """If set, a publish that may be stored keeps waiting for a leader, and each failed search is reported here."""
+    """If set, a `maybe_stored` publish does not fail when a search finds no leader.
+
+    The search's error is reported here, and the search goes on.
+    """
     stall_ms: int = STALL_MS_MAX
     """How long it keeps waiting, counted from its arrival."""
     stalled_ns: int = 0
@@ -405,7 +413,10 @@ class PublishQueue(Actor):
         return len(self._pending) - len(self._waiting)
 
     def _each_waiting(self) -> Iterator[PendingPublish]:
-        """Iterate lazily, because a rejection's callback may publish, and so send or reject the others."""
+        """Yield each queued publish that is still queued when its turn comes.
+
+        Rejecting one runs its client's callback, which may cause others to be sent or rejected.
+        """
         return (pending for pending in list(self._waiting.values()) if pending.number in self._waiting)
 
     def _reject_expired(self) -> None:
@@ -480,14 +491,16 @@ class PublishQueue(Actor):
             leader = leaders.leader(self._group)
             known, term = (leader.node_id, leader.term) if leader is not None else (0, 0)
         others = leaders.replicas(self._group)
-        step = self._search.next(known, others or [forwarder.node_id])  # a sole replica can report its own failure
+        # If this node has the only replica, try it even if it does not lead, so that the client gets its error.
+        step = self._search.next(known, others or [forwarder.node_id])
         local_allowed = forwarder.replicas.leads(self._group) or not others
         if isinstance(step, TryNode) and (step.node != forwarder.node_id or local_allowed):
             self._target = step.node
             self._term = term if step.node == known else 0
             return True
         backoff_ms = step.backoff_ms if isinstance(step, Backoff) else 0
-        self.host.alarm(now_ns + backoff_ms * NS_PER_MS, self, None)  # first, so that callbacks send nothing
+        # Set the alarm first. A rejection below may run a callback that publishes, which must see the backoff.
+        self.host.alarm(now_ns + backoff_ms * NS_PER_MS, self, None)
         self._expire_search(now_ns)
         if not self._waiting:
             self.host.cancel_alarm(self)
@@ -511,7 +524,7 @@ class PublishQueue(Actor):
                 pending.on_stall(error)
                 continue
             self._remove(pending)
-            # A publish that would have kept waiting learns of the deletion, which also removed any stored copy.
+            # A sender with `on_stall` wants a definite result. A deletion is one: it removed any stored copy too.
             reports_deletion = deleted and pending.on_stall is not None
             if pending.maybe_stored and not reports_deletion:
                 error = unknown_outcome_error(self._partition_name)

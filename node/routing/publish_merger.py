@@ -41,7 +41,8 @@ class _Partition(Actor):
         self.group = group
         self.collected: deque[PendingPublish] = deque()
         self.behind: dict[str, list[PendingPublish]] = {}
-        """For each client with a collected or merged publish, its later ones, which must not overtake that."""
+        """By client with a collected or merged publish: its later publishes, which wait so as not to overtake it.
+        """
         self.in_flight: list[PendingPublish] = []
 
     def handle(self, messages: list[Any]) -> None:
@@ -59,7 +60,7 @@ class _Partition(Actor):
 
 
 class PublishMerger(Actor):
-    """Stands before the forwarder. A client has at most one publish in the merged batches that are in flight."""
+    """Takes publishes on their way to the forwarder. A client has at most one among the merged ones in flight."""
 
     def __init__(self, forwarder: PublishForwarder, max_batch_bytes: int) -> None:
         super().__init__(forwarder.host, "publish merger")
@@ -68,7 +69,7 @@ class PublishMerger(Actor):
         self._partitions: dict[int, _Partition] = {}
         self._paused: set[int] = set()
         self.entry_nodes: dict[str, int] = {}
-        """By client. See `Publish.entry_node`."""
+        """By client that has connected here only to reach a leader: the node of its main connection."""
 
     def publish(
         self, group: int, name: str, batch: Buffer, header: BatchHeader, client: str, wait_ms: int, is_alone: bool
@@ -108,10 +109,11 @@ class PublishMerger(Actor):
         batch = bytes(pending.batch)
         pending.batch = batch
         _, after_length = read_varint(batch, HEADER_BYTES)
+        # `_merged` replaces the record's deltas, and relies on their being these three zero bytes.
         return batch.startswith(FIRST_RECORD_DELTAS, after_length)
 
     def handle(self, messages: list[Any]) -> None:
-        """End the pause."""
+        """Allow merging again in the partitions that were paused after a refusal. Runs on a timer."""
         self._paused.clear()
 
     def send_next(self, partition: _Partition) -> None:

@@ -3,6 +3,9 @@
 A peer opens a session and attaches its consumers to it (messages.py). OpenSession gets its response only when the
 session ends, which tells the peer to reattach its consumers. Delivery frames carry a sequence number, and each
 response returns flow-control credit. Leases are partition state and outlive the session.
+
+A *lease* is a delivery that awaits its ack. A *run* is a range of consecutive records. An empty list of runs
+signals that one of the consumer's leases has timed out. `Poll` makes a partition look for records to deliver.
 """
 
 from __future__ import annotations
@@ -245,7 +248,7 @@ class Session(Actor):
         while self._items and runs < DELIVERY_RUNS and size_bytes < DELIVERY_BYTES:
             number, item = self._items.popleft()
             if isinstance(item, PlaitError):
-                runs += 8  # header space for the error message
+                runs += 8  # its message takes about as much of the header as this many runs
                 yield number, item
                 continue
             if not item:
@@ -357,8 +360,10 @@ class RemoteConsumers:
         if up:
             return
         for partition in self._replicas.all_partitions():
-            if partition.leader is None:
+            if partition.leader is None:  # not led here
                 continue
+            # AMQP consumers ("holders") get leases without a deadline. The lost peer may have such leases
+            # already, or be about to get some through a consumer that is attached or attaching.
             may_gain_owner = partition.dispatcher.has_holders() or partition.lifecycle.has_attaching
             if may_gain_owner or has_owner_without_deadline(partition.state):
                 partition.post(PeerDown(), always=True)

@@ -71,7 +71,8 @@ def is_transient(error: Exception | None) -> bool:
     if isinstance(error, Overloaded):
         return error.reason == "asks"  # the peer link is full, not the partition
     if isinstance(error, OutcomeUnknown):
-        return not error.forgotten
+        return not error.forgotten  # the leader can no longer recognize a retry of a `forgotten` request
+    # Another node would not help if the archive, the object storage with a topic's old records, is unavailable.
     return isinstance(error, NotLeader | Unavailable) and error.reason != ARCHIVE
 
 
@@ -168,8 +169,8 @@ class RpcClient:
     ) -> None:
         """Try the possible leaders in turn until one answers, or SEARCH_MS has passed.
 
-        Once an attempt may have changed state, the caller must not get a retriable error that says otherwise.
-        `unknown_outcome` keeps that attempt's error.
+        If an attempt may have changed state, `unknown_outcome` keeps its error. The caller then gets that in place
+        of a later retriable error, which would claim that nothing was done.
         """
         clock = self._clock
         search = LeaderSearch()

@@ -3,6 +3,9 @@
 A request header is [kind, group, *fields]. Publishes pass through a reorder buffer per sender and group. Each
 publish names the leader term that its sender expects and is rejected in any other term, so a long-delayed retry
 cannot be stored. NotLeader errors carry the current leader and term.
+
+A *stream* is a series of one sender's publishes that must be stored in the order of their sequence numbers. After
+a failure the sender begins a new stream, and the rest of the old one is rejected.
 """
 
 from __future__ import annotations
@@ -77,7 +80,7 @@ class RpcServer:
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
         match head:
             case [ForwardPublish.TAG, *_]:
-                # This is `from_head` without its Python call.
+                # For speed, decode it here and not with `from_head`. The slice ignores a newer node's fields.
                 return self._publish(node, ForwardPublish(*head[1:PUBLISH_HEAD_LENGTH_MAX]), payload)
             case [int(kind), int(group), *rpc_fields] if kind in RPC_TYPES:
                 if RPC_TYPES[kind].IS_TRAFFIC:
@@ -153,7 +156,8 @@ class RpcServer:
             publish.promise.reject(_out_of_order_error())
         elif partition is None:
             publish.promise.reject(no_replica_error())
-        elif partition.failure is not None:  # reject now; the actor might handle it in a later term
+        elif partition.failure is not None:
+            # This replica does not lead. Reject now, or it might store the publish after winning a later term.
             publish.promise.reject(partition.refusal())
         elif forwarded.term != partition.group.term:
             publish.promise.reject(
@@ -200,7 +204,7 @@ class RpcServer:
         for group in self._streams.pop(node, {}):
             partition = self._replicas.partition_of(group)
             if partition is not None and partition.admission.waiting:
-                partition.post(ClientsGone(f"node {node}."), always=True)
+                partition.post(ClientsGone(f"node {node}."), always=True)  # the prefix of `remote_client_id`
 
 
 def _deleted_error() -> PlaitError:

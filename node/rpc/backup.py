@@ -36,6 +36,7 @@ class ListOffsetsRpc(CoordinatorRead[list[StoredGroup]]):
         page = []
         count = 0
         for name in names[bisect_right(names, self.after) :]:
+            # `pending` includes the placeholders of start positions whose offsets have not been looked up yet.
             offsets = stored_offsets(store, name, store.topic_ids(name), pending=True)
             page.append(StoredGroup(name, offsets, store.is_kafka_group(name), store.expires(name)))
             count += len(offsets)

@@ -54,7 +54,7 @@ class LocalReplicas(Protocol):
         """Return this node's replica of a coordinator partition, if any."""
 
     def strings(self, group: int) -> StringReplica | None:
-        """Return this node's replica of the strings, if it has one and `group` is theirs."""
+        """Return this node's replica of the Redis strings, if it has one and `group` is their Raft group."""
 
     def read_index(self, group: int) -> Promise[int]:
         """Confirm that this node leads the group."""
@@ -90,7 +90,11 @@ class Rpc(Struct, Generic[T]):
         raise NotImplementedError
 
     def needs_confirmation(self, result: T) -> bool:
-        """Return whether `result` may come from the leader's state alone, with no commit or ReadIndex."""
+        """Return whether `result` must wait for ReadIndex.
+
+        That is needed if the handler may have produced it without a commit or a ReadIndex of its own, as for an
+        empty receive. A replaced leader could otherwise answer from its outdated state.
+        """
         return False
 
     def encode_request(self) -> Response:
@@ -128,7 +132,7 @@ def rpc(
     """Register an RPC class under the wire number `kind`. Never reuse a number.
 
     It is refused below the feature level `since`. A lost response leaves no unknown outcome if it is `read_only`,
-    and is retried if it is `idempotent`. `traffic` marks the requests that carry or settle messages. They are
+    and is retried if it is `idempotent`. `traffic` marks the requests that publish, read or ack. They are
     counted to move leaders near their clients (node/locality/).
     """
 
@@ -215,9 +219,10 @@ class CoordinatorRead(CoordinatorRpc[T]):
 
 
 def run_rpc(request: Rpc[T], replicas: LocalReplicas, group: int, promise: Promise[T]) -> None:
-    """Run a request on this node's replica. A final refusal or an empty result waits for ReadIndex.
+    """Run a request on this node's replica.
 
-    A refusal by a limit is recorded, so that the partition's description can name the limit.
+    An error that the client would not retry, or a result that `needs_confirmation`, is passed on only after
+    ReadIndex. A refusal by a limit is recorded, so that the partition's description can name the limit.
     """
 
     def on_result(done: Promise[T]) -> None:

@@ -1,4 +1,7 @@
-"""The wire encodings of RPCs. A message between nodes is a list of header fields and a payload."""
+"""The wire encodings of RPCs. A message between nodes is a list of header fields and a payload.
+
+In the methods that decode, `kind` is the class of the request or the type of the result.
+"""
 
 from __future__ import annotations
 
@@ -45,13 +48,14 @@ class Cbor:
 
 
 class Header(Struct, frozen=True):
-    """The request's fields in order as the header."""
+    """Sends the request's fields, in order, as the header. The options cover the layouts of released RPCs."""
 
     payload: str = ""
-    """The field, a list of values or of pairs, that is sent as the payload instead."""
+    """The name of a field to send as the payload instead, if any. It must hold a list of values or of pairs."""
     omits_default: bool = False
     """Whether the last field is left out if it has its default, so that older nodes can decode the request."""
     result: Literal["payload", "header", "empty"] = "payload"
+    """Where the response carries the result."""
 
     def encode_request(self, request: Any) -> Response:
         header = [getattr(request, name) for name in request.__struct_fields__ if name != self.payload]

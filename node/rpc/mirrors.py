@@ -24,6 +24,7 @@ class DescribeMirrorRpc(TransferRpc[PartitionStatus]):
 class ClaimMirrorRpc(TransferRpc[PartitionStatus]):
     epoch: int
     locks: bool
+    """Whether clients cannot publish to the partition until the mirror has finished."""
 
     def run(self, partition: Partition) -> Awaitable[PartitionStatus]:
         return partition.mirror.claim(self.epoch, self.locks)
@@ -47,6 +48,8 @@ class CopyPageRpc(TransferRpc[None]):
 
 @rpc(414, since=9)
 class PlanReturnRpc(TransferRpc[None]):
+    """Store the next step of a mirror that copies this partition back to the other broker."""
+
     step: PlanStep
 
     def run(self, partition: Partition) -> Awaitable[None]:

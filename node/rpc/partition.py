@@ -2,6 +2,10 @@
 
 A node that does not know a command also rejects the RPC kind that carries it, so it never proposes a command that
 it cannot apply.
+
+A *lease* is a delivery that awaits its ack. A *shared subscription* consumes a topic like a queue. A *redrive*
+moves dead letters back to their queue. `partition.failure` is None exactly while the local replica leads and
+serves.
 """
 
 from __future__ import annotations
@@ -72,7 +76,11 @@ class FindOffsetRpc(MailboxRpc[Located]):
     """Look up the start offset, the end offset, or the first offset at or after a timestamp (ms)."""
 
     at: str | int
-    """A negative number encodes a subscription's unresolved start position (plait/wire/native/pending.py)."""
+    """"start", "end" or a timestamp.
+
+    A negative number encodes the offset or time at which a subscription asked to start while the partition had no
+    leader (plait/wire/native/pending.py).
+    """
 
     def message(self, promise: Promise[Located]) -> object:
         if isinstance(self.at, str) or self.at >= 0:
@@ -109,6 +117,8 @@ class DescribeRpc(PartitionRpc[PartitionStats]):
         shared: dict[str, list[Any]] = {}
         for name, (backlog, leased, consumers) in result.shared.items():
             shared[name] = [backlog, leased, consumers]  # older nodes read and send only these
+            # Two optional parts follow: whether the subscription has a consumer or was polled recently, and the
+            # codes that say why it is stuck. They are sent only if the counts do not imply them.
             stuck = result.stuck.get(name, [])
             is_attended = name in result.attended
             if stuck or (is_attended and not consumers):
@@ -171,12 +181,14 @@ class ReleaseLeasesRpc(MailboxRpc[None]):
     cancelled: bool = False
     """Whether the clients cancelled the consumers explicitly."""
     loss: Loss = CRASHED
+    """Says which of the released deliveries count toward `max_deliveries`."""
 
     def message(self, promise: Promise[None]) -> object:
         return ConsumersGone(self.consumers, promise, self.cancelled, self.loss)
 
     def needs_confirmation(self, result: None) -> bool:
-        return True  # a newer leader may have granted the leases
+        # Confirm that this node still leads. A newer leader may have granted leases that it does not know.
+        return True
 
     def encode_request(self) -> Response:
         # older nodes ignore the fields that they do not know
@@ -268,7 +280,7 @@ class SeekSharedRpc(PartitionRpc[int]):
 
 @rpc(400, HEADER, since=9, read_only=True)
 class ServeReadersRpc(PartitionRpc[bool]):
-    """Say that clients read from the follower on `node`, and return whether they should go on."""
+    """Tell the leader that clients read from the follower on `node`. Return whether it may keep serving them."""
 
     node: int
 

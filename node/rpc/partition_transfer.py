@@ -1,4 +1,8 @@
-"""RPCs that export a partition and import it into an empty one."""
+"""RPCs that export a partition and import it into an empty one.
+
+Backups and restores use them. An export is a series of *pages*, with the partition's record batches and then its
+snapshot. `partition.failure` is None exactly while the local replica leads and serves.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +45,7 @@ class TransferRpc(PartitionRpc[T]):
         except PlaitError as error:
             promise.reject(error)
         finally:
-            if not promise.done:  # the replica was closed or fenced
+            if not promise.done:  # the replica was closed, or has failed
                 promise.reject(partition.refusal())
 
 
@@ -50,6 +54,7 @@ class ExportPageRpc(TransferRpc[ExportedPage]):
     export_id: str
     offset: int
     position: int
+    """With `offset`, the cursor: the next record, and the next byte of the snapshot. (0, 0) begins an export."""
 
     def run(self, partition: Partition) -> Awaitable[ExportedPage]:
         return partition.exporter.read(self.export_id, self.offset, self.position)
@@ -69,8 +74,9 @@ class ExportPageRpc(TransferRpc[ExportedPage]):
 class ImportPageRpc(TransferRpc[bool]):
     page: Buffer
     hold: bool
+    """Whether only to begin the import, without importing this page."""
     catalogue_version: int
-    """The leader must know the subscriptions and dead-letter sources of this version."""
+    """The version of the metadata that the leader needs, for the subscriptions and dead-letter sources."""
 
     def run(self, partition: Partition) -> Awaitable[bool]:
         return partition.importer.write(self.page, self.hold, self.catalogue_version)

@@ -1,4 +1,8 @@
-"""RPCs that read a queue's counts and its deduplication table."""
+"""RPCs that read a queue's counts and its deduplication table.
+
+A *lease* is a delivery that awaits its ack. `partition.failure` is None exactly while the local replica leads and
+serves.
+"""
 
 from __future__ import annotations
 
@@ -43,6 +47,8 @@ class QueueCountsRpc(PartitionRead[QueueCounts]):
         window = state.shared[QUEUE_SUBSCRIPTION].window
         # A soft lease is a delivery that only the leader's memory records so far.
         leased = window.leased_count + dispatcher.soft.records(QUEUE_SUBSCRIPTION)
+        # `evicting` counts the records that the leader is already removing, although they are still in the
+        # backlog.
         ready = max(0, state.backlog_records() - leased - state.shared[QUEUE_SUBSCRIPTION].evicting)
         consumers = dispatcher.consumer_count(QUEUE_SUBSCRIPTION)
         delayed = min(ready, window.counts[DELAYED])
@@ -51,7 +57,10 @@ class QueueCountsRpc(PartitionRead[QueueCounts]):
 
 @rpc(401, HEADER, since=9, read_only=True)
 class WitnessedCountsRpc(QueueCountsRpc):
-    """Like QueueCountsRpc, from a follower. Its Raft term may confirm the leader without a round of heartbeats."""
+    """Like QueueCountsRpc, from a follower that adds its replica id and Raft term.
+
+    If the two replicas form a majority in that term, the leader needs no round of heartbeats before it reads.
+    """
 
     replica: int
     term: int

@@ -1,4 +1,9 @@
-"""RPCs for pull receive: lease records without a consumer, and settle them through any node."""
+"""RPCs for clients that poll for messages, such as SQS clients and Kafka share consumers.
+
+A *lease* is a delivery that awaits its ack. To *settle* it is to ack, requeue, reject or extend it, which works
+through any node. A settle command reports the records whose lease had already ended as *lost*. A subscription's
+*history* remembers how recent leases ended.
+"""
 
 from __future__ import annotations
 
@@ -30,14 +35,14 @@ _EVENTS = {
     leases.extend.number: (),
     leases.return_.number: (REQUEUED,),
     leases.release.number: (REQUEUED,),
-    leases.reject.number: (REJECTED, DISCARDED + REJECTED),
+    leases.reject.number: (REJECTED, DISCARDED + REJECTED),  # dead-lettered, or else discarded
 }
 """The history events that each settle command leaves."""
 
 
 @rpc(110, HEADER, since=6, traffic=True)
 class ReceiveRpc(MailboxRpc[ReceiveResult]):
-    """Lease records to an anonymous owner; see `Receive`."""
+    """Lease up to `max_records` to `owner`, which names this request. A retry gets the same records."""
 
     subscription: str
     owner: str
@@ -62,6 +67,7 @@ class ReceiveRpc(MailboxRpc[ReceiveResult]):
         )
 
     def needs_confirmation(self, result: ReceiveResult) -> bool:
+        """Confirm the leadership before reporting an empty queue, because a newer leader may have records."""
         return not (result.runs or result.available)
 
     @classmethod
@@ -106,14 +112,17 @@ class CancelReceiveRpc(MailboxRpc[None]):
         return CancelReceive(self.owner, self.attempt, promise)
 
     def needs_confirmation(self, result: None) -> bool:
-        return True  # a newer leader may have granted the leases
+        # Confirm that this node still leads. A newer leader may have granted leases that it does not know.
+        return True
 
 
 @rpc(112, HEADER, since=6, traffic=True)
 class SettleReceivedRpc(SettleLeasesRpc):
-    """Like `SettleLeasesRpc`, but a repeat succeeds while the history still has the first attempt.
+    """Like `SettleLeasesRpc`, but safe to retry. These records are not reported as lost:
 
-    Settling a record that has left a topic's log succeeds too, as does a share consumer's after a purge.
+    - those that the history shows as settled in the same way, by an earlier attempt
+    - those that were purged while a Kafka share consumer held them
+    - those that retention has removed from a topic
     """
 
     def handle(self, replicas: LocalReplicas, group: int, promise: Promise[Any]) -> None:

@@ -1,7 +1,11 @@
 """RPCs to transaction coordinators and to the partitions that take part in a transaction.
 
-A *serial* identifies one transaction of a producer. In Kafka's transaction protocol 1, the producer adds each
-partition itself. In protocol 2 (KIP-890), the broker adds it with the first write.
+A *serial* identifies one transaction of a producer: it packs the producer's epoch and a transaction number. A
+marker's `epoch` holds the serial. `name` is the transactional id. Participants are named by their Raft groups, and
+refuse to open the transaction after `until_ms`.
+
+In Kafka's transaction protocol 1, the producer adds each partition itself. In protocol 2 (KIP-890), the broker
+adds it with the first write.
 """
 
 from __future__ import annotations
@@ -186,8 +190,8 @@ class VerifyParticipantRpc(CoordinatorRpc[tuple[int, int] | None]):
         if ongoing is not None:
             serial, _ = ongoing
             if serial > self.newest_serial:
-                # This needs no leadership check. Even if the transaction has ended meanwhile, its marker has yet
-                # to reach the partition, and will end it there.
+                # The partition has not seen this transaction's marker. So even an outdated answer is safe: the
+                # marker is still to come, and will end the transaction there. Skip the leadership check.
                 return resolved(ongoing)
         return coordinator.replica.when_current(lambda: self._find(coordinator))
 
@@ -217,5 +221,6 @@ class TransactionMarkerRpc(Rpc[None]):
         if coordinator is None:
             post(replicas, group, Submit(transactions.end(*marker), promise=promise), promise)
             return
+        # With `supersedes`, the offsets replace those that other open transactions sent earlier, as in Kafka.
         command = SettleOffsets(*marker, coordinator.wall_ms(), supersedes=coordinator.has_level_7())
         coordinator.replica.submit(encode_transaction_command(command)).then(promise.complete_from)

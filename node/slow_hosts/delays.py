@@ -10,15 +10,18 @@ from replication.runtime.environment import NS_PER_MS
 
 Cause = Literal["cpu", "disk", "network"]
 CAUSES: tuple[Cause, ...] = ("cpu", "disk", "network")
-"""In the order of blame: a starved process also notices late that a write or a request has completed."""
+"""In the order in which they are checked.
+
+The CPU is first, because a process that lacks it also measures slow writes and round trips.
+"""
 Measure = Cause | Literal["loop"]
 Delays = dict[Measure, int]
-"""Milliseconds within one second. A measure is missing if nothing was measured, as for an idle disk.
+"""The delays measured during one second, in ms. A measure may be missing, as for an idle disk.
 
 - cpu: by how much timers were late in total, beyond the time that the process spent working.
 - disk: the longest wait for a WAL write.
 - network: the round trip within which a majority of the hosts responds.
-- loop: the longest delay of the event loop. A busy node has one, so it is no fault.
+- loop: the longest delay of the event loop. Ordinary load causes it too, so it never makes a host count as slow.
 """
 
 WINDOW_SECONDS = 12

@@ -17,11 +17,12 @@ from msgspec.structs import replace
 from node.slow_hosts.delays import CAUSES, Cause, Delays, RecentDelays
 
 SLOW_SECONDS = 6
-"""A host is judged by the delays that it reached in this many of the recent seconds."""
+"""A host records its delays once a second. It is judged by the delay that this many recent records reach."""
 PEER_SECONDS = 3
-"""A host reports to its peers the delays that it reached in this many seconds.
+"""A host reports to its peers the delay that this many of its recent records reach.
 
-That is fewer than SLOW_SECONDS, so when all hosts slow down together, each learns of it before it judges itself.
+That is fewer than SLOW_SECONDS. So when all hosts slow down together, each sees its peers' delays rise before its
+own count, and does not judge itself slow.
 """
 FACTOR = 3
 """A host becomes slow at this multiple of its peers' delay, plus the cluster's tolerance."""
@@ -32,6 +33,7 @@ WELL_MS = 60_000
 WELL_MS_MAX = 16 * WELL_MS
 """That time doubles with each relapse, because a host may look well only while it leads nothing."""
 RELAPSE_MS = 600_000
+"""Becoming slow within this time after a recovery is a relapse."""
 
 _SYMPTOMS: dict[Cause, str] = {
     "cpu": "it waited {:,} ms per second for the CPU",
@@ -67,7 +69,8 @@ def find_slowness(
 ) -> Slowness | None:
     """Return the first cause for which this host is much slower than its peers, if any.
 
-    `known` is the host's earlier slowness. It does not end merely because a peer is down, or a little busy.
+    `known` is the host's earlier slowness. Its cause is checked with a lower factor, and against the peers' old
+    delay if too few report one now. So a host does not count as well just because a peer is down or a little busy.
     """
     own = recent.reached_in(SLOW_SECONDS)
     for cause in CAUSES:

@@ -1,11 +1,13 @@
 """Exchanges the hosts' delays once a second, and keeps the list of the hosts that are set aside.
 
 A host's first shard asks the first shard of each other host, which also measures the round trips. It judges only
-its own host. The other shards send it their delays and adopt its list. Nothing is stored or replicated, so no
-entry outlasts the host that it is about.
+its own host. The other shards send it their delays and adopt its list. Nothing is stored or replicated, so a
+host leaves the list when it goes down.
 
 A host that is *set aside* is much slower than its peers, and leads only what no other host can. A *shard* is one
-of the nodes that a host runs.
+of the nodes that a host runs. A host's id is the node id of its first shard.
+
+Rule: at most a minority of the hosts is set aside.
 """
 
 from __future__ import annotations
@@ -102,7 +104,7 @@ class SlowHosts:
         return self._catalogue.host_of(node) in self._set_aside
 
     def sample(self, late_ms: int, write_ms: int | None) -> None:
-        """See `DelayMeter.sample`. Call this several times per second."""
+        """Record how late a timer fired, and how long disk writes took. Call this several times per second."""
         self._meter.sample(late_ms, write_ms)
         if self._now_ms() < self._due_ms:
             return
@@ -123,7 +125,7 @@ class SlowHosts:
         self._ask([host for host in hosts if host != self._node_id], {})
         reports = {host: probe.report for host, probe in self._probes.items() if probe.report is not None}
         tolerance_ms = self._catalogue.settings.slow_host_ms
-        if tolerance_ms is None:
+        if tolerance_ms is None:  # the operator has turned the detection off
             self._recovery = Recovery()
             self._adopt({})
             return
@@ -133,7 +135,9 @@ class SlowHosts:
         slow = {host: report.slowness for host, report in reports.items() if report.slowness is not None}
         if self._recovery.slowness is not None:
             slow[self._node_id] = self._recovery.slowness
-        self._adopt(choose_set_aside(slow, len(hosts)))
+        set_aside = choose_set_aside(slow, len(hosts))
+        assert not set_aside or 2 * len(set_aside) < len(hosts), "a majority must remain to lead"
+        self._adopt(set_aside)
 
     def _record(self, delays: Delays) -> None:
         keep_worst(delays, self._shard_delays)

@@ -1,4 +1,8 @@
-"""Moves the nodes' wall clock. Monotonic time is left alone, so connections and Raft notice nothing."""
+"""Moves the nodes' wall clock. Monotonic time is left alone, so connections and Raft notice nothing.
+
+Time moves in *steps*, which a test broker's nodes share through an event log. `partition.leader` is None on a
+follower.
+"""
 
 from __future__ import annotations
 
@@ -25,9 +29,9 @@ PEER_MS = 1_000
 SETTLE_MS = 60_000
 """Timeout for the effects of one step."""
 WRITES_MS = 2_000
-"""How long a step waits for the writes of a partition to end, which a busy publisher may never let them."""
+"""How long a step waits for a partition's pending writes. With a busy publisher they might never end."""
 EXACT_STEPS = 200
-"""After this many steps, each covers at least the same fraction of the whole duration."""
+"""This many steps stop exactly at a deadline. Each later one covers at least 1/EXACT_STEPS of the duration."""
 OFFSET_MS_MAX = 100 * 365 * 86_400_000
 
 
@@ -47,6 +51,7 @@ class Progress(Message):
     """The next deadline of each partition that dead-letters."""
     led: list[str]
     followed: list[str]
+    """With `led`, the names of the node's partitions, by whether it leads them."""
 
 
 class MovableClock:
@@ -66,7 +71,8 @@ class MovableClock:
         self._node = node
         if self.log.is_shared:
             node.clock.set(self.wall_ms())
-            node.clock_monitor.voters = lambda _: []  # a peer's reading from before a step would look wrong
+            # Do not compare clocks with the peers: a reading from just before a step would look wrong.
+            node.clock_monitor.voters = lambda _: []
             node.peers.serve(CHANNEL, partial(_serve, node))
 
     def wall_ms(self) -> int:
@@ -93,7 +99,7 @@ def _step(partition: Partition, step_ms: int, pauses_delivery: bool) -> None:
         partition.policy.apply_settings(partition.topic.settings)
         partition.schedule_turn()
         return
-    partition.policy.paused = True  # a follower may be elected meanwhile
+    partition.policy.paused = True  # on followers too, because one may be elected meanwhile
     partition.retention.next_trim_ns = 0
     if partition.leader is not None:
         partition.log_clock.reset()
@@ -111,7 +117,8 @@ async def advance(node: Node, clock: MovableClock, duration_ms: int) -> None:
         raise BadRequest("time can be moved only on a single node, or with the plait_cluster fixture")
     if clock.offset_ms + duration_ms > OFFSET_MS_MAX:
         raise BadRequest("time can be moved by at most 100 years")
-    node.clock.status.grace_until_ns = 0  # long downtime looks like a wrong clock
+    # After long downtime, a node suspects its clock and pauses deletion by age. End that pause.
+    node.clock.status.grace_until_ns = 0
     until_ms = clock.offset_ms + duration_ms
     steps = 0
     try:
@@ -141,6 +148,7 @@ async def rewind(node: Node, clock: MovableClock) -> None:
     status = node.clock.status
 
     async def find_ahead() -> str:
+        """Set back the times in the logs. Return what is still awaited, or "" when none is ahead."""
         node.rewind_if_ahead()
         strings = node.replicas.string_replica
         strings_ms = strings.state.log_time_ms if strings else 0
@@ -189,7 +197,7 @@ def _first_busy(nodes: list[Progress], peer_count: int) -> str:
     led = {name for progress in nodes for name in progress.led}
     followers = Counter(name for progress in nodes for name in progress.followed)
     for name, count in followers.items():
-        if name not in led and 2 * count > peer_count:
+        if name not in led and 2 * count > peer_count:  # enough replicas are up to expect an election
             return name
     return ""
 
@@ -204,7 +212,8 @@ async def _ask_peers(node: Node, now_ms: int) -> list[Progress]:
             reports.append(Progress.from_head(head))
         except PlaitError:
             reports.append(Progress(f"node {peer}", [], [], []))
-    if 2 * len(reports) < len(node.peers.nodes_known()):  # this node may just have been reconnected
+    # Without a majority, report that as busy and so keep waiting. This node may just have been reconnected.
+    if 2 * len(reports) < len(node.peers.nodes_known()):
         reports.append(Progress("a majority of the nodes", [], [], []))
     return reports
 

@@ -1,4 +1,7 @@
-"""Creates the definitions of a test broker, and deletes what tests have added."""
+"""Creates the definitions of a test broker, and deletes what tests have added.
+
+A *namespace* holds the names of one AMQP virtual host, which `hosts` refers to here.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +32,7 @@ class Exchange(Struct, forbid_unknown_fields=True):
 
 
 class Definitions(Struct, forbid_unknown_fields=True):
-    """Queues and topics have their settings, by name."""
+    """The contents of --testing-definitions. `queues` and `topics` map each name to its settings."""
 
     queues: dict[str, dict[str, Any]] = {}
     topics: dict[str, dict[str, Any]] = {}
@@ -61,7 +64,7 @@ async def delete(broker: Broker, namespaces: Collection[str] | None) -> None:
     everything = {"", *(host.namespace for host in tables.hosts.all())}
     chosen = everything if namespaces is None else namespaces
     for namespace in sorted(chosen, reverse=True):  # the default namespace, "", comes last
-        names = Namespace(namespace, broker.access.is_registered, False)
+        names = Namespace(namespace, broker.access.is_registered, qualified_names=False)
         topics = [topic for topic in catalogue.topics() if not topic.internal and names.has(topic.name)]
         deletions = [broker.admin.delete(topic.name, topic.topic_id) for topic in topics]
         for deleting in deletions:

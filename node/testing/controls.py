@@ -1,4 +1,8 @@
-"""The operations behind the HTTP routes of `plait serve --testing`."""
+"""The operations behind the HTTP routes of `plait serve --testing`.
+
+A *key* is the name of a queue or topic with its namespace, as in `namespace.name`. The *journal* records what was
+published.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +32,10 @@ from replication.machine.interface import Entry
 from replication.runtime.environment import NS_PER_MS, Environment
 
 POLL_MS = 20
-"""Also how long a queue must stay drained, so that a publish without a confirmation can arrive."""
+"""The interval between checks of whether a queue is drained.
+
+It must be drained in two checks in a row, which gives a publish without a confirmation time to arrive.
+"""
 UNACKED_LISTED = 5
 
 
@@ -49,7 +56,7 @@ class Controls:
         open_log: Callable[[str], EventLog],
         restart: Callable[[], None],
     ) -> None:
-        """`restart` replaces the process, shortly after it has returned."""
+        """`restart` returns at once, and restarts the broker's process shortly afterwards."""
         self.clock = clock.MovableClock(environment.clock, open_log("clock"))
         self.faults = Faults(open_log("faults"))
         self.journal = journal
@@ -90,10 +97,12 @@ class Controls:
 
     def inject(self, fault: Fault) -> None:
         self.faults.add(fault)
-        with suppress(NotFound):  # record the name if it exists, since it may predate the last reset
+        # A reset forgets the recorded names, even of queues that it keeps. So record this one if it exists.
+        with suppress(NotFound):
             self._names.append(*self.find(fault.namespace, fault.name))
 
     def before_apply(self, topic: Topic, partition: int, entry: Entry, transactions: Transactions) -> None:
+        """Record a partition's log entry in the journal, and have the partition report aborted transactions."""
         transactions.on_aborted = partial(self.journal.abort, topic.groups[partition])
         self.journal.add(topic, partition, entry)
 
@@ -131,7 +140,7 @@ class Controls:
 
         def is_visible(group: int, offset: int) -> bool:
             transactions = transactions_by_group.get(group)
-            return transactions is None or offset not in transactions.held
+            return transactions is None or offset not in transactions.held  # by an open transaction
 
         return list(self.journal.records(key, is_visible))
 

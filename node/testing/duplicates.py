@@ -2,6 +2,8 @@
 
 A queue's ack becomes a requeue. A consumer that stores its position is moved back by one message, as after a lost
 commit. Transactions are left alone, since they promise no duplicates.
+
+A `key` is the name of a queue or topic with its namespace. `Faults.strike` draws whether the fault hits an event.
 """
 
 from __future__ import annotations
@@ -26,8 +28,7 @@ Commit = Callable[..., Promise[None]]
 
 
 class Duplicates:
-    """Its state is in notes that all nodes share (`Faults.note`), under three kinds of
-    key:
+    """Injects the duplicates. Its state is in three kinds of note, which all nodes share (`Faults.note`):
 
     - "requeued": a record whose ack has already been turned into a requeue.
     - "repeated": the position up to which a reader has had its duplicates.
@@ -38,7 +39,10 @@ class Duplicates:
         self._faults = faults
 
     def split_ack(self, key: str, group: int, command: list[Any]) -> tuple[list[Any], list[Any]] | None:
-        """Return what is left of an ack, and the command that requeues its other records, if there are any."""
+        """Split an ack into a smaller ack and a requeue of the records that the fault hits.
+
+        Return None if the fault hits no record.
+        """
         is_ack = command[0] in (leases.ack.number, leases.ack_delivered.number)
         if not is_ack or not self._faults.has("duplicate"):
             return None
@@ -79,7 +83,7 @@ class Duplicates:
         self._faults.note(repeated, position)
         return True
 
-    # The SDK's readers follow a seek.
+    # A reader of Plait's SDK notices when its position is moved, so a seek makes it read the message again.
 
     def _commit_stream(
         self, commit: Commit, subscription: str, key: str, positions: Sequence[tuple[int, int]], *rest: int
@@ -103,7 +107,10 @@ class Duplicates:
 
         def seek_back(_: None) -> Promise[None]:
             seek = self._broker.subscriptions.seek
-            seeks = [seek(key, name, False, partition, offset, None) for partition, offset in moved_back.items()]
+            seeks = [
+                seek(key, name, shared=False, partition=partition, start=offset, start_ms=None)
+                for partition, offset in moved_back.items()
+            ]
             return all_of(seeks).map(lambda _: None)
 
         return commit(stored, *rest).and_then(seek_back)
@@ -164,6 +171,7 @@ class Duplicates:
         self, ack: Any, handle: StreamGroupHandle, stream: Callable[[bool], str], group: bytes, ids: Sequence[int]
     ) -> Any:
         """Acknowledge entries. If the fault hits one, first move the group back, so it never looks drained."""
+        # `stream(is_read_only)` checks the permissions and returns the stream's key.
         key = unpinned(stream(False))
         groups = (await self._broker.stream_groups.describe(key)).groups
         last_id = next((described.last_id for described in groups if described.name == group), 0)

@@ -19,12 +19,13 @@ class Fault(Struct, forbid_unknown_fields=True):
     """A queue or topic in `namespace` or in the default namespace. Empty for all of them."""
     rate: Annotated[float, Meta(ge=0, le=1)] = 1.0
     times: Annotated[int, Meta(ge=0)] | None = None
-    """Stop after this many."""
+    """Stop after this many hits. None means never."""
     delay_ms: Annotated[int, Meta(ge=1, le=60_000)] = 500
     """The pause of a throttle."""
     seed: int = 0
     namespace: str = ""
     injected: int = 0
+    """The number of hits so far."""
 
 
 class Faults:

@@ -1,6 +1,9 @@
 """Injects faults into publishes and deliveries.
 
 A session's *meter* counts its traffic against quotas. Every protocol passes it, so one subclass covers them all.
+
+A `key` is the name of a queue or topic with its namespace. `Faults.strike` draws whether a fault hits an event.
+The gateway gives the meter `_abort` and `_slow_down`, which close and pause its connection, if it has one.
 """
 
 from __future__ import annotations
@@ -35,10 +38,13 @@ class FaultyMeter(Meter):
         self.limits = _FaultsAndLimits(faults, self.limits)
         self._faults = faults
         self._is_dropped = False
-        """Later publishes of a dropped connection must not overtake the one that failed."""
+        """Once set, all publishes fail, so that those already received do not overtake the one that failed."""
 
     def admit(self, key: str, size_bytes: int) -> None:
-        """Admit a write that the caller stores at once. Dropping the connection here loses only its reply."""
+        """Admit a write that the caller stores at once.
+
+        The caller stores it even after "lose_confirmation" has dropped the connection, so only the reply is lost.
+        """
         super().admit(key, size_bytes)
         self._throttle([key])
         if self._is_dropped or self._faults.strike("disconnect", key):
@@ -89,7 +95,10 @@ class FaultyMeter(Meter):
         raise OutcomeUnknown("an injected fault lost the confirmation; the publish may or may not be stored")
 
     def _throttle(self, keys: Sequence[str]) -> int:
-        """Pause the connection. Without one, return how long the request must wait."""
+        """If a throttle hits, pause the connection.
+
+        If there is no connection, return the delay in ms, or else 0.
+        """
         fault = self._faults.strike("throttle", *keys)
         if fault is None:
             return 0

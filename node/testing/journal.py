@@ -18,6 +18,7 @@ BATCH_OVERHEAD_BYTES = 300
 
 class Batch(Struct, array_like=True):
     key: str
+    """The name of the queue or topic, with its namespace."""
     partition: int
     count: int
     data: bytes
@@ -26,8 +27,9 @@ class Batch(Struct, array_like=True):
 
 class Journal(Struct):
     batches: dict[tuple[int, int], Batch] = field(default_factory=dict)
-    """By (Raft group, first offset), oldest first. A restart applies some entries again."""
+    """By (Raft group, first offset), oldest first. An entry that a restart applies again is recorded only once."""
     forgotten: dict[str, int] = field(default_factory=dict)
+    """By queue or topic: how many records were dropped to stay within BYTES_MAX."""
     size_bytes: int = 0
 
     def add(self, topic: Topic, partition: int, entry: Entry) -> None:

@@ -2,6 +2,9 @@
 
 None of this is replicated. A new leader gives every member a full session timeout, and members repeat the requests
 that were waiting.
+
+Two leaders appear here. `replica.ready` means that this node is the coordinator's Raft leader. `group.leader` is
+the Kafka client that assigns the group's partitions.
 """
 
 from __future__ import annotations
@@ -56,7 +59,10 @@ class Joined(Struct, frozen=True):
     members: list[tuple[str, str | None, bytes]]
     """For the leader: (member id, instance id, metadata) of each member."""
     replaced_leader: str
-    """The previous id of a static leader that restarted without a rebalance, and so must not assign."""
+    """If the group's leader is a static member that has restarted without a rebalance: its previous member id.
+
+    Such a leader must not compute a new assignment. In all other cases this is empty.
+    """
 
 
 class Synced(Struct, frozen=True):
@@ -141,7 +147,7 @@ class ClassicCoordinator(Actor):
         return _after(self._replica.read_index(), check)
 
     def on_commit(self, name: str, member_id: str, outcome: Promise[Any]) -> None:
-        """As in Kafka, an accepted commit counts as a heartbeat. KafkaJS sends no other during a batch."""
+        """As in Kafka, an accepted commit counts as a heartbeat. KafkaJS sends none during a batch."""
         if outcome.error is None and self._replica.ready:
             self._renew_session(name, member_id)
 

@@ -1,6 +1,9 @@
-"""Kafka clients' offset commands, which span topics and may come from a group of either protocol.
+"""Kafka clients' offset commands, which span topics. They come from classic and KIP-848 groups alike.
 
-A command is the byte GROUP_OFFSETS_COMMAND followed by a MessagePack array. It needs feature level 6.
+A command is the byte GROUP_OFFSETS_COMMAND followed by a MessagePack array. It needs feature level 6. An offset
+that an open transaction has committed is *staged* until the transaction ends.
+
+Rule: offsets expire only while their group has no members. DeleteGroupOffsets skips the topics that members read.
 """
 
 from __future__ import annotations
@@ -67,7 +70,7 @@ class DeleteGroupOffsets(msgspec.Struct, frozen=True, array_like=True, tag=2):
 
     group: str
     topics: list[tuple[int, str, list[int]]]
-    """(topic id, topic key, partitions)."""
+    """(topic id, topic name with its namespace, partitions)."""
 
 
 _DECODER = msgspec.msgpack.Decoder(CommitGroupOffsets | DeleteGroupOffsets)
@@ -158,7 +161,10 @@ def fetch_group_offsets(state: CoordinatorParts, group: str, topic_ids: list[int
 def stored_offsets(
     store: OffsetStore, group: str, topic_ids: list[int], pending: bool = False
 ) -> list[GroupOffset]:
-    """Return a group's offsets. `pending` includes start positions that have no offset yet (offsets.py)."""
+    """Return a group's offsets.
+
+    `pending` includes the negative placeholders of partitions whose start offset has not been looked up yet.
+    """
     offsets = []
     for topic_id in dict.fromkeys(topic_ids):
         for partition, offset in store.positions(group, topic_id, pending=pending):

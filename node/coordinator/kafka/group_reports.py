@@ -1,4 +1,7 @@
-"""Describes a coordinator partition's groups of all types, for Kafka's admin requests and `plait group`."""
+"""Describes a coordinator partition's groups of all types, for Kafka's admin requests and `plait group`.
+
+In a *classic* group, a Kafka client assigns the partitions. In the groups of `assigned`, the broker does.
+"""
 
 from __future__ import annotations
 
@@ -125,7 +128,7 @@ def describe_for_sdk(
     for topic in topics_of(name, group, offsets, find_topic):
         stored = dict(offsets.positions(name, topic.topic_id))
         partitions = []
-        for number in range(len(topic.groups)):
+        for number in range(len(topic.groups)):  # a topic has one Raft group for each partition
             owner = owners.get((topic.name, number), "")
             position = stored.get(number, -1)
             partitions.append({"partition": number, "member": owner, "meant_for": owner, "position": position})

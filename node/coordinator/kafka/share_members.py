@@ -1,7 +1,7 @@
 """The members of Kafka share groups (KIP-932), in the memory of a coordinator's leader.
 
-Leases keep a group's consumers apart, so nothing depends on this table being exact, and it is not replicated.
-After a failover, the next heartbeats fill it again.
+A partition's leader delivers each record to one consumer at a time, whatever the assignment. So this table need
+not be exact, and it is not replicated. After a failover, the next heartbeats fill it again.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ class ShareMember(Struct, frozen=True):
     host: str
     rack_id: str | None
     topics: list[str] | None
-    """The keys of the subscribed topics and queues. In a heartbeat, None means that they are unchanged."""
+    """The names of the subscribed topics and queues. In a heartbeat, None means that they are unchanged."""
 
 
 class Place(Struct, frozen=True):
@@ -46,7 +46,10 @@ class Place(Struct, frozen=True):
     members: int
 
     def partitions(self, count: int) -> list[int]:
-        """Return the member's partitions. Each has two members, so a lost member holds up none."""
+        """Return the partitions that the member reads, out of a topic's `count`.
+
+        It takes at least twice its even share, so that members overlap and a lost one leaves no partition unread.
+        """
         double_share = ceil(2 * count / self.members)
         size = min(count, max(PARTITIONS_MIN, double_share))
         first = self.rank * count // self.members
@@ -56,7 +59,7 @@ class Place(Struct, frozen=True):
 class ShareGroupMembers(Struct, frozen=True):
     members: list[tuple[ShareMember, list[Place]]]
     led_ms: int
-    """How long the coordinator has had its leader, which members may not have reached yet."""
+    """How long this node has led the coordinator. Shortly after a failover, members may still be missing."""
 
 
 class _Group(Struct):
@@ -64,7 +67,7 @@ class _Group(Struct):
     deadlines_ns: OrderedDict[str, int] = field(default_factory=OrderedDict)
     """In the order of the last heartbeats."""
     ranks: dict[str, dict[str, int]] | None = None
-    """By topic and member. None if it must be computed again."""
+    """By topic and member: the member's index among the topic's subscribers. None if it is outdated."""
 
     def places(self, member: str) -> list[Place]:
         if self.ranks is None:

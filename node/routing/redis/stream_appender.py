@@ -1,7 +1,8 @@
-"""Collects the stream appends of all of a node's clients into requests, and pipelines those (pipelining.py).
+"""Collects the Redis XADDs of all of a node's clients into requests, and pipelines those (pipelining.py).
 
 The leader stores a pipelined request only directly after the one before it, so no retry can reorder entries. After
-a refusal, requests go one at a time. An overloaded stream gets the oldest again, for up to PUBLISH_WAIT_MS.
+a refusal, requests go one at a time. If the stream is overloaded, the oldest request is resent for up to
+PUBLISH_WAIT_MS.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ from replication.runtime.promise import Promise
 _logger = structlog.get_logger("plait.node")
 
 OnAdded = Callable[[int | Exception], None]
-"""Takes an append's ID, NOT_ABOVE_TOP, EXHAUSTED or an error."""
+"""Takes the new entry's ID or an error. The special IDs NOT_ABOVE_TOP and EXHAUSTED mean that it was refused."""
 _Waiting = tuple[Append, int, OnAdded]
 """An append with its size in bytes."""
 
@@ -66,7 +67,8 @@ class StreamAppenders:
         if appender is None:
             appender = _Appender(self, group)
             self.by_group[group] = appender
-        # Each connection limits what it has waiting, but closed ones must not pile up behind a failing stream.
+        # Each connection limits its own waiting appends. But while a stream fails, clients may keep reconnecting,
+        # and the appends of their closed connections must not pile up.
         if appender.is_failing:
             waiting_bytes = appender.waiting_bytes + len(appender.waiting) * WAITING_MESSAGE_BYTES
             if waiting_bytes > WAITING_BYTES_MAX:

@@ -14,11 +14,13 @@ from node.rpc.base import (
 from replication.runtime.promise import Promise
 
 SYNC_WAIT_MS = 60_000
-"""How long a forwarded sync waits for the leader's assignments before it is sent again."""
+"""How long a forwarded sync waits for the group leader's assignments before it is sent again."""
 
 
 @rpc(155, since=6, read_only=True)
 class IssueMemberIdRpc(CoordinatorRpc[None]):
+    """Let a new member join with this id (KIP-394). It counts as a read, because nothing is replicated."""
+
     group: str
     member_id: str
 
@@ -76,6 +78,7 @@ class DeleteGroupRpc(CoordinatorRpc[None]):
     group: str
 
     def execute(self, coordinator: Coordinator) -> Promise[None]:
+        # `unstages` also deletes the group's offsets in open transactions, which needs feature level 9.
         return coordinator.classic.submit(DeleteGroup(self.group, unstages=coordinator.has_level_9()))
 
 

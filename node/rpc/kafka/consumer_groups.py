@@ -45,7 +45,7 @@ class CommitGroupOffsetsRpc(CoordinatorRpc[None]):
 
     def execute(self, coordinator: Coordinator) -> Promise[None]:
         commits = encode_commits(self.group, self.offsets, coordinator.wall_ms())
-        now_ms = coordinator.expiry_time_ms()
+        now_ms = coordinator.expiry_time_ms()  # a commit also expires other groups' unused offsets by this time
         command = CommitGroupOffsets(
             self.group,
             self.member,
@@ -53,7 +53,7 @@ class CommitGroupOffsetsRpc(CoordinatorRpc[None]):
             self.instance_id,
             commits,
             now_ms,
-            supersedes=coordinator.has_level_7(),
+            supersedes=coordinator.has_level_7(),  # replaces the offsets that open transactions sent earlier
         )
         committed = coordinator.replica.submit(encode_group_offsets(command))
         committed.then(partial(coordinator.classic.on_commit, self.group, self.member))

@@ -10,6 +10,11 @@ from plait.wire.errors import WrongKind
 
 @rpc(370, since=7)
 class ShareHeartbeatRpc(CoordinatorRead[list[Place]]):
+    """Add, renew or remove a member, and return its rank among the subscribers of each of its topics.
+
+    It is a CoordinatorRead because members exist only in the leader's memory, so nothing is written to the log.
+    """
+
     group: str
     member: ShareMember
     session_ms: int

@@ -1,4 +1,7 @@
-"""RPCs that read a topic partition at either isolation level, and delete its records."""
+"""RPCs that read a topic partition at either isolation level, and delete its records.
+
+Rule: TrimRpc deletes no record at or after the requested offset, and none of an open transaction.
+"""
 
 from __future__ import annotations
 
@@ -81,7 +84,10 @@ class TrimRpc(PartitionRpc[int]):
                 cause = f"offset {self.before} is out of range: {partition.name} ends at {state.next_offset}"
                 raise OffsetOutOfRange(f"{cause}; nothing was deleted")
             step = next(trim_steps(state, min(self.before, state.last_stable_offset)), None)
-            return resolved(None) if step is None else submit(partition, retention.trim(step))
+            if step is None:
+                return resolved(None)
+            assert step <= min(self.before, state.last_stable_offset), "a step must not pass its target"
+            return submit(partition, retention.trim(step))
 
         trimmed = partition.read_index().and_then(trim)
         trimmed.map(lambda _: state.start_offset).then(promise.complete_from)

@@ -1,6 +1,8 @@
-"""RPCs for the consumer groups of a stream.
+"""RPCs for the consumer groups of a Redis stream.
 
 Those that change a group carry a request id, which makes a retry safe. Most results are [Status, value].
+
+`partition.failure` is None exactly while the local replica leads and serves.
 """
 
 from __future__ import annotations
@@ -41,6 +43,7 @@ class GroupCommandRpc(StreamRpc[Any]):
 
     @property
     def needs_read_index(self) -> bool:
+        """Whether to confirm the leadership first. Only `$` reads the state before the command is proposed."""
         return self._moves_to_end
 
     @property
@@ -66,7 +69,7 @@ class GroupCommandRpc(StreamRpc[Any]):
 
 @rpc(226, CBOR, since=6, traffic=True)
 class ReadGroupRpc(StreamRpc[Any]):
-    """See `StreamGroupReads.read`."""
+    """XREADGROUP, without blocking. `read` has the fields of a `GroupRead`."""
 
     request: Sequence[int]
     group: bytes
@@ -82,20 +85,23 @@ class ReadGroupRpc(StreamRpc[Any]):
 
 @rpc(227, CBOR, since=6, read_only=True)
 class WaitForGroupRpc(StreamRpc[None]):
-    """Wait until the stream or its groups have changed since a `Wakeup`, or the leadership ends."""
+    """Block an XREADGROUP until the stream or its groups change, or the leadership ends.
+
+    `end_offset` and `version` are the stream's end and the version of its groups, as the empty read saw them.
+    """
 
     end_offset: int
     version: int
     max_wait_ms: int
 
     async def run(self, partition: Partition) -> None:
-        await move_to_task()
+        await move_to_task()  # a StreamRpc starts outside a trio task, but a timeout needs one
         state = partition.state
         changed = trio.Event()
         now = state.last_stable_offset, state.stream_groups.version
         if now != (self.end_offset, self.version) or partition.failure is not None:
             return
-        partition.fetches.watchers[changed.set] = None
+        partition.fetches.watchers[changed.set] = None  # an ordered set of callbacks
         try:
             with trio.move_on_after(self.max_wait_ms / 1_000):
                 await changed.wait()
@@ -105,7 +111,7 @@ class WaitForGroupRpc(StreamRpc[None]):
 
 @rpc(228, CBOR, since=6, read_only=True)
 class LoadEntriesRpc(StreamRpc[Any]):
-    """Return how many of the offsets were looked up, and the entries found."""
+    """Load entries up to LOAD_BYTES. Return the index in `offsets` at which to continue, and the entries found."""
 
     offsets: list[int]
 
@@ -208,7 +214,7 @@ class PendingRangeRpc(StreamRpc[Any]):
 
 @rpc(233, CBOR, since=6, read_only=True)
 class GroupBacklogsRpc(StreamRpc[Any]):
-    """Return [[group, unread entries, pending entries, consumers, stuck codes], ...]."""
+    """Return [[group, unread entries, pending entries, consumers, reasons why it is stuck], ...]."""
 
     async def run(self, partition: Partition) -> Any:
         reports = await report_redis_groups(partition, partition.group_reads.now_ms())

@@ -1,4 +1,8 @@
-"""RPCs on a topic partition as a Redis stream."""
+"""RPCs on a topic partition as a Redis stream.
+
+An *append* is one XADD. A request's *stamp* records the IDs that the leader has assigned to its appends.
+`partition.failure` is None exactly while the local replica leads and serves.
+"""
 
 from __future__ import annotations
 
@@ -65,7 +69,7 @@ class StreamRpc(PartitionRpc[T]):
             return await self.run(partition)
         except PlaitError:
             raise
-        except Exception as error:  # the host fences the replica, but the caller must not wait forever
+        except Exception as error:  # a bug: take the replica out of service, and still answer the caller
             partition.tasks.spawn(f"{partition.name}/stream", _fail, error)
             raise OutcomeUnknown(f"internal error in {partition.name}", forgotten=True) from None
 
@@ -81,7 +85,7 @@ class AppendRpc(PartitionRpc[list[int]]):
 
     incarnation: int
     number: int
-    """With `incarnation`, which identifies the sending node and its start, the request's unique id."""
+    """The sender's request number. `incarnation` identifies the sending node's process, so the pair is unique."""
     appends: Sequence[Append]
 
     @classmethod
@@ -179,7 +183,7 @@ class ReadStreamRpc(StreamRpc[Page]):
         end = partition.state.last_stable_offset
         entries = await read()
         if not entries and self.max_wait_ms:
-            await move_to_task()
+            await move_to_task()  # a StreamRpc starts outside a trio task, but a timeout needs one
             with trio.move_on_after(self.max_wait_ms / 1_000):
                 while not entries:
                     await partition.stream.wait(end, self.max_wait_ms)
@@ -234,14 +238,19 @@ class TrimStreamRpc(StreamRpc[int]):
     async def run(self, partition: Partition) -> int:
         trim = Trim(*self.trim)
         before = None if trim.min_id is None else await partition.stream.seek(trim.min_id)
-        if trim.ref:
+        if trim.ref:  # DELREF or ACKED, which also concern the groups' pending entries
             return await trim_with_references(partition.state, partition.stream, trim, before)
         return int(await partition.stream.submit(streams.trim(list(trim), before)))
 
 
 @rpc(220, CBOR, since=6, idempotent=False)
 class SetStreamIdRpc(StreamRpc[str]):
-    """Set the last ID and the counters. Return "", or what forbids it: "deleted", "top" or "length"."""
+    """XSETID: set the last ID and the counters. Return "", or the reason for a refusal:
+
+    - "deleted": the ID is below the highest deleted one.
+    - "top": the ID is below that of the newest entry.
+    - "length": `entries_added` is below the stream's length.
+    """
 
     last_id: int
     entries_added: int | None
@@ -256,7 +265,7 @@ class SetStreamIdRpc(StreamRpc[str]):
         publishes = partition.publishes
         top_id = top[0].id if top else 0
         ids = publishes.stream_ids
-        proposed = publishes.proposed_next
+        proposed = publishes.proposed_next  # the offset after all proposed records
         if proposed != end:  # entries that are not readable yet may have higher IDs
             top_id = max(top_id, ids.last_id(proposed, publishes.log_time_ms))
         if self.last_id < state.stream.max_deleted_id:
@@ -275,7 +284,8 @@ class SetStreamIdRpc(StreamRpc[str]):
                 ids.proposed_id = None
             applied.complete(result)
 
-        # Not through the mailbox: the command must be proposed in the term that assigns IDs after it.
+        # Propose it directly. Through the mailbox it might be proposed in a later Raft term, for which
+        # `proposed_id` was not set.
         command = streams.set_id(proposed, self.last_id, self.entries_added, self.max_deleted_id)
         partition.leader.proposals.add(command, on_result)
         partition.schedule_turn()
@@ -309,10 +319,11 @@ class DescribeIdempotenceRpc(StreamRpc[IdempotenceInfo]):
 
 @rpc(240, CBOR, since=6)
 class DeleteReferencedRpc(StreamRpc[list[int]]):
-    """See `delete` in node/state/commands/redis/stream_references.py. The request id makes a retry safe."""
+    """XDELEX, or with a `group` XACKDEL. Return an outcome for each ID. The request id makes a retry safe."""
 
     request: Sequence[int]
     ref: int
+    """The treatment of the groups' pending entries: 0 for KEEPREF, 1 for DELREF, 2 for ACKED."""
     group: bytes | None
     ids: Sequence[int]
 

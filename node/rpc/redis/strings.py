@@ -37,7 +37,7 @@ class _StringRpc(Rpc[T]):
 @rpc(280, since=7)
 class WriteStringsRpc(_StringRpc[Outcomes]):
     parts: Sequence[Buffer]
-    """The result of `encode_command`."""
+    """The encoded command, followed by each large value that it refers to."""
     grows: bool
     """Whether the write may add data, and so is refused while disk space or memory is short."""
 
