@@ -57,10 +57,11 @@ class Fields(Struct):
     properties: list[Field]
     """What the protocol or the broker set, named `amqp.*`, `sqs.*`, `redis.*` or `plait.*`."""
     is_packed: bool = False
-    """Whether the body is only the encoded form of `headers`."""
+    """Whether the body only encodes `headers`, as it does for a Redis entry whose fields could not be headers."""
 
     @property
     def shown(self) -> Fields:
+        """The fields without the redundant ones."""
         headers = [field for field in self.headers if not field.is_redundant]
         properties = [field for field in self.properties if not field.is_redundant]
         return Fields(headers, properties, self.is_packed)
@@ -88,6 +89,7 @@ def decode_fields(record: Record) -> Fields:
             fields.properties.append(_property(name, value))
         else:
             fields.headers.append(Field(name, value))
+    # Some properties encode further fields. If such a header is repeated, only the last one is decoded.
     last_by_name = {field.name: field for field in fields.properties}
     for field in last_by_name.values():
         if field.name == protocols.REDIS_PACKED:
@@ -119,6 +121,7 @@ def _property(name: str, value: bytes | None) -> Field:
 
 
 def _unpack_redis(fields: Fields, marker: Field, body: bytes | None) -> None:
+    """Add the Redis fields that the body holds as [name, value, ...]. `marker` is the header that says so."""
     if packed := unpack_redis_fields(body):
         for name, value in zip(packed[::2], packed[1::2], strict=True):
             fields.headers.append(Field(name.decode(errors="backslashreplace"), value))
@@ -135,7 +138,7 @@ def _add_sqs_types(fields: Fields, encoded: Field) -> None:
 
 
 def _decode_amqp(fields: Fields, encoded: Field) -> None:
-    """Replace the header with the encoded AMQP properties by one field for each property."""
+    """Expand `encoded`, the field that holds all AMQP properties, into one field for each property."""
     try:
         properties = decode_properties(encoded.value or b"")
         table = decode_table(properties.pop("headers", b""))

@@ -2,6 +2,9 @@
 
 Partitions can only be read forward. A backward scan therefore reads a window that ends where the last one began.
 It widens the window over offsets whose messages are gone, and narrows it if one read cannot cover it.
+
+A "chunk" is what one read returns, and its "window" is the range of offsets that was then searched. The matches
+wait in `PartitionScan.matches` until `scan` takes them for a page.
 """
 
 from __future__ import annotations
@@ -28,10 +31,19 @@ WINDOW_RECORDS = 20_000
 
 
 class Found(Struct, frozen=True):
+    """A stored message that a scan returns."""
+
     partition: int
     record: Record
     delivery: Any
     """The source's delivery state, or None in a topic."""
+
+
+class Match(Struct, frozen=True):
+    """A matching message, and how many records, matching or not, its window or scan had before it."""
+
+    message: Found
+    records_before: int
 
 
 class Cost(Struct):
@@ -43,33 +55,40 @@ class Cost(Struct):
 
 
 class _Window(Struct):
-    """The outcome of searching a chunk."""
+    """The outcome of searching the offsets from `first` to before `end`."""
 
-    matches: deque[tuple[Found, int]]
-    """In offset order, each with the number of records before it."""
+    matches: deque[Match]
+    """In offset order, even in a backward scan."""
     first: int
     end: int
-    """The window is the offsets from `first` to before `end`."""
     first_ms: int = UNREAD
     last_ms: int = UNREAD
+    """The timestamps of the window's first and last records, or UNREAD if it has no record."""
     records: int = 0
+    """The number of records in the window, matching or not."""
     decoded_records: int = 0
     decoded_bytes: int = 0
+    """The work of the search, which includes records that precede the window."""
 
 
 class PartitionScan:
-    """Scans the offsets from `low` to before `high`, and moves one of the two towards the other."""
+    """Scans the offsets from `low` to before `high`. Going forward raises `low`, and backward lowers `high`."""
 
     def __init__(self, partition: int, low: int, high: int, time_ms: int, is_backward: bool, width: int) -> None:
         self.partition = partition
-        self.matches: deque[tuple[Found, int]] = deque()
-        """Matches not yet taken, in scan order, each with the value of `scanned` before it."""
+        self.matches: deque[Match] = deque()
+        """The matches that the caller has yet to take, in scan order."""
         self.is_throttled = False
-        self._low, self._high = min(low, high), high
+        """Whether a read made no progress, because the user has used up its quota."""
+        self._low = min(low, high)
+        self._high = high
         self._time_ms = time_ms
+        """The timestamp of the record that was scanned last, or UNREAD before the first."""
         self._is_backward = is_backward
         self._width = width
-        self._offset_bytes = 512
+        """How many offsets the next read asks for."""
+        self._bytes_per_offset = 512
+        """An estimate for sizing the next read. Each read updates it."""
         self._scanned = 0
 
     @property
@@ -78,99 +97,150 @@ class PartitionScan:
 
     @property
     def scanned(self) -> int:
-        """The messages before `position`. Those read beyond it count on the next page."""
-        return self.matches[0][1] if self.matches else self._scanned
+        """The number of records scanned up to `position`. Those read beyond it count on the next page."""
+        return self.matches[0].records_before if self.matches else self._scanned
 
     @property
     def position(self) -> Position:
+        """The (offset, timestamp) at which the next page resumes, so that it finds the untaken matches again.
+
+        The offset becomes the `low` of a forward scan, or the exclusive `high` of a backward one.
+        """
         if self.matches:
-            record = self.matches[0][0].record
-            return record.offset + self._is_backward, record.timestamp_ms
-        return self._high if self._is_backward else self._low, self._time_ms
+            record = self.matches[0].message.record
+            offset = record.offset + 1 if self._is_backward else record.offset
+            return offset, record.timestamp_ms
+        offset = self._high if self._is_backward else self._low
+        return offset, self._time_ms
 
     @property
     def remaining(self) -> int:
+        """The number of offsets left to scan from `position`."""
         offset, _ = self.position
-        return max(0, offset - self._low if self._is_backward else self._high - offset)
+        if self._is_backward:
+            return max(0, offset - self._low)
+        return max(0, self._high - offset)
 
     async def advance(self, source: Source, search: Search, limit: int, cost: Cost) -> None:
-        """Scan the next window, and keep at most `limit` of its matches."""
+        """Scan the next window, keep at most `limit` of its matches, and add the work to `cost`."""
         while not self.is_done:
             first = max(self._low, self._high - self._width) if self._is_backward else self._low
             count = min(self._width, self._high - first)
-            max_bytes = min(2 * count * self._offset_bytes, READ_BYTES)
+            max_bytes = min(2 * count * self._bytes_per_offset, READ_BYTES)
             try:
                 chunk = await source.read(self.partition, first, min(count, PEEK_MESSAGES_MAX), max_bytes)
             except OffsetOutOfRange:
-                start = (await source.locate(self.partition, "start")).start
-                if start <= first:
+                bounds = await source.locate(self.partition, "start")
+                if bounds.start <= first:
                     raise
-                self._low = start  # retention has overtaken the scan
+                self._low = bounds.start  # retention has deleted the offsets that were next
                 continue
             cost.reads += 1
             cost.size_bytes += chunk.size_bytes
-            if chunk.next_offset <= first:  # the reader has used up its quota
+            if chunk.next_offset <= first:
                 self.is_throttled = True
                 return
-            self._offset_bytes = chunk.size_bytes // (chunk.next_offset - first) + 1
-            end = chunk.next_offset
-            if end >= self._high or not self._is_backward:
-                window = await source.offload(partial(self._search, chunk, first, search, limit))
-                cost.records += window.decoded_records
-                cost.size_bytes += max(0, window.decoded_bytes - chunk.size_bytes)
-                end = window.end
-                if end >= self._high or not self._is_backward:
-                    self._accept(window, chunk)
-                    return
-            self._width = max(1, min(end - first, self._high - end))
+            self._bytes_per_offset = chunk.size_bytes // (chunk.next_offset - first) + 1
+            if self._leaves_gap(chunk.next_offset):
+                self._narrow(first, chunk.next_offset)
+                continue
 
-    def _accept(self, window: _Window, chunk: Chunk) -> None:
+            window = await source.offload(partial(self._search, chunk, first, search, limit))
+            cost.records += window.decoded_records
+            cost.size_bytes += max(0, window.decoded_bytes - chunk.size_bytes)  # what decompression added
+            if self._leaves_gap(window.end):  # the search stopped at WINDOW_BYTES or WINDOW_RECORDS
+                self._narrow(first, window.end)
+                continue
+            self._accept(window)
+            self._widen_if_cheap(window, chunk)
+            return
+
+    def _leaves_gap(self, end: int) -> bool:
+        """Return whether a window that ends at `end` would make a backward scan skip the offsets up to `high`."""
+        return self._is_backward and end < self._high
+
+    def _narrow(self, first: int, end: int) -> None:
+        """Choose the width for a retry, after a backward window got only from `first` to `end`."""
+        covered = end - first
+        missed = self._high - end
+        self._width = max(1, min(covered, missed))
+
+    def _widen_if_cheap(self, window: _Window, chunk: Chunk) -> None:
+        """Widen the next window if this one used at most half of a read's limits."""
+        if window.records <= PEEK_MESSAGES_MAX // 2 and chunk.size_bytes < READ_BYTES // 2:
+            factor = 2 if window.records else 16  # pass quickly over offsets whose messages are gone
+            self._width = min(self._width * factor, max(1, self._high))
+
+    def _accept(self, window: _Window) -> None:
+        """Queue a window's matches in scan order, and move the scan past the window."""
         if self._is_backward:
-            last = self._scanned + window.records - 1
-            self.matches.extend((found, last - before) for found, before in reversed(window.matches))
-            self._high, time_ms = window.first, window.first_ms
+            for match in reversed(window.matches):
+                newer_records = window.records - 1 - match.records_before
+                self.matches.append(Match(match.message, self._scanned + newer_records))
+            self._high = window.first
+            time_ms = window.first_ms
         else:
-            self.matches.extend((found, self._scanned + before) for found, before in window.matches)
-            self._low, time_ms = window.end, window.last_ms
+            for match in window.matches:
+                self.matches.append(Match(match.message, self._scanned + match.records_before))
+            self._low = window.end
+            time_ms = window.last_ms
         self._scanned += window.records
         if window.records:
             self._time_ms = time_ms
-        if window.records <= PEEK_MESSAGES_MAX // 2 and chunk.size_bytes < READ_BYTES // 2:
-            self._width = min(self._width * (2 if window.records else 16), max(1, self._high))
 
     def _search(self, chunk: Chunk, first: int, search: Search, limit: int) -> _Window:
-        """Search whole batches, because resuming within one would decompress it again."""
+        """Search a chunk that was read from the offset `first`, keeping `limit` matches or about READ_BYTES.
+
+        A forward scan stops when it has that much. A backward scan wants the newest matches, so it continues
+        and drops the oldest.
+        """
         window = _Window(deque(), first, min(chunk.next_offset, self._high))
-        matches, kept_bytes, dropped = window.matches, 0, False
+        matches = window.matches
+        kept_bytes = 0
+        has_dropped = False
         for batch in chunk.batches:
-            is_spent = window.decoded_bytes >= WINDOW_BYTES or window.decoded_records >= WINDOW_RECORDS
+            # The budget is checked only between batches, because resuming within one would decompress it again.
+            is_over_budget = window.decoded_bytes >= WINDOW_BYTES or window.decoded_records >= WINDOW_RECORDS
             for record, delivery in batch:
-                offset, size_bytes = record.offset, size_of(record)
-                is_full = not self._is_backward and (len(matches) >= limit or kept_bytes >= READ_BYTES)
-                if offset >= self._high or is_full or (is_spent and offset > first):
+                offset = record.offset
+                size_bytes = size_of(record)
+                has_enough = not self._is_backward and (len(matches) >= limit or kept_bytes >= READ_BYTES)
+                must_pause = is_over_budget and offset > first  # a window covers at least one offset
+                if offset >= self._high or has_enough or must_pause:
                     window.end = min(offset, self._high)
-                    return _without_dropped(window) if dropped else window
+                    return _without_dropped(window) if has_dropped else window
                 window.decoded_records += 1
                 window.decoded_bytes += size_bytes
                 if offset < self._low:
                     continue
                 if not window.records:
-                    window.first, window.first_ms = min(first, offset), record.timestamp_ms
+                    window.first = min(first, offset)  # a batch can begin before the requested offset
+                    window.first_ms = record.timestamp_ms
                 if search.matches(record):
-                    matches.append((Found(self.partition, record, delivery), window.records))
+                    matches.append(Match(Found(self.partition, record, delivery), window.records))
                     kept_bytes += size_bytes
-                    while self._is_backward and len(matches) > (1 if kept_bytes > READ_BYTES else limit):
-                        kept_bytes -= size_of(matches.popleft()[0].record)
-                        dropped = True
+                    while self._is_backward and _is_too_much(len(matches), kept_bytes, limit):
+                        oldest = matches.popleft()
+                        kept_bytes -= size_of(oldest.message.record)
+                        has_dropped = True
                 window.records += 1
                 window.last_ms = record.timestamp_ms
-        return _without_dropped(window) if dropped else window
+        return _without_dropped(window) if has_dropped else window
+
+
+def _is_too_much(count: int, size_bytes: int, limit: int) -> bool:
+    """Return whether a window has more matches than it may keep. A single match may exceed READ_BYTES."""
+    if size_bytes > READ_BYTES:
+        return count > 1
+    return count > limit
 
 
 def _without_dropped(window: _Window) -> _Window:
-    """Begin the window at its first match, so that the next one finds the older matches again."""
-    found, skipped = window.matches[0]
-    window.first, window.first_ms = found.record.offset, found.record.timestamp_ms
-    window.matches = deque((each, before - skipped) for each, before in window.matches)
+    """Shrink a window to begin at its oldest kept match, so that the next window finds the dropped ones again."""
+    oldest = window.matches[0]
+    skipped = oldest.records_before
+    window.first = oldest.message.record.offset
+    window.first_ms = oldest.message.record.timestamp_ms
+    window.matches = deque(Match(match.message, match.records_before - skipped) for match in window.matches)
     window.records -= skipped
     return window

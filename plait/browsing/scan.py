@@ -49,6 +49,7 @@ class Query(Struct, frozen=True):
     offset: int | None = None
     """The first offset to scan in each partition. A negative one counts back from the end."""
     after: str = ""
+    """The previous page's cursor, or empty for the first page."""
     scan_max: int = SCAN_RECORDS_MAX
     """The most records that this page may read, if that is below SCAN_RECORDS_MAX."""
 
@@ -56,8 +57,9 @@ class Query(Struct, frozen=True):
 class ScanPage(Struct, frozen=True):
     messages: list[Found]
     after: str | None
+    """The next page's cursor, or None after the last page."""
     scanned: int
-    """The messages that this page has passed, whether they match or not."""
+    """How many messages this page has looked at, whether they match or not."""
     remaining: int
     """The offsets left to scan, which in a queue or compacted topic include messages that are gone."""
     tail: str
@@ -85,6 +87,7 @@ async def scan(
         ends[number] = end
         scans[number] = PartitionScan(number, low, high, time_ms, query.order == "newest", width)
 
+    # A partition that the query names is read even if it is listed as unavailable.
     left_out = list(unavailable) if query.partition is None else []
     opened = [number for number in numbers if number not in left_out]
     await _for_each(opened, open_partition)
@@ -115,8 +118,7 @@ async def read_message(source: Source, partition: int, offset: int) -> Found | N
         await single.advance(source, Search(), 1, Cost())
     if not single.matches:
         return None
-    message, _ = single.matches[0]
-    return message
+    return single.matches[0].message
 
 
 def _first_width(query: Query, partitions: int) -> int:
@@ -140,9 +142,10 @@ def _resume(name: str, topic_id: int, partitions: int, query: Query) -> tuple[ra
         # A partition that was added after the first page has only newer messages.
         for added in range(first + len(resumed), last + 1):
             resumed[added] = 0, UNREAD
-    if first < 0 or max(first, last) >= partitions:
-        raise NotFound(f"{name} has the partitions 0 to {partitions - 1}, not {max(first, last)}")
-    return range(first, max(first, last) + 1), resumed
+    last = max(first, last)  # a cursor can name any partition
+    if first < 0 or last >= partitions:
+        raise NotFound(f"{name} has the partitions 0 to {partitions - 1}, not {last}")
+    return range(first, last + 1), resumed
 
 
 async def _range(source: Source, partition: int, query: Query, resume_at: int | None) -> tuple[int, int, int]:
@@ -178,15 +181,23 @@ async def _range(source: Source, partition: int, query: Query, resume_at: int | 
 
 
 async def _merge(source: Source, scans: Sequence[PartitionScan], query: Query) -> list[Found]:
-    """Always continue with the partition that is furthest behind: take its next match, or else scan more of it."""
+    """Collect a page's messages from the partitions' scans, in the query's order.
+
+    Each step takes the scan that sorts first, and either takes its next match or lets it read more.
+    """
 
     def rank(scanner: PartitionScan) -> _Rank:
-        """Unread partitions come first, and the others by timestamp. The order "offset" uses only the number."""
+        """Return the sort key.
+
+        Partitions without a record read yet come first, and the others by timestamp. The order "offset" sorts only
+        by partition number.
+        """
         if query.order == "offset":
             return False, 0, scanner.partition
         _, time_ms = scanner.position
         is_read = time_ms != UNREAD
-        return is_read, -time_ms if query.order == "newest" else time_ms, scanner.partition
+        time_rank = -time_ms if query.order == "newest" else time_ms
+        return is_read, time_rank, scanner.partition
 
     def is_late() -> bool:
         return cost.reads > 0 and source.now_s() >= deadline_s  # a page makes at least one read
@@ -204,7 +215,7 @@ async def _merge(source: Source, scans: Sequence[PartitionScan], query: Query) -
         _, first = heapq.heappop(heap)
         taken = [first]
         if first.matches:
-            message, _ = first.matches.popleft()
+            message = first.matches.popleft().message
             messages.append(message)
             size_bytes += size_of(message.record)
         elif first.is_throttled or _is_spent(cost, query) or is_late():
@@ -254,7 +265,7 @@ async def _for_each(items: Sequence[T], work: Callable[[T], Awaitable[None]]) ->
             nursery.cancel_scope.cancel()
 
     async with trio.open_nursery() as nursery:
-        for _ in items[:CONCURRENT_READS_MAX]:
+        for _ in range(min(len(items), CONCURRENT_READS_MAX)):
             nursery.start_soon(run)
     if errors:
         raise errors[0]
