@@ -148,7 +148,7 @@ _EXPORTS = {
     "plait.worker.handler": ("Reject",),
     "plait.worker.hooks": ("HandlerFailure",),
 }
-_MODULE_OF = {name: home for home, names in _EXPORTS.items() for name in names}
+_MODULE_OF = {name: module for module, names in _EXPORTS.items() for name in names}
 
 sys.meta_path.insert(0, MovedModuleFinder())  # first, or a moved package's modules would be loaded twice
 

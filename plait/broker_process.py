@@ -90,7 +90,10 @@ class BrokerProcess:
             self._has_ended = False
 
     def wait_ready(self, timeout_s: float = START_TIMEOUT_S, advice: str = "") -> float:
-        """Return the seconds from launch until the broker is ready. Raises BrokerFailed, with `advice` if late."""
+        """Return the seconds from launch until the broker is ready.
+
+        Raises BrokerFailed. After a timeout, its message includes `advice`.
+        """
         deadline_s = time.perf_counter() + timeout_s
         while not self.ready_file.exists():
             code = self.process.poll()

@@ -26,6 +26,7 @@ MARKER = "plait_faults"
 MARKED_FAULTS = {"duplicate": 1.0, "disconnect": 0.1}
 """The marker's default rates."""
 DROPPING = ("disconnect", "lose_confirmation")
+"""The faults that drop a connection."""
 MARKED_DROPS_MAX = 20
 """The most connections that each of the marker's faults drops.
 
@@ -180,6 +181,7 @@ def _janitor(fixture: str) -> Iterator[tuple[Path, int]]:
     process = subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=pipe, text=True, process_group=0)
     try:
         assert process.stdout is not None, "the process was opened with pipes"
+        # The helper prints the group's id and the folder's name, or nothing if it fails.
         if created := process.stdout.readline().split():
             group_id = int(created[0])
             folder = Path(parent, created[1])

@@ -20,6 +20,8 @@ VALUES_MAX = 3_000_000
 
 
 class InHost(Struct, kw_only=True):
+    """A definition that belongs to a virtual host."""
+
     vhost: str = ""
     """The export of a single virtual host has none, so `parse_definitions` fills it in."""
 
@@ -67,7 +69,7 @@ class User(Struct):
     tags: list[str] | str | UnsetType = UNSET
     limits: Any = None
     not_exported: list[str] = []
-    """What a user of Plait has that the format cannot hold."""
+    """In Plait's own exports, the user's properties that RabbitMQ's format cannot express."""
 
     @property
     def tag_list(self) -> list[str]:

@@ -65,6 +65,7 @@ def bench(
     if backlog is not None and "backlog" not in parts:
         parts.append("backlog")
     if server and any(part in NEED_OWN_BROKER for part in parts):
+        # Parts that the user asked for are refused. Default parts are only skipped.
         if only or backlog is not None:
             return usage_error("the start, backlog and quota parts start their own broker; remove --server")
         parts = [part for part in parts if part not in NEED_OWN_BROKER]

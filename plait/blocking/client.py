@@ -80,6 +80,7 @@ class Client(Wrapped[source.Client]):
     @copy_doc(source.Client.queue)
     def queue(self, /, name: str, *, create: bool = True, **settings: Any) -> Queue:
         open_inner = partial(self._open, source.Client.queue, name)
+        # The last argument opens the queue again in a forked child.
         return Queue(self._session, open_inner(create=create, **settings), partial(open_inner, create=False))
 
     @copy_doc(source.Client.topic)
@@ -109,7 +110,9 @@ class connect(Client, AbstractContextManager[Client]):  # noqa: N801 - used like
         self._new_session()
 
     def _new_session(self) -> None:
+        """Prepare a session, which owns the background thread and the async client. Nothing connects yet."""
         session = self._session = Session(self._connect)
+        # `Wrapped` calls `_reopen` whenever `_pid` is not the current process: on first use, and after a fork.
         self._reopen = lambda: session.current().client
         self._pid = 0  # no process has connected yet
 

@@ -147,9 +147,10 @@ def _format_error(error: CycloptsError) -> str:
 def move_global_flags(arguments: Sequence[str]) -> list[str]:
     """Move global flags from before the command to after it, where the parser expects them."""
     rest = list(arguments)
-    if rest[:1] == [COMPLETE] and len(rest) > 1:  # the word to complete stays last, next to its flag
-        last = -2 if rest[-2].startswith("-") else -1
-        return [COMPLETE, *move_global_flags(rest[1:last]), *rest[last:]]
+    if rest[:1] == [COMPLETE] and len(rest) > 1:
+        # The word being completed must stay last. If a flag precedes it, both stay.
+        tail_words = 2 if rest[-2].startswith("-") else 1
+        return [COMPLETE, *move_global_flags(rest[1:-tail_words]), *rest[-tail_words:]]
     front: list[str] = []
     while rest:
         name, equals, _ = rest[0].partition("=")

@@ -70,7 +70,8 @@ def completion(
     _program, *before, typed = words
     before = [os.path.expandvars(word) for word in before]
     for word, text in _candidates(before, typed):
-        rest = word.removeprefix(typed)  # bash splits words at = and :, and replaces only the last part
+        # bash gets only the untyped rest, which its script appends: bash splits words at = and :, unlike shlex.
+        rest = word.removeprefix(typed)
         if shell == "fish":
             print(word, text, sep="\t")
         elif shell == "zsh":
@@ -100,10 +101,14 @@ def _split(line: str) -> tuple[list[str], bool]:
 def _candidates(before: list[str], typed: str) -> list[tuple[str, str]]:
     """Return the commands, flags and values that start with `typed`, with their descriptions."""
     app = build_for_completion()
-    before = move_global_flags([COMPLETE, *before, typed])[1:-1]
+    reordered = move_global_flags([COMPLETE, *before, typed])
+    before = reordered[1:-1]  # without COMPLETE and `typed` again
     commands, apps, rest = app.parse_commands(before)
     previous = rest[-1] if rest else ""
-    is_flag_value = re.fullmatch(r"--[\w-]+", previous) and GLOBAL_FLAGS.get(previous, True)
+    follows_flag = re.fullmatch(r"--[\w-]+", previous) is not None
+    takes_value = GLOBAL_FLAGS.get(previous, True)  # any other flag is assumed to take one
+    is_flag_value = follows_flag and takes_value
+    # The last app is the innermost command. Iterating it gives its subcommands, and flags such as --help.
     has_subcommands = any(not name.startswith("-") for name in apps[-1])
     if has_subcommands and not is_flag_value:
         before = list(commands)  # cyclopts offers no command after a flag

@@ -223,7 +223,10 @@ class Client:
         return _description(result.description)
 
     async def diagnose(self, name: str) -> Sequence[dict[str, str]]:
-        """Return `Description.stuck` as of about a second ago. Unlike `describe`, this needs no quorum."""
+        """Return why a queue's or topic's messages are not moving, as `Description.stuck` does.
+
+        The answer is about a second old. Unlike `describe`, this needs no quorum.
+        """
         return (await self._connection.request(lambda: Diagnose(0, name), Listed)).items
 
     async def overview(self, kind: str = "") -> Sequence[dict[str, Any]]:
@@ -348,15 +351,16 @@ class Client:
     ) -> None:
         """Trust the tokens of an OpenID Connect provider, or replace the issuer of this name. Raises BadRequest.
 
-        With `keys`, the text of a JSON Web Key Set, nothing is fetched. `user_claim` names an existing user.
-        With `users`, only those values of the claim log in, each as its user.
-
+        - `keys`: the text of a JSON Web Key Set. Without it, the cluster fetches the provider's keys.
+        - `user_claim`: the claim whose value is the name of the user to log in as. That user must exist.
+        - `users`: maps values of that claim to user names. If it is given, tokens with other values are refused.
         - `audience_claim`: "aud", or "client_id" for Amazon Cognito's access tokens.
-        - `expand_claim`: follow the dots in `user_claim` into nested claims, and split a scope at spaces. It is
-          on for a new `user_claim`, and otherwise stays as it is.
+        - `expand_claim`: follow the dots in `user_claim` into nested claims, and split a scope at spaces. The
+          default is true, except that a replaced issuer keeps its setting if `user_claim` is unchanged.
         - `kubernetes`: fetch the keys from the API server of the nodes' Kubernetes cluster.
         - `claim_is_user`: confirm the removal of all `users`, after which the claim can name any user.
-        - `force`: confirm a change of `users` after which a token with several values can get another user.
+        - `force`: confirm a change of `users` that could make an existing token log in as a different user than
+          before. That can happen if the token's claim is a list that matches several of the mappings.
         """
         if keys is not None and not (keys and isinstance(keys, str | bytes)):
             raise BadRequest("`keys` must be the text of a JSON Web Key Set; nothing was changed.")
@@ -509,7 +513,7 @@ class Client:
         A transaction whose outcome is already decided keeps that outcome. Raises NotFound.
         """
         result = await self.describe_transaction(name)
-        end = EndTransaction(0, name, result["producer_id"], result["epoch"], False)
+        end = EndTransaction(0, name, result["producer_id"], result["epoch"], committed=False)
         await self._connection.request(lambda: end, Described)
         return await self.describe_transaction(name)
 
@@ -537,18 +541,21 @@ class Client:
     async def aclose(self) -> None:
         """Flush pending publishes and acks, cancel consumers, leave consumer groups and disconnect.
 
-        This waits at most 10 seconds for the broker. Any task or thread may call it, more than once. Later use
-        of the client or its objects raises Closed.
+        This waits at most 10 seconds for the broker. Any task or thread may call it, more than once. Later use of
+        the client or its objects raises Closed.
         """
         connection = self._connection
         if connection.loop.is_current:
             await self._shut_down()
             await self._tasks.stop()
         elif connection.loop.is_running and not connection.closed:
+            # The caller is in another thread, so the client's own event loop must do the closing.
             connection.timers.call_threadsafe(lambda: connection.spawn(self._shut_down))
             await anyio.to_thread.run_sync(self._closed.wait, 2 * CLOSE_S, abandon_on_cancel=True)
         elif not connection.closed and not connection.loop.inherited:
-            connection.check_usable()  # raises, because a stopped loop cannot flush
+            # The loop has stopped and cannot flush, so this raises. A forked child, which has only inherited the
+            # client, has nothing to close.
+            connection.check_usable()
 
     close = aclose
 
@@ -583,12 +590,17 @@ class Client:
             await batch.future.wait_done()
 
     async def _flush_before_loop_ends(self) -> None:
+        """Flush an unclosed client when `asyncio.run` ends.
+
+        Its connection was cancelled, so it reconnects for this.
+        """
         for receiver in list(self._connection.receivers.values()):
             await receiver.cancel()  # so that it does not attach to the new connection
         with anyio.move_on_after(CLOSE_S):
             await self._flush()
 
     def _open_accumulators(self) -> Sequence[Accumulator]:
+        """Return the buffers in which this client's producers batch their records."""
         return [listener for listener in self._connection.listeners if isinstance(listener, Accumulator)]
 
     def _on_end(self) -> None:
@@ -604,13 +616,15 @@ class Client:
         return _description(await look_up(self._connection, name))
 
     async def _get_or_create(self, kind: Kind, name: str, create: bool, settings: dict[str, Any]) -> Description:
-        return self._note(await self._describe_or_create(kind, name, create, plain_settings(settings)))
+        return self._update_publishers(
+            await self._describe_or_create(kind, name, create, plain_settings(settings))
+        )
 
     async def _open_existing(self, name: str) -> Queue | Topic:
-        description = self._note(await self._look_up(name))
+        description = self._update_publishers(await self._look_up(name))
         return Queue(self, description, self._replies) if description.kind == "queue" else Topic(self, description)
 
-    def _note(self, description: Description) -> Description:
+    def _update_publishers(self, description: Description) -> Description:
         """Tell the publishers a topic's or queue's current partitions."""
         self._accumulators.drop_stale(description.name, description.partitions)
         self._accumulators.leaders.set_unavailable(description.name, description.details)
@@ -624,6 +638,8 @@ class Client:
                 "Settings cannot be combined with `create=False`. Omit one, or use `change` to update settings."
             )
         try:
+            # With settings, CREATE is always sent, so that the broker compares them with those of an existing
+            # name.
             if not create or not settings:
                 return self._check_kind(kind, await self._look_up(name))
         except NotFound:
@@ -748,6 +764,7 @@ class connect:  # noqa: N801 - used like a function: `async with plait.connect(.
         for receiver in client._connection.receivers.values():
             receiver.failed = error is not None
         try:
+            # Flush unless the block ended by cancellation or Ctrl-C, which must not wait.
             if is_orderly(error):
                 await client._shut_down()
         except BaseException as closing:
@@ -756,6 +773,7 @@ class connect:  # noqa: N801 - used like a function: `async with plait.connect(.
         await client._tasks.exit(error)
 
     async def _open_detached(self) -> Client:
+        """Connect without a block. The client then runs in an asyncio task of its own."""
         if not on_asyncio():
             raise RuntimeError(
                 "On trio, a client needs a nursery for its tasks. Use `async with plait.connect(...) as client`, "

@@ -1,4 +1,7 @@
-"""What queues and topics have in common: publishing, settings and descriptions."""
+"""What queues and topics have in common: publishing, settings and descriptions.
+
+Publishing adds records to an accumulator, which batches them per partition and sends the batches.
+"""
 
 from __future__ import annotations
 
@@ -155,6 +158,8 @@ class Destination:
         except NotFound:
             await self._refresh_partitions()
             raise
+        # `number` is the order of insertion. Sorting by priority or removing invalid records may have moved the
+        # record.
         offset = stored.base_offset + batch.encoded_index(number)
         return Receipt(stored.partition, offset, stored.timestamp_ms, stored.duplicate)
 
@@ -175,7 +180,8 @@ class Destination:
         else:
             records = map(self._encode_streamed, messages)
         accumulator = self._accumulators.get(self.name, self.partitions, self.group_by_priority)
-        batches: dict[OpenBatch, list[int]] = {}  # insertion indexes; other calls may share a batch
+        # For each batch, the insertion indexes of this call's records. Other calls may share the batch.
+        batches: dict[OpenBatch, list[int]] = {}
         count = 0
         try:
             for value, key, headers, timestamp_ms in records:
@@ -212,7 +218,8 @@ class Destination:
     async def _check_size(self, size_bytes: int) -> None:
         """Raise RecordTooLarge if a record is over the broker's limit or this topic's or queue's own."""
         limit = self.settings.get("max_record_bytes")
-        if limit is not None and size_bytes > limit:  # an operator may have raised the limit since
+        # The settings are cached, so reload them before refusing: an operator may have raised the limit.
+        if limit is not None and size_bytes > limit:
             self.settings = (await self._client._look_up(self.name)).settings
             limit = self.settings.get("max_record_bytes")
         if limit is not None and size_bytes > limit:

@@ -2,6 +2,8 @@
 
 Full batches are sent early but stay invisible until the commit. Acks and offsets are sent just before the commit,
 so acknowledged messages keep their ordinary leases until then.
+
+A partition must "join" the transaction before its first publish or ack, like AddPartitionsToTxn in Kafka.
 """
 
 from __future__ import annotations
@@ -96,9 +98,9 @@ class Transaction:
         self._failure: PlaitError | None = None
         self._accumulators: dict[str, TransactionAccumulator] = {}
         self._to_join: dict[TopicPartition, None] = {}
-        self._acks: list[Leased | ReceivedMessage] = []
+        self._unsent_acks: list[Leased | ReceivedMessage] = []
         """Acks not yet sent to the broker."""
-        self._acked: list[Leased | ReceivedMessage] = []
+        self._all_acks: list[Leased | ReceivedMessage] = []
         """All messages acknowledged in this transaction."""
         self._positions: list[tuple[Subscription, Commit | MemberCommit]] = []
 
@@ -145,15 +147,18 @@ class Transaction:
         detected later raises from `commit`.
         """
         self._check_open()
+        # This is false if the message has been acked, nacked or rejected before.
         if message.reserve_settlement():
+            # The tracker's incarnation changes when the broker drops the consumer, which ends all its leases.
             if message.lease.incarnation != message.lease.tracker.incarnation:
                 self._failure = lease_lost(message.partition, message.offset, "ack")
                 raise self._failure
             message.lease.tracker.has_transactions = True
-            self._acks.append(message)
-            self._acked.append(message)
+            self._unsent_acks.append(message)
+            self._all_acks.append(message)
             self._to_join[message.lease.tracker.source, message.partition] = None
-        elif not any(acked is message for acked in self._acks):  # committing could process it twice
+        elif not any(acked is message for acked in self._unsent_acks):
+            # A repeated ack within this transaction is harmless. After any other, a commit could repeat the work.
             self._failure = LeaseLost(
                 f"The message at offset {message.offset} of partition {message.partition} was already "
                 "settled, or was requeued by an aborted transaction, so this transaction cannot commit. "
@@ -184,11 +189,12 @@ class Transaction:
         Raises LeaseLost, StaleGeneration, TransactionAborted, ProducerFenced or a publish error if the transaction
         was aborted. Raises OutcomeUnknown if no broker reported the outcome before the deadline.
         """
-        # Misuse, such as a second commit, raises here, without aborting.
+        # The first check raises for misuse, such as a second commit, which must not abort. The second one raises
+        # an earlier failure of this transaction inside the `try`, which aborts.
         if self._ended or self._failure is None:
             self._check_open()
         try:
-            self._check_open()  # an earlier failure aborts the transaction
+            self._check_open()
             self._committing = True
             await self._prepare()
         except PlaitError as error:
@@ -229,7 +235,10 @@ class Transaction:
             self._abort_soon()
 
     def _begin_request(self) -> BeginTransaction:
-        """Number each attempt, so that one which arrives after its retry does not fence a later transaction."""
+        """Build the request to begin.
+
+        Attempts are numbered, so that a delayed one cannot fence a later transaction.
+        """
         connection = self._connection
         timeout_ms = max(0, round(self._timeout_s * 1_000))
         if not connection.supports(FEATURE_ATTEMPT):
@@ -263,7 +272,7 @@ class Transaction:
         await self._join()
         for accumulator in self._accumulators.values():
             accumulator.flush()
-        if any(message.deliveries > 1 for message in self._acks):
+        if any(message.deliveries > 1 for message in self._unsent_acks):
             # This is a retry, so the publishes may fail again. Learn that before the acks lock their messages,
             # because the broker requeues a locked message without a retry delay.
             await self._wait_for_publishes()
@@ -332,7 +341,7 @@ class Transaction:
     async def _lock_acks(self) -> None:
         """Send the acks to the broker, which locks their messages until commit or abort. Raises LeaseLost."""
         sources: dict[Source, list[Leased | ReceivedMessage]] = {}
-        for message in self._acks:
+        for message in self._unsent_acks:
             tracker = message.lease.tracker
             # The broker cannot check this: a recreated queue may have issued the same lease id again.
             if message.lease.incarnation != tracker.incarnation:
@@ -348,7 +357,7 @@ class Transaction:
             for message in messages:
                 message.lease.tracker.untrack(message.lease, message.offset)
             taken = set(map(id, messages))
-            self._acks = [message for message in self._acks if id(message) not in taken]
+            self._unsent_acks = [message for message in self._unsent_acks if id(message) not in taken]
 
     async def _lock_ranges(self, source: Source, ranges: Sequence[tuple[int, int, int]]) -> None:
         assert self._key is not None, "checked"
@@ -378,6 +387,7 @@ class Transaction:
                 request.positions,
                 request.sought,
             )
+            # `_pinned` adds the topic's id, so that the broker refuses the offsets if the topic was recreated.
             await self._connection.request(partial(subscription._pinned, commit), Empty)
 
     async def _send_commit(self) -> None:
@@ -397,24 +407,26 @@ class Transaction:
             ) from error
 
     def _close(self) -> None:
+        """End the transaction in this client, and nack the messages whose acks were never sent."""
         self._ended = True
-        for message in self._acks:
+        for message in self._unsent_acks:
+            # A `Worker` nacks its own messages, so that its retry delay applies.
             if isinstance(message, Leased) and message.keep_after_abort():
-                self._acked = [acked for acked in self._acked if acked is not message]
+                self._all_acks = [acked for acked in self._all_acks if acked is not message]
             else:
                 message.lease.tracker.settle(message.lease, message.offset, "return")
-        self._acks = []
+        self._unsent_acks = []
         for accumulator in self._accumulators.values():
             accumulator.close()
 
     def _mark_requeued(self) -> None:
-        for message in self._acked:
+        for message in self._all_acks:
             message.mark_requeued()
 
 
 def _commit_error(error: PlaitError, response: dict[str, Any]) -> PlaitError:
     """Return the error for a failed commit, adding the abort reason from the coordinator's `response`."""
-    if error.unknown:  # the commit was never requested
+    if error.unknown:  # a write's outcome is unknown, but no commit was requested, so the abort is certain
         return TransactionAborted(
             f"The transaction was aborted because a write was not confirmed ({error.message}); it had no effect.",
             why=error.message,

@@ -1,6 +1,7 @@
 """Requests that manage users: passwords, access keys and permissions.
 
-The client hashes passwords, so they never cross the network. It generates keys, so a retry stores the same one.
+The client hashes passwords, so they never cross the network. It also generates access keys itself, so that a
+retried request stores the same key.
 """
 
 from __future__ import annotations
@@ -63,7 +64,7 @@ async def put_user(
     keep_password = password is None and rabbitmq_hash is None
     await connection.request(lambda: PutUser(0, name, password_hash, keep_password, list(tags)), Empty)
     if password:
-        _adopt(connection, name, password)
+        _remember_own_password(connection, name, password)
 
 
 async def set_password(connection: Connection, name: str | None, password: str, keep_old_s: float | None) -> None:
@@ -79,17 +80,17 @@ async def set_password(connection: Connection, name: str | None, password: str, 
         await connection.request(lambda: RotatePassword(0, name, password_hash, round(keep_old_s * 1_000)), Empty)
     else:
         raise BadRequest(f"The old password can stay valid for up to 366 days, got {keep_old_s:g} s.")
-    _adopt(connection, name, password)
+    _remember_own_password(connection, name, password)
 
 
-def _adopt(connection: Connection, name: str, password: str) -> None:
+def _remember_own_password(connection: Connection, name: str, password: str) -> None:
     """If the client has changed its own password, use the new one when it reconnects."""
     if isinstance(connection.login, Login) and connection.login.user == name:
-        connection.login.password = password  # the broker closes the connection when the old one ends
+        connection.login.password = password
 
 
 async def hash_for_user(connection: Connection, name: str, password: str) -> str:
-    """Return a pair of hashes with the user's current salts, or with random ones if there is no such user.
+    """Return a password's SCRAM hashes with the user's current salts, or random salts for a new user.
 
     The broker can therefore tell whether the password is unchanged, and can keep the old one valid beside it.
     """
@@ -109,6 +110,7 @@ async def _hash(connection: Connection, password: str) -> str:
     sha256 = Salting(secrets.token_bytes(SALT_BYTES))
     sha512 = Salting(secrets.token_bytes(SALT_BYTES)) if connection.supports(FEATURE_SHA_512) else None
     hashed = await anyio.to_thread.run_sync(hash_pair, password, sha256, sha512)
+    # A hash can have keys for two spellings of the password, with and without SASLprep. Older brokers accept one.
     return hashed if connection.supports(FEATURE_IDENTITY) else with_one_spelling(hashed)
 
 
@@ -176,6 +178,7 @@ async def revoke(
     request: GrantPermissions = RevokePermissions(0, user, namespace, read, write, configure, everything)
     if view or group or create:
         request = ChangeRights(0, user, namespace, read, write, configure, view, group, create, remove=True)
+    # Removing a named pattern twice raises NotFound, so only the removal of everything is safe to retry.
     return (await connection.request(lambda: request, Listed, idempotent=everything)).items
 
 

@@ -534,13 +534,13 @@ def load(arguments: Sequence[str], variables: Mapping[str, str]) -> Settings:
     return msgspec.convert(tree, Settings)
 
 
-Found = dict[Field, tuple[Any, str]]
+Supplied = dict[Field, tuple[Any, str]]
 """Maps each supplied setting to its raw value and source."""
 
 
-def _from_flags(arguments: Sequence[str], known: Sequence[Field]) -> tuple[Found, str]:
+def _from_flags(arguments: Sequence[str], known: Sequence[Field]) -> tuple[Supplied, str]:
     by_flag = {field.flag: field for field in known}
-    supplied: Found = {}
+    supplied: Supplied = {}
     config = ""
     rest = iter(arguments)
     for argument in rest:
@@ -563,8 +563,8 @@ def _from_flags(arguments: Sequence[str], known: Sequence[Field]) -> tuple[Found
     return supplied, config
 
 
-def _from_variables(variables: Mapping[str, str], known: Sequence[Field]) -> Found:
-    supplied: Found = {}
+def _from_variables(variables: Mapping[str, str], known: Sequence[Field]) -> Supplied:
+    supplied: Supplied = {}
     for field in known:
         value = variables.get(field.variable)
         if value:  # Compose files and shells use an empty value for "not set"
@@ -588,7 +588,7 @@ def unknown_variables(variables: Mapping[str, str]) -> dict[str, str]:
     return hints
 
 
-def _from_file(path: str, known: Sequence[Field]) -> Found:
+def _from_file(path: str, known: Sequence[Field]) -> Supplied:
     if not path:
         return {}
     import tomllib  # imported lazily to keep startup fast
@@ -608,13 +608,14 @@ def _from_file(path: str, known: Sequence[Field]) -> Found:
 
 def _from_table(
     file: str, table: Mapping[str, Any], path: tuple[str, ...], by_path: Mapping[tuple[str, ...], Field]
-) -> Found:
-    supplied: Found = {}
+) -> Supplied:
+    supplied: Supplied = {}
     for name, value in table.items():
         field_path = (*path, name)
         key = ".".join(field_path)
         if field_path in by_path:
             supplied[by_path[field_path]] = (value, f"{file}:{key}")
+        # The key is the start of a longer path, so it names a section such as [log].
         elif any(known[: len(field_path)] == field_path for known in by_path):
             if not isinstance(value, dict):
                 raise SettingsError(f"{file}:{key} must be a table, as in [{key}]")
@@ -628,6 +629,7 @@ def _from_table(
 
 def _convert(field: Field, value: Any, source: str) -> Any:
     try:
+        # A setting that takes comma-separated values may be a list in the TOML file.
         if isinstance(value, list) and field.shape.endswith(",..."):
             value = ",".join(msgspec.convert(value, list[str]))
         if isinstance(value, str):

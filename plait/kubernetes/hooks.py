@@ -1,6 +1,10 @@
 """The chart's hooks: `python -m plait.kubernetes.hooks HOOK SERVICE ARGUMENT...`, logged in like the CLI.
 
 SERVICE is the headless Service, NAME-nodes.NAMESPACE.svc. The pods, and so the nodes, are named NAME-0 and up.
+
+The rule: a pod is removed only after its node has handed over all replicas, and is restarted only while the other
+nodes are ready. A cluster that has no majority, or does not answer, may still be restarted, since that may repair
+it. `before_stop` also gives up at its time limit.
 """
 
 from __future__ import annotations
@@ -39,13 +43,15 @@ class Hooks:
         """Remove the nodes whose pods will go, and check that the others can be restarted."""
         count = int(replicas)
         try:
-            if not _resolves(self._service):
+            if not _resolves(self._service):  # no pod exists, so there is nothing to protect
                 return
             status = await self._first_status()
         except (PlaitError, trio.TooSlowError) as error:
+            # The nodes require TLS, but this Helm revision connects without it.
             if isinstance(error, TlsFailed) and not self._server.startswith("plaits:"):
                 sys.exit("this cluster is secured, and cannot return to an open revision")
-            if any(_resolves(f"{self._name}-{count + n}.{self._service}") for n in range(SURPLUS_PODS_MAX)):
+            surplus_ordinals = range(count, count + SURPLUS_PODS_MAX)
+            if any(_resolves(f"{self._name}-{ordinal}.{self._service}") for ordinal in surplus_ordinals):
                 sys.exit(f"cannot lower replicas, because the cluster does not answer: {error}")
             print(f"continuing although the cluster does not answer, since the upgrade may repair it: {error}")
             return
@@ -54,7 +60,7 @@ class Hooks:
                 for node in sorted(surplus, key=lambda node: node["heard"]):  # unreachable nodes first
                     await client.change_node(node["node"], "leaving")
             await self._wait(lambda now: _names("still has replicas", self._surplus(now, count)))
-        elif not status["has_majority"]:
+        elif not status["has_majority"]:  # the upgrade may be the repair
             return
         # Kubernetes restarts the last pod first, whether or not the others are ready.
         last_pod = f"{self._name}-{count - 1}"
@@ -167,8 +173,8 @@ class Hooks:
 def may_stop(status: Status, pod: str) -> bool:
     """Return whether a pod can stop without making a partition unavailable.
 
-    A restarted pod has a new IP address, which Kafka clients take a while to learn. Of a partition's two other
-    replicas, at most one may be in that state.
+    A restarted pod has a new IP address, which Kafka clients take a while to learn. So a pod also waits while
+    two or more of the others have just restarted.
     """
     if not status["has_majority"]:  # waiting would protect nothing
         return True
@@ -177,11 +183,18 @@ def may_stop(status: Status, pod: str) -> bool:
 
 
 def _has_just_restarted(node: Status) -> bool:
-    return bool(node["heard"] and node["incarnation"] > 1 and 1_000 * node["uptime_s"] < STALE_ADDRESS_MS)
+    if not node["heard"]:
+        return False
+    starts = node["incarnation"]
+    return bool(starts > 1 and 1_000 * node["uptime_s"] < STALE_ADDRESS_MS)
 
 
 def why_needed(status: Status, pod: str) -> str:
-    """Return why stopping a pod could take a majority away, or "". A dead node counts until it is replaced."""
+    """Return why stopping a pod could take a majority away, or "".
+
+    An unreachable node is a reason only while some partition lacks a replica or a leader. Otherwise its replicas
+    have been replaced.
+    """
     is_degraded = status["under_replicated"] or status["leaderless"]
     others = [node for node in status["nodes"] if node["name"] != pod and (node["heard"] or is_degraded)]
     return _names("is down or catching up", [node for node in others if not _is_ready(node)])

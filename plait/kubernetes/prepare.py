@@ -1,4 +1,7 @@
-"""The init container: writes the settings that differ by pod, and frees the volume of a removed node."""
+"""The init container: writes the settings that differ by pod, and frees the volume of a removed node.
+
+A volume is emptied only if its node marked it when it left the cluster. `empty_if_removed` checks that.
+"""
 
 from __future__ import annotations
 

@@ -108,7 +108,8 @@ def _expiration(text: bytes) -> bytes:
     elif int(text) > EXPIRATION_MS_MAX:
         problem = f"{{value_too_large,{int(text)}}}"
     else:
-        return b"%d" % max(1, int(text))  # in 1 ms, only a consumer that is ready gets the message
+        # An expiration of 0 means "deliver now or never". Plait's lowest TTL, 1 ms, has that effect.
+        return b"%d" % max(1, int(text))
     raise InvalidProperties(f"invalid expiration '{text.decode(errors='replace')}': {problem}")
 
 

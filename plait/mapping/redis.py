@@ -1,7 +1,8 @@
 """The mapping between a stream entry's fields and a record. Any list of fields survives the round trip.
 
 The first field named `data` (or FastStream's `__data__`) is the body, a last field named `plait.key` is the key,
-and the others are headers. An entry without a body field has a null body. Headers named `redis.*` keep the rest.
+and the others are headers. An entry without a body field has a null body. Headers named `redis.*` record what else
+the round trip needs, such as the position of the body field.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ KEY_FIELD = b"plait.key"
 BODY_HEADER = "redis.body"
 """The position and name of the body field, as in "2 data", unless it is first and named `data`."""
 RENAMED = b"redis.header."
-"""Prefix of the field for another protocol's header that has a body field's name, and would hide the body."""
+"""A header named like a body field would hide the body. It becomes a field with this prefix instead."""
 FIELDS_AS_HEADERS_MAX = 1_024
 """An entry with this many fields is packed into the body."""
 NO_HEADERS = varint(0)
@@ -54,7 +55,7 @@ def to_record(fields: Sequence[bytes]) -> Content:
         value = fields[at + 1]
         if body is None and name in BODY_FIELDS:
             body = value
-            if at or name != BODY_FIELD:
+            if at > 0 or name != BODY_FIELD:
                 marker = _header(BODY_HEADER, b"%d %b" % (at // 2, name))
             continue
         encoded = _cached_name(name) if len(name) <= _CACHED_NAME_BYTES_MAX else _header_name(name)

@@ -40,6 +40,7 @@ DATA_TYPE = re.compile(r"(String|Number|Binary)(\..+)?")
 
 _RESERVED_PREFIXES = ("plait.", "sqs.", "amqp.")
 _SHARED_HEADERS = (delivery.CORRELATION_ID, delivery.REPLY_TO)
+"""Headers that are ordinary attributes in SQS, although their names have a reserved prefix."""
 _TYPES_DECODER = msgspec.json.Decoder(dict[str, str])
 # The bits of a UUID that hold its version and its variant, and their values in a random UUID.
 _UUID_MASK = ~(0xF << 76 | 0x3 << 62)
@@ -86,6 +87,7 @@ def body_md5(body: bytes) -> str:
 
 
 def attributes_md5(attributes: Mapping[str, Attribute]) -> str:
+    """Compute MD5OfMessageAttributes, in the encoding that AWS specifies."""
     parts: list[bytes] = []
     for name, attribute in sorted(attributes.items()):
         transport = b"\2" if attribute.is_binary else b"\1"
@@ -131,6 +133,7 @@ def message_of(record: Record, fallback_id: str) -> Message:
     if body and not _text(body):
         body = b64encode(body)
         attributes[ENCODING_ATTRIBUTE] = Attribute("String", b"base64")
+    is_from_sqs = MESSAGE_ID in headers
     return Message(
         _text(headers.get(MESSAGE_ID)) or fallback_id,
         body,
@@ -138,7 +141,7 @@ def message_of(record: Record, fallback_id: str) -> Message:
         _text(headers.get(SENDER)),
         _text(headers.get(TRACE)),
         _text(headers.get(GROUP_ID) or headers.get(delivery.GROUP)),
-        _text(headers.get(DEDUP_ID if MESSAGE_ID in headers else delivery.DEDUP)),
+        _text(headers.get(DEDUP_ID if is_from_sqs else delivery.DEDUP)),
     )
 
 

@@ -38,7 +38,8 @@ class PublishedMessage:
 class PlaitBroker(Controls):
     """A broker with an empty namespace for one test.
 
-    A queue or topic name that is given to a control applies both in that namespace and in the default one.
+    Test controls, such as `inject` and `published`, look for a queue or topic both in that namespace and in the
+    default one.
     """
 
     def __init__(
@@ -65,6 +66,7 @@ class PlaitBroker(Controls):
         self.http_url = f"http://{process.http_address}/" if process else ""
         """The console and the HTTP API."""
         self.used_namespaces = {namespace}
+        """The namespaces to empty after the test. "" is the default namespace."""
         self._kafka_address = kafka
         self._sqs_address = sqs
         self._redis_address = redis
@@ -102,7 +104,7 @@ class PlaitBroker(Controls):
     def restart(self) -> None:
         """Crash the broker, and return when it is back on the same ports."""
         self._call("POST", "restart")
-        self._asked().wait_until_ready()
+        self._control_node().wait_until_ready()
 
     def published(self, name: str) -> list[PublishedMessage]:
         """Return what this test has stored in a queue or topic, consumed or not. Raises NotFound."""

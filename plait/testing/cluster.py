@@ -131,23 +131,26 @@ class PlaitCluster(Controls):
         import plait.blocking
 
         deadline_s = time.monotonic() + self._timeout_s
-        with plait.blocking.connect(self._asked().address) as client:
+        with plait.blocking.connect(self._control_node().address) as client:
             while time.monotonic() < deadline_s:
                 with suppress(plait.Unavailable):
                     partitions = client.describe(name).details["partitions_detail"]
                     if not 0 <= partition < len(partitions):
                         raise plait.NotFound(f"{name} has no partition {partition}")
                     leader: int | None = partitions[partition].get("leader")
+                    # Node ids count from 1, in the order of `nodes`.
                     if leader and self.nodes[leader - 1] in self.reachable():
                         return self.nodes[leader - 1]
                 time.sleep(POLL_S)
         raise plait.TimedOut(f"partition {partition} of {name} got no leader within {self._timeout_s:g} s")
 
-    def _asked(self) -> BrokerProcess:
+    def _control_node(self) -> BrokerProcess:
         """Return a node of the majority, to send a control request to."""
         nodes = self.reachable()
         if 2 * len(nodes) < NODES:
             raise RuntimeError("the cluster has no majority; restart or reconnect a node first")
-        for node in nodes:  # a starting node compares clocks with its peers, so time must not move meanwhile
+        # The request may move the clock. That must not happen while a starting node compares clocks with its
+        # peers.
+        for node in nodes:
             node.process.wait_until_ready()
         return nodes[0].process

@@ -37,10 +37,10 @@ class Controls:
         times: int | None = None,
         delay_s: Duration = 0.5,
     ) -> None:
-        """Make a fault hit a fraction `rate` of the messages of a queue or topic, or of all, until the test ends.
+        """Inject a fault until the test ends, into the queue or topic `name` or, by default, into all.
 
-        `times` limits how often it does. `delay_s` is the pause of a throttle.
-        The test fails if `name` never exists.
+        `rate` is the fraction of messages that it hits, and `times` limits the number of hits. `delay_s` is the
+        pause of a throttle. The test fails if `name` never exists.
         """
         fault: dict[str, Any] = {
             "kind": kind,
@@ -70,7 +70,7 @@ class Controls:
         except TimedOut as error:
             raise pytest.fail.Exception(error.message) from None
 
-    def _asked(self) -> BrokerProcess:
+    def _control_node(self) -> BrokerProcess:
         """Return the node to send a control request to."""
         if not self._processes:
             raise RuntimeError("only the broker of the plait_broker fixture has test controls")
@@ -78,14 +78,14 @@ class Controls:
 
     def _serving(self) -> list[BrokerProcess]:
         """Return the nodes for a request that needs no majority."""
-        return [process for process in self._processes if process.is_serving] or [self._asked()]
+        return [process for process in self._processes if process.is_serving] or [self._control_node()]
 
     def _call(self, method: str, *path: str, **body: object) -> Any:
-        return self._asked().call(method, "testing", *path, namespace=self._namespace, **body)
+        return self._control_node().call(method, "testing", *path, namespace=self._namespace, **body)
 
 
 def misnamed_faults(controls: Controls) -> list[str]:
-    """Return an error message for each name that has had a fault, but has never existed."""
+    """Return an error message for each name that was passed to `inject`, but that no queue or topic ever had."""
     errors = []
     for name in sorted(controls._fault_names - {""}):
         process = controls._processes[0]

@@ -22,7 +22,7 @@ EXIT_POLLS = 20
 def main(pytest_pid: int, parent: str) -> None:
     for number in signal.SIGHUP, signal.SIGINT, signal.SIGTERM:
         signal.signal(number, signal.SIG_IGN)
-    # This process keeps the group in existence while no broker runs.
+    # An idle child keeps the process group in existence while no broker runs.
     group = subprocess.Popen([sys.executable, "-ISc", "input()"], stdin=subprocess.PIPE, process_group=0)
     folder = tempfile.mkdtemp(prefix="plait-tests-", dir=parent)
     try:

@@ -60,7 +60,8 @@ class BrokerProcess:
         self._process_group = process_group
         self._names_file = (shared or folder / "data") / "testing-names"
         self.timeout_s = timeout_s
-        flags = ("--testing", "--max-record-bytes=1MiB", *flags)  # AMQP would raise the default size
+        # With gateways such as AMQP on, the default record limit would be higher than a plain broker's 1 MiB.
+        flags = ("--testing", "--max-record-bytes=1MiB", *flags)
         program = (sys.executable, "-c", _CHILD, str(os.getpid()))
         variables = {broker_process.TESTING_LOGS_VARIABLE: str(shared or "")}
         self._broker = broker_process.BrokerProcess(folder, flags, variables, program=program)
@@ -101,7 +102,11 @@ class BrokerProcess:
         return self.is_running and not self.is_paused and self._broker.ready_file.exists()
 
     def has_had(self, key: str) -> bool:
-        """Return whether a fault's queue or topic has existed since the last reset. The broker may be down."""
+        """Return whether a queue or topic that a fault names has existed since the last reset.
+
+        `key` includes any namespace prefix. The broker writes such names to a file as JSON strings, so this works
+        while it is down.
+        """
         return json.dumps(key, ensure_ascii=False).encode() in self._names_file.read_bytes()
 
     def assert_runs(self) -> None:

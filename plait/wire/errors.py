@@ -10,7 +10,10 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple, TypeVar, cas
 
 T = TypeVar("T")
 STRICT_ERROR_FIELDS: Final = False
-"""True for Plait's own mypy run (pyproject.toml). Programs may pass any keyword argument to an error."""
+"""Whether mypy checks an error's keyword arguments against its declared fields.
+
+It is always false at run time and for applications. pyproject.toml makes Plait's own mypy run take it as true.
+"""
 
 
 class _Detail(NamedTuple):
@@ -18,7 +21,10 @@ class _Detail(NamedTuple):
 
 
 def detail(*, default: T, kw_only: bool = True) -> T:
-    """Declare a read-only field that is stored in `details` under its name. Until it is set, it is not sent."""
+    """Declare a read-only field of an error, which is stored in `details` under its name.
+
+    A field that was not set reads as `default`, and is not sent. Only type checkers read `kw_only`.
+    """
     return cast(T, _Detail(default))
 
 
@@ -153,7 +159,7 @@ class NotFound(PlaitError):
     producer_id: int | None = detail(default=None)
     topic_id: int | None = detail(default=None)
     interrupted: bool = detail(default=False)
-    """Whether the export that the request continues has ended."""
+    """Whether the request asked for the next page of a partition export that the leader no longer has."""
 
 
 class AlreadyExists(PlaitError):
@@ -231,7 +237,7 @@ class TransactionAborted(PlaitError):
     why: str = detail(default="")
     epoch: int | None = detail(default=None)
     clock_ms: int | None = detail(default=None)
-    """The log time of a partition that found the transaction's deadline passed."""
+    """If a partition found that the transaction had timed out, the time on that partition's clock."""
 
 
 class LeaseLost(PlaitError):
@@ -329,6 +335,7 @@ class OutcomeUnknown(PlaitError):
 
 
 _NO_EFFECT = re.compile(r"[;:,.] (?:and |so )?(?:nothing was|(?:it|the batch) was not) ", re.IGNORECASE)
+"""Matches the start of a clause such as "; nothing was done"."""
 
 
 def cause_of(error: PlaitError) -> str:

@@ -32,7 +32,7 @@ SALT_BYTES = 16
 PASSWORD_BYTES_MAX = 1_024
 """Maximum password length in UTF-8."""
 TOKEN_CHARACTERS_MAX = 15_000
-"""Leaves room for the rest of a login within the 16 KiB that gateways read before it."""
+"""Maximum length of a token. A whole login must fit in the 16 KiB that gateways read before authentication."""
 IMPORTED = "RABBITMQ$"
 """The prefix of a hash from RabbitMQ. The rest is base64(salt + digest(salt + password))."""
 IMPORTED_SALT_BYTES = 4
@@ -94,6 +94,7 @@ def hash_spellings(forms: list[bytes], salt: bytes, iterations: int, mechanism: 
 
 def with_one_spelling(password_hash: str) -> str:
     """Drop the keys of the second spelling, which nodes below feature level 8 cannot read."""
+    # Keep the mechanism, `iterations:salt` and the first `StoredKey:ServerKey`.
     return "$".join(password_hash.split("$")[:3])
 
 

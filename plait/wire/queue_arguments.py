@@ -1,6 +1,8 @@
 """Maps a RabbitMQ queue declaration to Plait's settings, and compares it with an existing queue. No I/O.
 
 Error texts are RabbitMQ's, because clients match them. As there, unknown arguments are only stored.
+
+A queue's `attributes` setting is a free-form map. It records the declaration, so that a later one can be compared.
 """
 
 from __future__ import annotations
@@ -25,7 +27,10 @@ OTHER_ARGUMENTS = "amqp-arguments"
 """The attribute that holds, as JSON, the declared arguments that have no attribute of their own."""
 OTHER_ARGUMENTS_BYTES_MAX = 24_000
 DECLARED_IN = "amqp-namespace"
-"""The attribute that tells `a.b` in the default virtual host from `b` in the unregistered host `a`."""
+"""The attribute with the namespace (virtual host) in which a queue was declared.
+
+The stored name cannot always tell: `a.b` may be the queue `a.b` of the default host, or the queue `b` of host `a`.
+"""
 AMQP_PRIORITY = "amqp.priority"
 """Header with the priority, up to 255, that an AMQP publisher gave a message."""
 AMQP_PRIORITY_MAX = 255
@@ -59,7 +64,10 @@ _EXTENSIONS = {"x-fair-by": "fair_by", "x-strict-priorities": "strict_priorities
 _GROUP_SIZE_OF = {"quorum": "x-quorum-initial-group-size", "stream": "x-initial-cluster-size"}
 _STREAM_ARGUMENTS = ("x-queue-type", "x-max-age", "x-max-length-bytes", "x-consumer-timeout")
 _NEVER_COMPARED = ("x-consumer-timeout", "x-dead-letter-strategy", *_EXTENSIONS)
-"""Plait 0.1 did not record the strategy, and RabbitMQ does not compare the others in a repeated declaration."""
+"""Arguments that may differ in a repeated declaration.
+
+Plait 0.1 did not record `x-dead-letter-strategy`, and RabbitMQ does not compare the others.
+"""
 _NOT_COMPARED = {"classic": "x-delivery-limit", "quorum": "x-max-priority"}
 """By queue type, the argument that RabbitMQ does not compare because only the other type has it."""
 _SETTING_OF = {
@@ -172,11 +180,12 @@ class Declaration:
         if quorum and overflow == "reject-publish-dlx":  # which RabbitMQ accepts and ignores
             overflow = default
         evict = "dead-letter" if dead_letters else "drop-oldest"
+        # A negative limit means no limit.
         redeliveries = get("x-delivery-limit", DELIVERY_LIMIT_DEFAULT if quorum and dead_letters else -1)
         ttl_ms = get("x-message-ttl")
         return {
             "auto_delete": self.auto_delete,
-            # The leader leases a record in the millisecond in which it arrives, if a consumer is ready.
+            # A TTL of 0 means "deliver now or never". Plait's lowest TTL, 1 ms, has that effect.
             "message_ttl_ms": None if ttl_ms is None else max(1, ttl_ms),
             "expires_ms": get("x-expires"),
             "max_backlog_records": records,
@@ -244,11 +253,13 @@ def parse_declaration(
 
 def _encode_others(arguments: Mapping[str, Any], known: Mapping[str, Any]) -> str:
     """Return the value of the attribute OTHER_ARGUMENTS, or "" for none."""
-    # The strategy "at-most-once" is also recorded by default, so only this attribute shows that it was given.
+    # `settings` records x-dead-letter-strategy=at-most-once for a quorum queue even if it was not declared.
+    # A declared one is therefore kept here too, so that `given_arguments` can tell the two apart.
     others = {key: value for key, value in arguments.items() if key not in known or known[key] == "at-most-once"}
     if not others:
         return ""
     encoded = json.dumps(others, sort_keys=True, default=_json_value)
+    # The limit is on the size as a JSON string, with its quotes escaped.
     if len(json.dumps(encoded)) > OTHER_ARGUMENTS_BYTES_MAX:
         return ""  # earlier releases accepted arguments of this size, so they are dropped instead of refused
     return encoded

@@ -1,4 +1,7 @@
-"""Which names a topic, queue, subscription, group or transaction may have."""
+"""Which names a topic, queue, subscription, group or transaction may have.
+
+A "pinned name" is NAME@CLUSTER_ID:TOPIC_ID. Clients send it so that a request fails if the topic was recreated.
+"""
 
 import re
 
@@ -7,10 +10,10 @@ from plait.wire.names import NAME_BYTES_MAX
 from plait.wire.native.pinning import parse_pinned
 
 RESERVED_CHARACTER = "\x1f"
-"""Never part of a client's name, so the broker may use it to escape or join names in its own keys.
+"""No name from a client may contain this, so the broker can use it to escape or join names in its own keys.
 
-The `check_*_name` functions refuse it, as they do NUL. Dead-letter headers, redrive targets, pinned names and
-coordinator keys can carry it, within `QUALIFIED_NAME_BYTES_MAX`.
+Such internal names can appear in dead-letter headers, redrive targets, pinned names and coordinator keys, within
+`QUALIFIED_NAME_BYTES_MAX`.
 """
 NAMESPACE_CHARACTERS_MAX = 40
 INTERNAL_PREFIX = "plait."

@@ -13,7 +13,7 @@ SQS_GROUP = "sqs.group"
 """The header with an SQS message's MessageGroupId."""
 BY_SQS_GROUP = BY_HEADER + SQS_GROUP
 SQS_FIFO_SUFFIX = ".fifo"
-"""In a queue whose name ends with this, a MessageGroupId names a message group and no tenant."""
+"""In a queue whose name ends with this, a MessageGroupId orders messages instead of naming their tenant."""
 FAIR_BY_FORMS = "key or header:NAME"
 
 

@@ -122,10 +122,12 @@ def rate_between(samples: Sequence[ProgressSample], begin_s: float, end_s: float
 
 def _done_at(samples: Sequence[ProgressSample], at_s: float) -> float:
     """Interpolate a client's progress at a given time."""
+    # Before the first sample, the progress counts as 0.
     before = ProgressSample(0, at_s)
     for sample in samples:
         if sample.at_s >= at_s:
-            part = (at_s - before.at_s) / (sample.at_s - before.at_s) if sample.at_s > before.at_s else 1
-            return before.done + (sample.done - before.done) * part
+            span_s = sample.at_s - before.at_s
+            fraction = (at_s - before.at_s) / span_s if span_s > 0 else 1
+            return before.done + (sample.done - before.done) * fraction
         before = sample
     return before.done

@@ -17,7 +17,10 @@ from plait.config import exit_codes
 
 @dataclass(frozen=True, kw_only=True)
 class SizeFlags(Sizes):
-    """Adds units to the durations. They are parsed here so that the measured processes do not import the CLI."""
+    """`Sizes` whose durations accept units, such as 30s.
+
+    `Sizes` itself lacks these annotations, because the measured processes import it and must not load the CLI.
+    """
 
     join_s: Annotated[float, IN_SECONDS] = Sizes.join_s
     idle_s: Annotated[float, IN_SECONDS] = Sizes.idle_s

@@ -1,4 +1,7 @@
-"""Cluster benchmarks of queue throughput, delayed messages, leader failover and redelivery."""
+"""Cluster benchmarks of queue throughput, delayed messages, leader failover and redelivery.
+
+Each `Job` names a scenario, such as "fill", which a client process runs.
+"""
 
 from __future__ import annotations
 
@@ -40,6 +43,7 @@ class DeliverySuite:
         """Measure end-to-end throughput, alternating plain, prioritized and delayed messages."""
         rounds = self._sizes.rounds
         consumers = CLUSTER_WORKLOAD.consumers
+        # Both are keyed by the delivery option that the messages have. "" stands for plain messages.
         rates: dict[str, list[float]] = {"": [], "priority": [], "delay": []}
         costs: dict[str, str] = {}
         with Progress(f"queue throughput with {consumers} consumers", rounds * len(rates), "rounds") as bar:

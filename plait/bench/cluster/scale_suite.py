@@ -81,37 +81,42 @@ class ScaleSuite:
         )
 
     def _scrape_under_load(self, cluster: Brokers, where: str) -> Measurement:
-        """Count the rounds of scrapes in which a node reports the figures of all queues."""
-        served: list[bool] = []
+        """Scrape all nodes under load, and count the rounds whose queue metrics are missing or partial."""
+        were_complete: list[bool] = []
         longest_s = 0.0
         oldest_s = 0.0
         with clients([Job("scatter", cluster.addresses, NAME, self._count)], self._profiles) as (client,):
             client.start()
             end_s = time.perf_counter() + self._scrape_s
-            while not served or time.perf_counter() < end_s:
+            while not were_complete or time.perf_counter() < end_s:
                 time.sleep(min(SCRAPE_EVERY_S, self._scrape_s))
                 metrics: dict[str, float] = {}
                 for node in cluster.nodes:
                     started_s = time.perf_counter()
                     metrics |= scrape_all(node.http) or {}
                     longest_s = max(longest_s, time.perf_counter() - started_s)
-                served.append(
+                were_complete.append(
                     "plait_queue_backlog_records" in metrics and not metrics["plait_unavailable_partitions"]
                 )
                 oldest_s = max(oldest_s, metrics.get("plait_cluster_metrics_age_seconds", 0))
             client.stop()
             rate = combined_rate([client.wait_result()])
+        rounds = len(were_complete)
         return Measurement(
             what=f"{where}, scrapes without queue metrics under load",
-            measured=served.count(False),
+            measured=were_complete.count(False),
             unit="scrapes",
             target=0,
             at_most=True,
-            note=f"of {len(served)}, at {rate:,.0f} publishes/s; the longest took {longest_s:.1f} s, "
+            note=f"of {rounds}, at {rate:,.0f} publishes/s; the longest took {longest_s:.1f} s, "
             f"and the oldest figures were {oldest_s:.1f} s old",
         )
 
     def _fail_over(self, cluster: Brokers) -> Iterator[Measurement]:
+        """Kill the node that leads the most Raft groups, and time how soon its queues accept publishes again.
+
+        The client first publishes to a few queues that the node led, and then to all queues.
+        """
         cluster.wait_healthy()
         leaders = cluster.scrape("plait_raft_leaders")
         victim = cluster.nodes[leaders.index(max(leaders))]
@@ -125,7 +130,7 @@ class ScaleSuite:
         work = Job("scale-failover", servers, NAME, self._count, kill_pid=victim.pid, kill_node=victim.node_id)
         with clients([work], self._profiles) as (client,):
             cluster.wait_quiesced()
-            lost = count_lost()
+            lost_before = count_lost()
             cluster.wait_idle()
             client.start()
             done = client.wait_result()
@@ -149,7 +154,7 @@ class ScaleSuite:
         )
         yield Measurement(
             what="one node killed, leaderships lost by the others",
-            measured=count_lost() - lost,
+            measured=count_lost() - lost_before,
             unit="groups",
             target=0,
             at_most=True,

@@ -235,7 +235,11 @@ class ClusterSuite:
         return median(rates), f"{rounds}; {costs[-1]}"
 
     def _time_failover(self, cluster: Brokers, name: str, busy_s: float) -> float:
-        """Kill and restart the node that leads the most partitions. Return the failover time in seconds."""
+        """Kill and restart the node that leads the most partitions. Return the failover time in seconds.
+
+        The client publishes for `busy_s` before the kill. With 0, the Raft groups are instead left to quiesce:
+        they stop their heartbeats when idle.
+        """
         leaders = cluster.wait_leaders_spread(name)
         victim = cluster.node_by_id(max(leaders, key=leaders.count))
         others = ",".join(node.address for node in cluster.nodes if node is not victim)

@@ -28,6 +28,7 @@ from replication.storage.store import Store
 
 CLUSTER = "bench"
 KIND = 1
+"""The type of every proposed entry. The state machine ignores it."""
 DIFFERENT_BATCHES = 16
 """Number of random batches that the throughput benchmark builds in advance and reuses."""
 OPENS_PER_YIELD = 8
@@ -42,6 +43,7 @@ class CountingMachine:
         self.count = 0
         self.bytes = 0
         self.ready = False
+        """Whether this replica is the leader and can accept proposals."""
         self._role_counts = role_counts
         self._changed: trio.Event | None = None
 
@@ -91,6 +93,7 @@ class RoleCounts:
         self.leading = 0
         """Groups in which this node is the leader and ready to serve."""
         self.fenced = 0
+        """How many replicas have been taken out of service."""
 
 
 class RequestHandlers:
@@ -145,6 +148,7 @@ class RequestHandlers:
             self._transfers,
         )
         self._peers.add(group)
+        # The preferred node starts the election, so that it becomes the leader.
         await group.open(members, eager=preferred == self._node)
 
     async def role_counts(self) -> dict[str, int]:
@@ -173,8 +177,8 @@ class RequestHandlers:
         payloads = [_batch() for _ in range(DIFFERENT_BATCHES)]
         driver = self._groups[group]
         machine = self._machines[group]
-        size = len(payloads[0])
-        first = machine.count
+        entries_per_batch = len(payloads[0])
+        count_before = machine.count
         proposed = 0
         started = time.perf_counter()
         done = 0
@@ -183,8 +187,8 @@ class RequestHandlers:
                 driver.propose(payloads[proposed % DIFFERENT_BATCHES], driver.term)
                 proposed += 1
             await machine.wait_changed()
-            done = (machine.count - first) // size
-        return {"entries": batches * size, "seconds": time.perf_counter() - started}
+            done = (machine.count - count_before) // entries_per_batch
+        return {"entries": batches * entries_per_batch, "seconds": time.perf_counter() - started}
 
     async def single(self, group: int, count: int) -> list[float]:
         """Propose entries one at a time and return the latency of each in seconds."""

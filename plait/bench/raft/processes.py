@@ -73,6 +73,7 @@ class NodeProcess:
                 start_new_session=True,  # only the parent should receive Ctrl-C
             )
         self._ended = trio.Event()
+        # Once it listens, the node sends its port in a response with the ID 0.
         ready = self._waiting[0] = trio.Event()
         nursery.start_soon(self._listen, self._process)
         self.port = await self._wait_response(0, ready, START_TIMEOUT_S)
@@ -166,15 +167,15 @@ class Cluster:
         self._nursery = nursery
 
     async def start(self) -> None:
-        await self._each(lambda node: node.start(self._nursery))
-        await self._each(self._connect)
+        await self._on_all_nodes(lambda node: node.start(self._nursery))
+        await self._on_all_nodes(self._connect)
 
     async def restart(self, node: NodeProcess) -> None:
         await node.start(self._nursery)
         await self._connect(node)
 
     async def stop(self) -> None:
-        await self._each(lambda node: node.stop())
+        await self._on_all_nodes(lambda node: node.stop())
 
     async def kill(self) -> None:
         for node in self.nodes.values():
@@ -187,14 +188,14 @@ class Cluster:
         async def call_node(node: NodeProcess) -> None:
             responses[node.node] = await node.call(method, timeout_s, **args)
 
-        await self._each(call_node)
+        await self._on_all_nodes(call_node)
         return {node: responses[node] for node in self.nodes}
 
     async def _connect(self, node: NodeProcess) -> None:
         ports = {str(other.node): other.port for other in self.nodes.values() if other is not node}
         await node.call("connect", ports=ports)
 
-    async def _each(self, work: Any) -> None:
+    async def _on_all_nodes(self, work: Any) -> None:
         async with trio.open_nursery() as nursery:
             for node in self.nodes.values():
                 nursery.start_soon(work, node)

@@ -231,7 +231,11 @@ async def _batches(nodes: Cluster, leader: NodeProcess, batches: int) -> tuple[f
 
 
 async def _time_failover(three: Cluster, mode: str) -> float:
-    """Kill or pause the leader, then restore it. Return the failover time in seconds."""
+    """Kill or pause the leader, then restore it. Return the failover time in seconds.
+
+    The mode "busy" kills it during writes, and "paused" freezes it during writes. "asleep" kills it once the idle
+    group has stopped its heartbeats.
+    """
     leader = await _leader(three)
     others = [node for node in three.nodes.values() if node is not leader]
     async with trio.open_nursery() as nursery:

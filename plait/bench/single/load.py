@@ -36,8 +36,10 @@ class Job(msgspec.Struct, frozen=True):
     records: int = 0
     record_bytes: int = 100
     waiting: int = 0
+    """The backlog that the scenario "hold" maintains."""
     broker_pid: int = 0
     probe_file: str = ""
+    """The file in which the scenario "sync" times the disk."""
     seconds_max: float = 120.0
 
 
@@ -134,6 +136,7 @@ class Drain:
         self._prefetch = prefetch
         self._started: Stopwatch | None = None
         self.on_progress: Callable[[], None] = lambda: None
+        """Called after every `WORKLOAD.refill` acknowledgements."""
 
     async def run(self) -> Result:
         """Consume until `job.records` messages are acknowledged or the time limit passes."""
@@ -178,28 +181,28 @@ async def hold(client: Client, job: Job) -> Result:
     """Consume a queue while a producer refills it, keeping the backlog constant."""
     queue = await client.queue(job.name)
     await _top_up(queue, job)
-    wanted = 0
+    records_wanted = 0
     wake = anyio.Event()
 
-    def more() -> None:
-        nonlocal wanted, wake
-        wanted += WORKLOAD.refill
+    def request_refill() -> None:
+        nonlocal records_wanted, wake
+        records_wanted += WORKLOAD.refill
         wake.set()
         wake = anyio.Event()
 
     async def refill() -> None:
         payloads = values(job.record_bytes)[: WORKLOAD.refill]
-        given = 0
+        records_sent = 0
         async with queue.producer() as producer:
             while True:
-                if given >= wanted:
+                if records_sent >= records_wanted:
                     await wake.wait()
                 for value in payloads:
                     await producer.send(value)
-                given += len(payloads)
+                records_sent += len(payloads)
 
     consumers = Drain(job, WORKLOAD.hold_prefetch)
-    consumers.on_progress = more
+    consumers.on_progress = request_refill
     async with anyio.create_task_group() as group:
         group.start_soon(refill)
         result = await consumers.run()

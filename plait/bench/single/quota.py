@@ -51,9 +51,10 @@ def measure_quota(folder: Path, scale: float) -> Iterator[Measurement]:
         rounds += ["flood without a quota"] * WORKLOAD.quota_rounds
         for label in rounds:
             limit = FLOODS[label]
+            has_flood = limit != 0
             admin.set_quota("user", "flood", publish_bytes_per_s=limit or None)
             flooded = admin.topic("flood")
-            with _flooding(broker.address, password, limit != 0):
+            with _flooding(broker.address, password, has_flood):
                 began_s = time.perf_counter()
                 before = _records(admin)
                 count = max(100, round(WORKLOAD.quota_publishes * scale))

@@ -138,6 +138,7 @@ class Suite:
 
     def _speeds(self, waiting: int) -> Iterator[Measurement]:
         """Compare median throughput at a short and a long backlog, alternating rounds to reduce noise."""
+        # The results of the rounds, by the length of the backlog.
         done: dict[int, list[Result]] = {WORKLOAD.short_backlog: [], waiting: []}
         records = self._records(WORKLOAD.hold)
         for _ in range(WORKLOAD.hold_rounds):
@@ -194,6 +195,7 @@ class Suite:
             self._broker.kill()
 
     def _running(self) -> BrokerProcess:
+        """Return the child broker, and start one if there is none."""
         if self._broker is None:
             self._number += 1
             variables = {}
@@ -216,6 +218,7 @@ class Suite:
     def _load(
         self, scenario: str, label: str, *, name: str, records: int, waiting: int = 0, probe_file: str = ""
     ) -> Result:
+        """Run a scenario of load.py in a client process, with a progress bar."""
         server = self._server
         pid = 0
         if not server:

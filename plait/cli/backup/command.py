@@ -1,4 +1,7 @@
-"""What `plait backup` and `plait restore` share: their connection, signals and output."""
+"""What `plait backup` and `plait restore` share: their connection, signals and output.
+
+A backup is either a directory with one full copy, or an archive, which has numbered checkpoints.
+"""
 
 from __future__ import annotations
 
@@ -52,6 +55,7 @@ KeyFile = Annotated[str | None, Parameter(env_var="PLAIT_ARCHIVE_KEY_FILE", meta
 def cluster_of(client: Client) -> Cluster:
     """Return the interface that sends backup operations over this client's connection."""
     connection = client._connection
+    # A "cut" is a consistent snapshot of all partitions.
     if not connection.supports(FEATURE_CUTS):
         raise Unavailable(NOT_UPGRADED)
 
@@ -77,7 +81,7 @@ def run_connected(options: Options, work: Callable[[Client], Awaitable[None]]) -
     async def explained(client: Client) -> None:
         try:
             await work(client)
-        except TimedOut as error:  # its advice is for SDK users
+        except TimedOut as error:  # TimedOut suggests raising `deadline_s`, which the CLI does not have
             raise Unavailable(
                 "the cluster did not answer; bring back the nodes that `plait cluster status` shows as down"
             ) from error

@@ -27,20 +27,24 @@ from plait.wire.native.responses import Ok
 async def list_definitions(connection: Connection) -> tuple[list[object], list[Omitted], bool]:
     """Return the definitions, the partitions that have no majority, and whether strings are listed separately."""
     try:
-        response = await connection.request(lambda: BackupDefinitions(0, False), Ok)
-        is_paged = True
-    except BadRequest:  # version 0.1.0 has no such field, and its strings fit in the definitions
+        response = await connection.request(lambda: BackupDefinitions(0, with_strings=False), Ok)
+        strings_are_separate = True
+    except BadRequest:  # version 0.1.0 lacks `with_strings`, and always includes the strings
         response = await connection.request(lambda: BackupDefinitions(0), Ok)
-        is_paged = False
+        strings_are_separate = False
     definitions = decode_items(response.payload)
     unavailable = [Omitted(*fields) for fields in response.fields[0]]
-    return definitions, unavailable, is_paged
+    return definitions, unavailable, strings_are_separate
 
 
 async def list_pages(
     connection: Connection, kind: type[BackupOffsets | BackupStrings]
 ) -> AsyncGenerator[object, None]:
-    """Yield the entries of all pages. Each response gives the next cursor, whose `part` is negative at the end."""
+    """Yield the entries of all pages.
+
+    The cursor is a `part` (a coordinator of offsets, or a bucket of strings) and the key to continue `after`. Each
+    response gives the next cursor, whose `part` is negative at the end.
+    """
     part = 0
     after = ""
     while part >= 0:

@@ -44,14 +44,15 @@ from plait.wire.native.pinning import PinnedName
 from plait.wire.native.requests.backup import STRINGS_TOPIC, BackupOffsets, BackupStrings
 
 PARTITION_ATTEMPTS = 10
-"""How often the copy of one partition may start, which it does again after a leader change."""
+"""Maximum attempts to copy one partition. A leader change restarts the copy."""
 
 
 async def copy_older_cluster(connection: Connection, directory: Path, *, skip_unavailable: bool) -> Manifest:
     """Write a backup, and return its manifest. Raises PlaitError or OSError, and then leaves no files."""
     started = format_now()
     cluster_id = connection.cluster_id
-    items, unavailable, is_paged = await list_definitions(connection)
+    items, unavailable, strings_are_separate = await list_definitions(connection)
+    # The typed entries are only inspected. The backup stores the raw items, as the cluster sent them.
     definitions = [checked_entry(item) for item in items]
     if backup_id := unfinished_restore(definitions):
         raise InUse(f"the restore of backup {backup_id} into this cluster is incomplete; finish it first")
@@ -75,7 +76,8 @@ async def copy_older_cluster(connection: Connection, directory: Path, *, skip_un
                 if _topic_of(entry) not in deleted:
                     write_item(file, item)
                     counts[entry.type] += 1
-            if is_paged and (STRINGS_TOPIC, 0) not in copier.omitted:  # Redis strings are listed separately
+            # Redis strings live in the only partition of an internal topic.
+            if strings_are_separate and (STRINGS_TOPIC, 0) not in copier.omitted:
                 async for item in list_pages(connection, BackupStrings):
                     write_item(file, item)
                     counts["string"] += 1
@@ -112,6 +114,7 @@ class _Copier:
                 try:
                     sections += await self._copy_topic(topic, file, progress)
                 except NotFound:
+                    # The topic was deleted meanwhile, unless the client has reconnected to another cluster.
                     if self._connection.cluster_id != self._cluster_id:
                         raise
                     file.truncate(file.seek(start_bytes))
@@ -121,7 +124,8 @@ class _Copier:
     async def _copy_topic(self, topic: TopicEntry, file: BinaryIO, progress: Progress) -> list[Section]:
         name = topic.name
         sections = []
-        pinned = PinnedName(name, self._cluster_id, topic.id).encode()  # does not match a recreated topic
+        # A pinned name includes the ids of the cluster and the topic, so it does not match a recreated topic.
+        pinned = PinnedName(name, self._cluster_id, topic.id).encode()
         for number in range(topic.settings["partitions"]):
             if (name, number) in self.omitted:
                 progress.advance(1)
@@ -152,6 +156,7 @@ async def _copy_partition(
     while True:
         export = PartitionExport(connection, pinned, number)
         messages = 0
+        # The fraction of this partition that the progress bar has counted.
         shown = 0.0
         try:
             while (page := await export.read()) is not None:

@@ -26,6 +26,7 @@ def sources_first(entries: list[Entry]) -> list[TopicEntry]:
 
     In the opposite order, a message that is dead-lettered between the two copies would be in neither.
     """
+    # A QueueEntry is a TopicEntry too.
     topics = {("queue", entry.name): entry for entry in entries if isinstance(entry, TopicEntry)}
     targets: dict[Node, list[Node]] = defaultdict(list)
     for entry in entries:

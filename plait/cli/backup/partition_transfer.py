@@ -1,6 +1,6 @@
-"""Export of whole partitions, for a backup before feature level 8. Not part of the public SDK.
+"""Export of whole partitions, to back up a cluster with nodes before version 0.3. Not part of the public SDK.
 
-Names are catalogue keys, including any namespace prefix. Only administrators may send these requests.
+Names include any namespace prefix. Only administrators may send these requests.
 """
 
 from __future__ import annotations

@@ -51,6 +51,7 @@ INTERVAL_MS = 60_000
 INTERVAL_MS_MIN = 100
 KEEP_MS = 7 * 86_400_000
 NOT_GIVEN = -1
+"""The default of --keep. None is taken: it means that the user passed "none"."""
 DURATION_MS_MAX = 1 << 42
 READS_IN_FLIGHT = 32
 COLUMNS = ("checkpoint", "time", "messages", "stored_bytes", "uploaded_bytes")
@@ -99,16 +100,16 @@ def backup(
     skip_unavailable
         Leave out the messages of partitions whose nodes are down, instead of failing.
     """
-    modes = [follow, list_, forget, take_over, copy_to is not None].count(True)
+    mode_count = [follow, list_, forget, take_over, copy_to is not None].count(True)
     if options.namespace and not (list_ or copy_to):
         return usage_error(NO_NAMESPACE)
-    if modes > 1:
+    if mode_count > 1:
         return usage_error("pass only one of --follow, --list, --forget, --copy-to and --take-over")
     if interval is not None and not follow:
         return usage_error("--interval needs --follow")
     if not is_url(directory):
         path = Path(expand_home(directory))
-        if modes or key_file or keep != NOT_GIVEN:
+        if mode_count or key_file or keep != NOT_GIVEN:
             return usage_error(f"only an archive has checkpoints and a key; pass a URL: {path.resolve().as_uri()}")
         return _copy(options, path, skip_unavailable)
     try:
@@ -143,12 +144,14 @@ def _periods(follow: bool, interval_ms: int | None, keep_ms: int | None) -> tupl
 
 
 def _copy(options: Options, directory: Path, skip_unavailable: bool) -> int:
+    """Write one full backup to a directory, and return the exit code."""
     manifest = None
 
     async def work(client: Client) -> None:
         nonlocal manifest
         connection = client._connection
         try:
+            # A consistent snapshot (a "cut") needs support from the connected node and from all others.
             if connection.supports(FEATURE_CUTS) and (await cluster_of(client).run(DescribeTarget())).is_upgraded:
                 manifest = await create_backup(cluster_of(client), directory, skip_unavailable=skip_unavailable)
             else:
@@ -185,6 +188,7 @@ async def _copy_archives(options: Options, settings: ArchiveSettings, url: str) 
     A restored topic may still read its old records from the archive of the cluster that it came from.
     """
     sources = await archives_in(Store(settings.url), settings.key)
+    # Each archive is in a folder named after its cluster. The user's URL may already end with that folder.
     store = Store(url.removesuffix(f"/{sources[0].cluster_id}"))
     pairs = [(source, Archive(store, source.cluster_id, settings.key)) for source in sources]
     for source, destination in pairs:
@@ -233,6 +237,7 @@ async def _rows(archive: Archive, damage: list[str]) -> list[dict[str, Any]]:
     numbers = await archive.numbers()
     successors = [number + 1 for number in numbers[:-1]]  # reading these too reports any gap in the numbers
     await for_each({*numbers, *successors}, read, READS_IN_FLIGHT)
-    first = await archive.first_number() if errors else 0  # some may have expired meanwhile
+    # A checkpoint that has expired since the listing is missing, but not damaged.
+    first = await archive.first_number() if errors else 0
     damage += [errors[number] for number in sorted(errors) if number >= first]
     return [rows[number] for number in sorted(rows)]

@@ -1,4 +1,9 @@
-"""`plait cluster`: node status and cluster-wide settings."""
+"""`plait cluster`: node status and cluster-wide settings.
+
+The status uses these terms. The catalogue is the replicated cluster metadata. Coordinators manage consumer groups
+and transactions. A shard is one of several broker processes on a host. An archive is a continuous backup, and a
+standby is a cluster that keeps loading one.
+"""
 
 from __future__ import annotations
 
@@ -269,7 +274,7 @@ def setting_row(setting: Mapping[str, Any]) -> dict[str, Any]:
     override = f", unless overridden by {setting['over']}" if setting["over"] else ""
     return {
         "name": setting["name"],
-        "value": _format_value(setting["value"], setting["unit"]) + ("" if not setting["changed"] else " *"),
+        "value": _format_value(setting["value"], setting["unit"]) + (" *" if setting["changed"] else ""),
         "default": _format_value(setting["default"], setting["unit"]),
         "unit": setting["unit"],
         "description": setting["description"] + override,

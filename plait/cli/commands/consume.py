@@ -1,6 +1,8 @@
 """`plait consume`: print the messages of a queue or topic.
 
 A message of a queue is acknowledged when it has been written to the output, which includes a pipe's buffer.
+
+A shared subscription consumes a topic like a queue. Any other subscription only stores offsets.
 """
 
 from __future__ import annotations
@@ -89,7 +91,8 @@ def consume(
             async with topic.read(partition=reading.partition, to_end=to_end, **read_options) as reader:
                 await printer.print_all(reader)
         elif reading.shared:
-            durable = False if reading.ephemeral or reading.passing else None  # --passing is an alias
+            # None leaves the setting unspecified. --passing is an alias of --ephemeral.
+            durable = False if reading.ephemeral or reading.passing else None
             create_options = {"from_": start, "filter": read_options["filter"], "durable": durable}
             await _from_shared(topic, name, create_options, printer, follow=not to_end, ack=not no_ack)
         else:
@@ -188,7 +191,9 @@ async def _browse(consumer: Consumer, target: Browsable, printer: Printer, follo
             after = page.after
             if after is None:
                 with trio.move_on_after(IDLE_CHECK_S):
-                    await anext(consumer)  # raises if the consumer was refused
+                    # With a prefetch of 0 no message arrives. This pauses, and raises if the broker has refused
+                    # the consumer.
+                    await anext(consumer)
                 if not follow:
                     return
 
@@ -221,8 +226,9 @@ async def _from_consumer(
 async def _next_unless_drained(consumer: Consumer, has_ready: Callable[[], Awaitable[bool]]) -> Leased | None:
     """Return the next message, or None once the broker has no ready ones.
 
-    The consumer keeps receiving during that check and briefly after it, because the check may wait for a
-    partition, and does not count messages that are on their way here.
+    If nothing arrives for a moment, `has_ready` asks the broker. The consumer keeps receiving meanwhile and
+    briefly afterwards, because `has_ready` may wait for a partition, and misses messages that are on their way
+    here.
     """
     with trio.move_on_after(IDLE_CHECK_S):
         return await anext(consumer)

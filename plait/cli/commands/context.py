@@ -177,7 +177,7 @@ def remove(name: ContextName, /, *, json: Flag = False) -> None:
         Print JSON.
     """
     saved = load_contexts()
-    saved.find(name)
+    saved.find(name)  # raises if there is no such context
     del saved.contexts[name]
     line = f"removed context {name}"
     if saved.current == name:
@@ -192,11 +192,11 @@ def _absolute(path: str) -> str:
 
 
 def _build(server: str, namespace: str, user: str, password_file: str, ca: str, cert: str, key: str) -> Context:
-    """Check the values without connecting. Raises BadRequest."""
+    """Build a context from the flags, and check them without connecting. Raises BadRequest."""
     target = parse_target(server)
     scheme = target.scheme
     if ca or cert or key:
-        tls_context(scheme, ca or None, cert or None, key or None, None)
+        tls_context(scheme, ca or None, cert or None, key or None, None)  # only to check the files
         scheme = TLS_SCHEME
     addresses = ",".join(scheme + join_address(*address) for address in target.addresses)
     context = Context(addresses, namespace, user, tls_ca=ca, tls_cert=cert, tls_key=key)
@@ -210,7 +210,7 @@ def _build(server: str, namespace: str, user: str, password_file: str, ca: str, 
         return replace(context, password=read_password(sys.stdin.buffer, "stdin"))
     if password_file:
         path = os.path.abspath(expand_home(password_file))
-        read_password_file(path)
+        read_password_file(path)  # only to check the file
         return replace(context, password_file=path)
     if user and sys.stdin.isatty():
         try:

@@ -1,4 +1,8 @@
-"""`plait apply` and `plait export`: definitions as code."""
+"""`plait apply` and `plait export`: definitions as code.
+
+The broker validates the file, makes the changes and returns a report. A "place" in that report is a path of keys
+in the file. Changes that the report lists as risks are refused without --force.
+"""
 
 from __future__ import annotations
 
@@ -102,8 +106,8 @@ def apply(
 
 async def _add_password_hashes(client: Client, file: DefinitionsFile) -> None:
     async def add_hash(user: str) -> None:
-        pair = await hash_for_user(client._connection, user, file.passwords[user])
-        file.content["users"][user]["password_hash"] = pair
+        password_hash = await hash_for_user(client._connection, user, file.passwords[user])
+        file.content["users"][user]["password_hash"] = password_hash
 
     await for_each(file.passwords, add_hash, HASHES_IN_FLIGHT)
 
@@ -117,6 +121,7 @@ async def export(client: Client, *, options: Options = DEFAULT_OPTIONS) -> None:
             raise NotFound(f"namespace {namespace!r} is not registered; see `plait namespace list`")
         content = {"namespaces": {namespace: content["namespaces"][namespace]}}
         warnings = []
+    # `to_builtins` turns bytes into text, so a difference means that the content has bytes.
     if options.json and to_builtins(content) != content:
         warnings.append("JSON turns binary arguments into text; export without --json to keep them")
     for warning in warnings:

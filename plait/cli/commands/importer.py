@@ -47,7 +47,7 @@ def rabbitmq(
     """
     try:
         data = sys.stdin.buffer.read() if file == "-" else Path(expand_home(file)).read_bytes()
-        parse_definitions(data)
+        parse_definitions(data)  # only to refuse an invalid file before connecting
     except (OSError, ValueError) as error:
         return usage_error(f"cannot import {file}: {error}")
 

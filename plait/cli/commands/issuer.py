@@ -150,5 +150,6 @@ async def remove(client: Client, name: str, /, *, options: Options = DEFAULT_OPT
     issuers = {issuer["name"]: issuer for issuer in await client.issuers()}
     await client.remove_issuer(name)
     emit(options, {"removed": name}, f"removed issuer {name}")
+    # Successors are other issuers that may accept the removed issuer's tokens.
     for successor in issuers.get(name, {}).get("successors", ()):
         print_error(f"warning: a token that also has the audience of issuer {successor!r} now logs in through it")

@@ -1,4 +1,8 @@
-"""`plait mirror`: move a live system from another broker to Plait, or back."""
+"""`plait mirror`: move a live system from another broker to Plait, or back.
+
+A "name" here is one mirrored queue, topic or stream. To finish a name ends its mirroring, and opens the copy to
+publishers. A "run" is one execution of `plait mirror from` or `to`, and a "route" is a direction with a URL.
+"""
 
 from __future__ import annotations
 
@@ -40,11 +44,12 @@ from plait.wire.plural import plural
 app = App(name="mirror", help="Move live queues and topics from another broker, or back.")
 
 WITHDRAW_S = 5.0
+"""Time limit for cleaning up after an interrupt."""
 THREAD_SWITCH_S = 0.001
-"""Python's thread switch interval.
+"""Python's thread switch interval, lowered from its default of 5 ms.
 
-A request changes threads several times, and each time it waits this long for the GIL, which the thread that reads
-records holds.
+A request passes between threads several times. Each time it can wait this long for the GIL, which the thread that
+reads records rarely releases.
 """
 YOUNG_OBJECTS_MAX = 50_000
 """The garbage collector's threshold.

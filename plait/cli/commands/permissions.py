@@ -151,7 +151,10 @@ def print_users(users: Sequence[Mapping[str, Any]]) -> None:
 
 
 async def _effects_of_groups(client: Client, user: str, patterns: Sequence[str], remove: bool) -> list[str]:
-    """Return warnings for a change of group patterns, which also decide who else may join those groups."""
+    """Return warnings for a change of the patterns of consumer groups and subscriptions.
+
+    Once any user has a pattern for a group, users without one are refused. So a change can affect other users.
+    """
     if not patterns:
         return []
     request = ChangeRights(

@@ -39,6 +39,8 @@ from plait.wire.plural import plural
 STANDARD_INPUT = "-"
 FLUSH_BYTES = 4 << 20
 """Input between two flushes. Bounds the lines whose outcome is unknown after a failure."""
+QUEUE_ONLY_HEADERS = ONCE | {PRIORITY, GROUP}
+"""The headers of the delivery options, such as a delay or a TTL, which topics ignore."""
 FIELD_WARNINGS_MAX = 20
 """Maximum number of unknown NDJSON fields to warn about."""
 
@@ -99,7 +101,7 @@ def publish(
 
     async def work(client: Client) -> None:
         destination = await client._open_existing(target)
-        ignored = [name for name, _ in headers if name in ONCE or name in (PRIORITY, GROUP)]
+        ignored = [name for name, _ in headers if name in QUEUE_ONLY_HEADERS]
         if ignored and isinstance(destination, Topic):
             exit_codes.print_error(
                 f"warning: topic {target} and its subscriptions ignore "
@@ -182,7 +184,9 @@ class FilePublisher:
         self._warned: set[str] = set()
         self._count = 0
         self._sent_line = 0
+        """The number of the last line that was passed to the producer."""
         self._stored_line = 0
+        """The number of the line up to which the broker has confirmed all."""
         self._longest_valid_bytes = -1
 
     async def run(self) -> int:
@@ -195,6 +199,7 @@ class FilePublisher:
                 raise
             await self._flush()
         except LineInvalid as error:
+            # Keep the class of the underlying error, such as RecordTooLarge.
             kind = type(error.__cause__) if isinstance(error.__cause__, PlaitError) else BadRequest
             stored = "the lines before it were published, and no later ones" if self._count else "nothing was sent"
             raise kind(f"{error}; {stored}") from None
@@ -221,7 +226,8 @@ class FilePublisher:
         partition = self._file.partition
         for number, line in enumerate(lines, self._sent_line + 1):
             if template is not None:
-                if len(line) > self._longest_valid_bytes:  # only the length differs between messages
+                # All lines share the key and headers, so only a line longer than all earlier ones can be invalid.
+                if len(line) > self._longest_valid_bytes:
                     self._check(line, template, number)
                     self._longest_valid_bytes = len(line)
                 await send(line, template.key, template.headers or None, None, partition)
@@ -256,6 +262,7 @@ class FilePublisher:
 
 
 def _warn_unknown(names: list[str], number: int, warned: set[str]) -> None:
+    """Warn once about each unknown field. After FIELD_WARNINGS_MAX fields, say once that there are more."""
     for name in names:
         if name in warned or len(warned) > FIELD_WARNINGS_MAX:
             continue

@@ -87,10 +87,14 @@ async def run_claim(
     flags: ClaimOptions,
     options: Options,
 ) -> None:
-    """Requeue or acknowledge stalled consumers' messages. `open_consumer` must use prefetch=0."""
+    """Take over stalled consumers' messages with a temporary consumer, and requeue or acknowledge them.
+
+    `open_consumer` must use prefetch=0, so that it receives only the claimed messages.
+    """
     _, _, name = label.partition(" ")  # "queue NAME" or "subscription NAME"
     ack = flags.ack or flags.take
     async with await open_consumer(client) as consumer:  # closing requeues unacknowledged messages
+        # `counts=False` keeps the claim from counting as a delivery.
         claimed = await consumer.claim(idle_s=(flags.idle or 0) / 1_000, limit=flags.max_, counts=False)
         printer = Printer(None, options.json)
         if ack:

@@ -80,6 +80,7 @@ def recover(
         return refusal
     if json:
         fields = to_builtins(outcome.report) if outcome.report is not None else {}
+        # `archive` is the folder to which a recovery has moved the old files. A dry run has none.
         if outcome.archive is None:
             del fields["cluster_id"]  # nothing was recovered, and a real run would draw another random id
         print_json({"needed": outcome.needed, "old_files": outcome.archive, **fields})
@@ -141,6 +142,7 @@ def _losses(topic: TopicReport) -> Iterator[str]:
 
 
 def _print_outcome(data: Path, outcome: Outcome) -> None:
+    """Print what was done. An outcome has no report if it only completed an interrupted recovery."""
     if not outcome.needed:
         print_line(f"{data} is an undamaged one-node cluster. Nothing was changed.")
     elif outcome.archive is None:

@@ -59,6 +59,7 @@ _DURATION_FLAGS = (
 """The flags of `create` whose settings are named with the suffix "_ms"."""
 _UNSET = {"replicas": "cluster default", "max_record_bytes": "node default", "exclusive": "no"}
 """What to print for an unset setting, where "none" would mislead."""
+# These two replace cells in the row of a damaged or an unavailable partition. None is printed as a dash.
 _DAMAGED_FIGURES = {"end": None, "backlog_records": warnings.DAMAGED, "backlog_bytes": None}
 _UNKNOWN_FIGURES = dict.fromkeys(("start", "end", "backlog_records", "leased", "consumers", "leader"))
 
@@ -216,7 +217,10 @@ def _is_replicated(description: Description) -> bool:
 
 
 async def _add_consumers(client: Client, queues: Sequence[Description]) -> None:
-    """Fill in consumer counts from the overview. A list may come from followers, which do not know them."""
+    """Fill in the queues' consumer counts from `Client.overview`.
+
+    `Client.list` may report a follower's figures, and only a leader knows its consumers.
+    """
     try:
         consumers = {row["name"]: row["consumers"] for row in await client.overview("queue")}
     except PlaitError:  # an older broker has no overview
@@ -247,6 +251,7 @@ def _row(description: Description) -> dict[str, Any]:
 
 def _partition_columns(kind: Kind, description: Description) -> list[str]:
     columns = list(PARTITION_COLUMNS[kind])
+    # A partition's home is the host near its clients, where it should be led.
     if "homes" in description.details:
         columns.insert(columns.index("leader") + 1, "home")
     return columns
@@ -314,7 +319,7 @@ def parse_setting(text: str) -> tuple[str, Any]:
     key = key.strip().replace("-", "_")
     if key in _DURATION_FLAGS:
         key += "_ms"
-        if value.isdigit() and int(value):
+        if value.isdigit() and int(value) != 0:
             raise ValueError(f"{text} has no unit; write for example {value}s or {value}ms")
     if key.startswith("dead_letter"):  # a queue may be named 007 or yes
         return key, None if value == "none" else value

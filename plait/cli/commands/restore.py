@@ -1,4 +1,7 @@
-"""`plait restore`: load a backup directory, or a checkpoint of an archive (an incremental backup at a URL)."""
+"""`plait restore`: load a backup directory, or a checkpoint of an archive (an incremental backup at a URL).
+
+A standby is a cluster that keeps loading new checkpoints, and serves clients only once it is promoted.
+"""
 
 from __future__ import annotations
 
@@ -88,8 +91,8 @@ class Choices:
         names_checkpoint = self.at is not None or self.checkpoint is not None
         is_standby = self.follow or self.promote
         modes = [self.check, self.follow, self.promote, self.resume_expiry]
-        has_one_source = bool(location) != self.resume_expiry
-        if not has_one_source:
+        needs_location = not self.resume_expiry
+        if bool(location) != needs_location:
             return "pass a backup's directory or an archive's URL, or only --resume-expiry"
         if modes.count(True) > 1:
             return "pass only one of --check, --follow and --promote"
@@ -117,7 +120,7 @@ class Choices:
             return When(age_ms=min(parse_age_ms(self.at), TIME_MS_MAX))
         if moment.tzinfo is not None:
             return When(time_ms=_to_ms(moment))
-        # A time without a zone is UTC. The local reading is passed along in case the operator meant that.
+        # A time without a zone is UTC. It is also passed as local time, to detect that the operator meant that.
         return When(time_ms=_to_ms(moment.replace(tzinfo=UTC)), local_time_ms=_to_ms(moment))
 
 
@@ -188,8 +191,10 @@ async def _check(options: Options, source: _Archived | DirectoryBackup, only: Se
         backup: Backup = await ArchivedBackup.open(archive, checkpoint)
     else:
         backup = source
+    # None stands for the whole backup.
     names = select(backup, only, None) or None
     await backup.verify(names)
+    # The backup may need a higher record size limit than a new cluster has by default.
     unmet = first_unmet(await needed_limits(backup, names))
 
     manifest = backup.manifest

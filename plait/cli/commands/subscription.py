@@ -1,4 +1,7 @@
-"""`plait subscription`: manage a topic's subscriptions and inspect the messages of shared ones."""
+"""`plait subscription`: manage a topic's subscriptions and inspect the messages of shared ones.
+
+A "stream" subscription only stores offsets, like a Kafka consumer group. A "shared" one is consumed like a queue.
+"""
 
 from __future__ import annotations
 

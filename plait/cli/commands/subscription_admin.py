@@ -1,4 +1,7 @@
-"""`plait subscription pause`, `resume` and `purge`."""
+"""`plait subscription pause`, `resume` and `purge`.
+
+These apply to shared subscriptions, which consume a topic like a queue.
+"""
 
 from __future__ import annotations
 

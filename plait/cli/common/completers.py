@@ -27,4 +27,5 @@ QueueName = Annotated[str, Parameter(completer=_names_of("queue"))]
 TopicName = Annotated[str, Parameter(completer=_names_of("topic"))]
 TargetName = Annotated[str, Parameter(completer=_names_of("queue", "topic"))]
 SubscriptionName = Annotated[str, Parameter(completer=_names_of("shared", "stream", "redis"))]
+"""Completes all three kinds of subscription: queue-like, offset-based, and Redis consumer groups."""
 GroupName = Annotated[str, Parameter(completer=_names_of("group"))]

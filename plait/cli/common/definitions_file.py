@@ -26,7 +26,7 @@ else:
 
 _TAG = "tag:yaml.org,2002:"
 _PLAIN = re.compile(r"(?i)true|false|null|~|<<|-?(0|[1-9][0-9]*)(\.[0-9]*(e[-+][0-9]+)?)?|-?\.inf|\.nan|")
-"""The unquoted scalars that YAML may convert: booleans, nulls, the merge key, decimal numbers, and nothing."""
+"""The unquoted scalars that YAML may convert: booleans, nulls, the merge key, decimal numbers, empty text."""
 
 
 class _Loader(SafeLoader):
@@ -57,7 +57,7 @@ class _Loader(SafeLoader):
 
 
 class DefinitionsFile:
-    """A file in YAML, JSON or TOML. Raises ValueError, which names the place."""
+    """A parsed file in YAML, JSON or TOML. The constructor raises ValueError, which says where the mistake is."""
 
     def __init__(self, name: str, data: bytes) -> None:
         self._name = name
@@ -85,7 +85,8 @@ class DefinitionsFile:
         if isinstance(users, dict):
             for user, body in users.items():
                 if isinstance(body, dict) and "password_file" in body:
-                    users[user] = dict(body)  # an anchor may share it with other users
+                    # Copy the map before changing it, because a YAML anchor may share it with other users.
+                    users[user] = dict(body)
                     self.passwords[user] = self._read_password(user, users[user].pop("password_file"))
 
     def _parse(self, text: str) -> Any:
@@ -95,7 +96,8 @@ class DefinitionsFile:
         try:
             self._root = loader.get_single_node()
         except yaml.YAMLError:
-            with suppress(ValueError):  # YAML refuses JSON's surrogate pairs
+            # JSON is normally parsed as YAML, which gives line numbers. But YAML refuses JSON's surrogate pairs.
+            with suppress(ValueError):
                 return json.loads(text)
             raise
         return None if self._root is None else loader.construct_document(self._root)
@@ -104,7 +106,7 @@ class DefinitionsFile:
         path = str(Path(self._name).parent / os.path.expanduser(str(password_file)))
         try:
             password = read_password_file(path)
-            hash_password(password, b"", iterations=1)  # refuses an invalid one
+            hash_password(password, b"", iterations=1)  # only to check that the password is valid
         except BadRequest as error:
             raise ValueError(f"{self.describe(['users', user, 'password_file'])}: {error.message}") from None
         warning = space_warning(password, path)

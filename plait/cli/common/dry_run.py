@@ -38,8 +38,9 @@ async def long_request(client: Client, request: Request, payload: bytes) -> dict
 
 
 async def try_request(client: Client, request: Request) -> dict[str, Any]:
-    """Send `request` inside a PreviewRequest, and return what it would do."""
-    encoded = encode_plain(replace(request, correlation=1).head())  # any valid correlation id will do
+    """Ask the broker what `request` would do, without running it, and return the report."""
+    # A request's head is the list of its fields. The broker parses it, so it needs a valid correlation id.
+    encoded = encode_plain(replace(request, correlation=1).head())
     return await long_request(client, PreviewRequest(0), encoded)
 
 

@@ -47,7 +47,7 @@ COLUMNS = (
     "error",
 )
 OPTIONAL_COLUMNS = ("headers", "error")
-"""Shown only if a message has them. On a terminal that holds for all columns."""
+"""The columns that are left out if they are empty in every row. On a terminal, any empty column is left out."""
 
 FILTERS = Group("Filters", sort_key=50)
 StateFilter = Annotated[
@@ -148,7 +148,7 @@ class PeekOptions:
 
 
 def show_scan(open_target: OpenSource, state: State | None, flags: PeekOptions, options: Options) -> int:
-    """Run `peek` in any order but that of delivery, and return the exit code."""
+    """Run `peek` without --next, and return the exit code."""
     try:
         query = flags.query()
     except ValueError as error:
@@ -195,6 +195,7 @@ async def _search(source: MessageSource, query: Query, flags: PeekOptions, optio
     scan_max = flags.scan or (sys.maxsize if options.json else DEFAULT_SCAN_MESSAGES)
     messages: list[Received] = []
     scanned = 0
+    # Only a filter on the key, a header or text counts as a search, to which `scan_max` applies.
     is_search = query.search.reads_content
     with Progress("scanning", None, quiet=not is_search) as progress:
         while True:
@@ -209,7 +210,8 @@ async def _search(source: MessageSource, query: Query, flags: PeekOptions, optio
             has_scanned_enough = is_search and scanned >= scan_max
             if page.after is None or len(messages) >= query.limit or has_scanned_enough:
                 break
-            if page.after == query.after:  # a quota holds the reads back
+            # The cursor has not moved, because the user's quota is throttling the reads.
+            if page.after == query.after:
                 await trio.sleep(POLL_S)
             query = replace(query, after=page.after)
     warn_left_out(page.unavailable)
@@ -217,10 +219,10 @@ async def _search(source: MessageSource, query: Query, flags: PeekOptions, optio
 
 
 async def _follow(source: MessageSource, query: Query, flags: PeekOptions, options: Options) -> None:
-    left = query.limit
+    messages_left = query.limit
     left_out: list[int] = []  # the unavailable partitions of the last warning
     while True:
-        page = await _next_page(source, query, left)
+        page = await _next_page(source, query, messages_left)
         if page.unavailable != left_out:
             left_out = page.unavailable
             warn_left_out(left_out)
@@ -232,8 +234,8 @@ async def _follow(source: MessageSource, query: Query, flags: PeekOptions, optio
             else:
                 _print_briefly(_row(message))
         sys.stdout.flush()
-        left -= len(page.messages)
-        if not left:
+        messages_left -= len(page.messages)
+        if not messages_left:
             return
         if not page.remaining or page.after == query.after:
             await trio.sleep(POLL_S)
@@ -250,6 +252,7 @@ async def _next_page(source: MessageSource, query: Query, limit: int) -> ScanPag
 
 
 def _messages(page: ScanPage) -> list[Received]:
+    # For a queue or shared subscription, `delivery` is the message with its delivery state. A topic has none.
     return [match.delivery or Received(match.record, match.partition) for match in page.messages]
 
 

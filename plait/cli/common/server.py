@@ -1,6 +1,7 @@
 """Chooses the server of a command from its flags, the environment and the contexts.
 
-A context applies as a whole or not at all, so its credentials go only to its own server.
+A context is a saved address with its login (see `plait context`). It applies as a whole or not at all, so its
+credentials go only to its own server.
 """
 
 from __future__ import annotations
@@ -31,13 +32,16 @@ class Server:
         context = self.context
         if context is None:
             return {}
+        assert self.address == context.server, "a context's credentials go only to its own server"
         password = read_password_file(context.password_file) if context.password_file else context.password
         tls = {name: getattr(context, name) or None for name in ("tls_ca", "tls_cert", "tls_key")}
         if context.token_file:
             return {"token": token_in_file(context.token_file), **tls}
         if context.user and not password:
-            is_given = os.environ.get("PLAIT_PASSWORD") or os.environ.get("PLAIT_PASSWORD_FILE")
-            if not is_given or os.environ.get("PLAIT_USER", "") not in ("", context.user):
+            # `plait.connect` will read the password from the environment.
+            has_password = os.environ.get("PLAIT_PASSWORD") or os.environ.get("PLAIT_PASSWORD_FILE")
+            is_for_other_user = os.environ.get("PLAIT_USER", "") not in ("", context.user)
+            if not has_password or is_for_other_user:
                 raise ContextError(
                     f"context {self.context_name} stores no password for user {context.user}; set PLAIT_PASSWORD "
                     "or PLAIT_PASSWORD_FILE, and leave PLAIT_USER unset"
@@ -65,7 +69,7 @@ def choose_server(options: Options) -> Server:
         return Server(address, namespace or "", "PLAIT_SERVER")
     if name := os.environ.get("PLAIT_CONTEXT"):
         return _from_context(name, namespace, "PLAIT_CONTEXT")
-    # A script that brings its own login was written for the default server.
+    # A login in the environment is meant for the default server, so the current context does not apply then.
     if not any(os.environ.get(variable) for variable in LOGIN_VARIABLES):
         name = load_contexts().current
         if name:

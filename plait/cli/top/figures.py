@@ -1,4 +1,7 @@
-"""Rates from successive overviews, and the selection and text of the rows that `plait top` shows."""
+"""Rates from successive overviews, and the selection and text of the rows that `plait top` shows.
+
+A row is "stuck" if the broker reports a problem that keeps its messages from moving.
+"""
 
 from __future__ import annotations
 
@@ -41,11 +44,13 @@ class Figures:
         for row in overview:
             if row["kind"] == "group":  # a consumer group also has a row for each topic that it reads
                 continue
-            if row["kind"] == "topic":  # the rows of its subscriptions show the consumers' figures
+            # Blank a topic's consumer figures, because the rows of its subscriptions show them.
+            if row["kind"] == "topic":
                 row = row | dict.fromkeys(("acked", "backlog", "leased", "consumers", "oldest_age_ms"))
             key = row["kind"], row["topic"], row["name"]
             before = previous.get(key)
-            if before is not None and before["time_ms"] == row["time_ms"]:  # the broker's cached figures
+            # The broker has sent the same cached figures again, so keep the earlier rates.
+            if before is not None and before["time_ms"] == row["time_ms"]:
                 self._rows[key] = before
                 continue
             if before is not None:
@@ -82,7 +87,7 @@ class Selection:
         return matching
 
     def _rank(self, row: Row) -> tuple[bool, float, bool, float]:
-        """Rows without figures rank highest. Then the sorted figure decides, then being stuck, then traffic."""
+        """Return the sort key, highest first: unknown figures, the chosen column, being stuck, traffic."""
         figure = row[SORT_FIELDS[self.sort]] or 0
         traffic = (row["publish_rate"] or 0) + (row["consume_rate"] or 0)
         return _is_unknown(row), figure, is_stuck(row["stuck"]), traffic
@@ -100,7 +105,7 @@ def full_name(row: Row) -> str:
 
 
 def totals(rows: Sequence[Row]) -> dict[str, Any]:
-    """Sum the rows. A backlog or lag is None if a part is unknown, and a rate if all its parts are."""
+    """Sum the rows. A total backlog or lag is None if any row lacks it, and a total rate only if all rows do."""
     queues = [row for row in rows if row["kind"] == "queue"]
     subscriptions = [row for row in rows if row["topic"] is not None]
 

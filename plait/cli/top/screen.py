@@ -68,7 +68,8 @@ class Screen:
         size = self._console.size
         while True:
             with trio.move_on_after(RESIZE_CHECK_S):
-                if not _has_keys():
+                if not _has_keyboard():
+                    # Without a keyboard, only wait for the next check of the size.
                     await trio.sleep_forever()
                 await trio.lowlevel.wait_readable(sys.stdin)
                 keys = _KEYS.findall(os.read(sys.stdin.fileno(), 1_024).decode(errors="ignore"))
@@ -157,7 +158,8 @@ def _fit(texts: list[dict[str, str]], width: int) -> dict[str, int]:
         return width - sum(used + len(GAP) for column, used in widths.items() if column != "name")
 
     for column in DROPPED_FIRST:
-        name_min = NAME_CELLS_MIN // 2 if column == "status" else NAME_CELLS_MIN  # a status is worth a short name
+        # The status is dropped last, and only if the names would not even get half of their usual minimum.
+        name_min = NAME_CELLS_MIN // 2 if column == "status" else NAME_CELLS_MIN
         if room_for_name() < min(needed["name"], name_min):
             del widths[column]
     widths["name"] = max(1, min(needed["name"], room_for_name()))
@@ -186,14 +188,14 @@ def _shorten(name: str, width: int) -> str:
     return f"{set_cell_size(name, width // 2)}…{end}"
 
 
-def _has_keys() -> bool:
+def _has_keyboard() -> bool:
     return sys.platform != "win32" and sys.stdin.isatty()
 
 
 @contextmanager
 def _single_keys() -> Iterator[None]:
     """Let the terminal pass on each key at once, without echo."""
-    if not _has_keys():
+    if not _has_keyboard():
         yield
         return
     import termios

@@ -1,6 +1,8 @@
 """Tracking of a consumer's leases and batching of its settlements (ack, nack, reject, extend). Does no I/O.
 
 Settlements made in one event loop iteration share a SETTLE frame, and adjacent offsets merge into ranges.
+
+A lease is a consumer's right to delivered records for a limited time, like a visibility timeout in SQS.
 """
 
 from __future__ import annotations
@@ -49,6 +51,7 @@ class Lease:
         self.partition = partition
         self.lease_id = lease_id
         self.first = first
+        """Advances as records are settled in order. All offsets before it are settled."""
         self.last = first + count - 1
         self.deliveries = deliveries
         self.open_records = count
@@ -57,6 +60,7 @@ class Lease:
         """Offsets that were settled out of order."""
         self.renewed_s = now_s
         self.incarnation = tracker.incarnation
+        """The lease is void once this differs from the tracker's."""
         self.valid_until_s = 0.0
         """The lease is certainly valid until this time. After it, the consumer checks with the broker first."""
 
@@ -81,6 +85,7 @@ class Settlement:
         self.partition = partition
         self.action = action
         self.span_ms = span_ms
+        """The retry delay of a nack, or the new lease duration of an extension."""
         self.error = error
         """The text that a reject records on the dead letters."""
         self.unawaited = False
@@ -92,6 +97,7 @@ class Settlement:
         self._items: list[list[int]] = []
         """The ranges, each as [lease id, first offset, last offset]. A list lets a range grow in place."""
         self._frames_open = 0
+        """How many of this batch's frames await their response."""
 
     def add(self, lease_id: int, first: int, last: int) -> None:
         """Add a range, merging it with the previous one if adjacent."""
@@ -190,7 +196,7 @@ class LeaseTracker:
         if offset == lease.first:
             lease.first = offset + 1
         elif offset < lease.first:
-            return _covered(lease, action)
+            return _already_settled(lease, action)
         elif lease.ahead is None:
             lease.ahead = [offset]
         else:
@@ -212,7 +218,7 @@ class LeaseTracker:
         if lease.incarnation != self.incarnation:
             return lost_settlement(lease, offset, action), [(offset, offset)]
         if offset < lease.first:
-            return _covered(lease, action), []
+            return _already_settled(lease, action), []
         settlement = self._open(lease.partition, action, span_ms, error)
         settled = []
         for held in list(self._leases):  # in the order of delivery
@@ -256,6 +262,8 @@ class LeaseTracker:
 
     def _mark_unawaited(self, settlement: Settlement) -> None:
         settlement.unawaited = True
+        # A settlement fails at once if its lease is void. If the client is closed, raise that instead of counting
+        # it.
         if settlement.future.error is not None:
             self.check_usable()
             self.lost_records += 1
@@ -275,7 +283,8 @@ class LeaseTracker:
                 lease.ahead = []
             lease.ahead.append(offset)
         self.release(lease, 1)
-        self._dirty()  # an abandoned consumer may be waiting for its last record
+        # A consumer that the application has dropped cancels itself once it has no open record, so let it check.
+        self._dirty()
 
     async def extend(self, lease: Lease, offset: int, span_ms: int) -> None:
         """Extend one record's lease. Raises LeaseLost."""
@@ -314,6 +323,7 @@ class LeaseTracker:
         return self.collect()
 
     def _open(self, partition: int, action: str, span_ms: int, error: str = "") -> Settlement:
+        """Return the unsent settlement with these properties, and create it if there is none."""
         key = (partition, action, span_ms, error)
         settlement = self._settlements.get(key)
         if settlement is None:
@@ -339,7 +349,7 @@ def lease_lost(partition: int, offset: int, action: str) -> LeaseLost:
     )
 
 
-def _covered(lease: Lease, action: str) -> Settlement:
+def _already_settled(lease: Lease, action: str) -> Settlement:
     """Return an already successful result for a record that an earlier `up_to=True` call settled."""
     settlement = Settlement(lease.partition, action)
     settlement.future.resolve(None)

@@ -4,6 +4,9 @@ After a NotLeader redirect (see failover.py), the connection starts no new reque
 to finish, and reconnects.
 
 The rest of the client runs as callbacks of the connection, with no task per consumer, producer or message.
+
+A broker can also suggest another host, because its own is slow or because the other is "nearer": in the client's
+rack. The connection then detaches its consumers (moving.py), and drains and reconnects likewise.
 """
 
 from __future__ import annotations
@@ -98,6 +101,7 @@ class Receiver(Movable, Protocol):
     """The recipient of deliveries for one consumer tag."""
 
     failed: bool
+    """Whether the application left the consumer's or the client's block with an exception."""
 
     def on_deliver(self, deliver: Deliver) -> None: ...
 
@@ -128,7 +132,7 @@ class Connection:
         rack: str = "",
     ) -> None:
         self.rack = rack
-        self._greeted_by = ""  # the id of the cluster of the last handshake
+        self._last_cluster_id = ""
         self.login = login
         self._refusals = 0  # the logins refused since the last success
         self.deadline_s = deadline_s
@@ -138,7 +142,7 @@ class Connection:
         self.incarnation = 0
         """The number of successful connects."""
         self.begin_attempt = 0
-        """The `attempt` of the latest request to begin a transaction."""
+        """Numbers the requests to begin a transaction, so that the broker can recognize a delayed one."""
         self.closed = False
         self.fatal: PlaitError | None = None
         """The error that permanently stopped reconnection."""
@@ -161,13 +165,19 @@ class Connection:
         self._move_wanted = new_event()
         self._response_received: Event | None = None
         self._up: Future[None] = Future()
+        """Resolves at the next connect, or when the client ends."""
         self._down_since_s = anyio.current_time()
         self._last_error: Exception | None = None
-        # A broker's report that it waits for other nodes. It says more than the failures to reach those nodes.
+        # The refusal of a broker that waits for other nodes. `unavailable` prefers it to a mere connection error.
         self._no_majority: Unavailable | None = None
         self._tags = 0
         self._collectors: dict[Callable[[], None], None] = {}
-        self._unsent: deque[Callback] | None = None  # set while a disconnect is being handled
+        """The callbacks of `before_write`. Like the other dicts of None here, this is an ordered set."""
+        self._unsent: deque[Callback] | None = None
+        """While a disconnect is being handled, the callbacks of requests that are posted meanwhile.
+
+        Otherwise None.
+        """
         self._transport: Transport | None = None
         self._last_received_s = 0.0
         self._cleanups: deque[Callable[[], None]] = deque()
@@ -247,9 +257,9 @@ class Connection:
     def post(self, request: Request, callback: Callback, payload: Sequence[Buffer] = ()) -> None:
         """Send a request and invoke the callback once with its response or error.
 
-        Requires `up`, except in a callback or listener that runs because of a disconnect. That may see state from
-        before the disconnect, and its request fails as unsent. The callback may run outside any task and must not
-        block.
+        The connection must be `up`. The exception is a call from a callback or listener while a disconnect is
+        being handled: such a request is not sent, and fails with Unavailable. The callback may run outside any
+        task and must not block.
         """
         if self._unsent is not None:
             self._unsent.append(callback)
@@ -303,6 +313,7 @@ class Connection:
             return await self._request(build_request, result, idempotent, ambiguous, payload, response_s)
         except PlaitError as error:
             ended = isinstance(error, Closed) or error is self.fatal
+            # This error says that nothing was done, which may be untrue of an earlier attempt.
             hides_earlier_attempt = bool(ambiguous) and not error.unknown
             if hides_earlier_attempt and (error.retriable or ended):
                 raise OutcomeUnknown(
@@ -364,14 +375,14 @@ class Connection:
     def unavailable(self, waited_s: float) -> Unavailable:
         """Build the error for when no broker is reachable."""
         where = ", ".join(f"{host}:{port}" for host, port in self._failover.addresses)
-        refusal = (
-            self._last_error
-            if isinstance(self._last_error, LimitReached | AuthenticationFailed)
-            else self._no_majority
-        )
+        refusal: PlaitError | None = self._no_majority
+        if isinstance(self._last_error, LimitReached | AuthenticationFailed):
+            refusal = self._last_error
         if refusal is not None:
             message = f"No broker at {where} accepted the connection within {waited_s:.3g} s: {refusal.message}"
-            return Unavailable(message, **(refusal.details if refusal is self._no_majority else {}))
+            is_about_majority = refusal is self._no_majority
+            details = refusal.details if is_about_majority else {}
+            return Unavailable(message, **details)
         cause = f" ({self._last_error})" if self._last_error is not None else ""
         return Unavailable(
             f"No broker answered at {where} within {waited_s:.3g} s{cause}; nothing was done. "
@@ -408,6 +419,7 @@ class Connection:
         try:
             try:
                 login = self.login
+                # A password starts a SCRAM exchange. After a refusal, it is tried as typed, without SASLprep.
                 exchange = await login.begin(as_typed=self._refusals > 0) if isinstance(login, Login) else None
                 token = await login.get() if isinstance(login, TokenLogin) else ""
                 client_first = exchange.client_first if exchange is not None else ""
@@ -423,6 +435,7 @@ class Connection:
                 if self._failover.is_trying_nearer:  # never fatal: the client returns to its configured addresses
                     self._failover.on_nearer_failed()
                     return
+                # This is None unless every address has failed, and TLS is to blame.
                 self.fatal = self._failover.on_failed_attempt(error)
                 if isinstance(error, AuthenticationFailed) and self._may_log_in_later():
                     self._refusals += 1
@@ -462,8 +475,9 @@ class Connection:
         """Time each step separately, so that a silent address fails quickly and a slow one still connects."""
         has_fallback = self.can_fail_over or self._failover.is_trying_nearer
         first_s = FAILOVER_CONNECT_ATTEMPT_S if has_fallback else CONNECT_ATTEMPT_S
+        # `patience` doubles with each timeout at this address.
         step_s = first_s * self._failover.patience
-        if self.incarnation:  # after an outage, a long wait for a dead node would delay recovery
+        if self.incarnation > 0:  # when reconnecting, a long wait for a dead node would delay recovery
             step_s = min(step_s, CONNECT_ATTEMPT_S)
         end_s = anyio.current_time() + CONNECT_STEPS * step_s
 
@@ -506,9 +520,9 @@ class Connection:
                         await stream.send(core.outgoing() or b"")
         if exchange is not None:
             exchange.finish()
-        if self._failover.is_trying_nearer and core.welcome.cluster_id != self._greeted_by:
+        if self._failover.is_trying_nearer and core.welcome.cluster_id != self._last_cluster_id:
             raise Unavailable(f"The broker at {address[0]}:{address[1]} belongs to another cluster.")
-        self._greeted_by = core.welcome.cluster_id
+        self._last_cluster_id = core.welcome.cluster_id
         self._check_welcome(core.welcome)  # before listeners see the connection
 
     def _check_welcome(self, welcome: Welcome) -> None:
@@ -550,7 +564,8 @@ class Connection:
         for event in core.feed(data):
             if isinstance(event, ResponseReceived):
                 self._check_redirect(event.result)
-                event.token(event.result)
+                callback = event.token  # as given to `post`
+                callback(event.result)
             elif isinstance(event, Deliver):
                 receiver = self.receivers.get(event.tag)
                 if receiver is not None:
@@ -591,10 +606,7 @@ class Connection:
             self._draining.set()
 
     def _on_move_suggested(self, event: HostIsSlow | NearerHost) -> None:
-        """Decide whether to follow the broker's suggestion to use another host.
-
-        The broker suggests that only if the consumers that it has confirmed can safely attach again.
-        """
+        """Follow the broker's suggestion of another host, if all consumers can move and `Failover` agrees."""
         if not (self.ready and all(receiver.may_move for receiver in self.receivers.values())):
             return
         if isinstance(event, NearerHost):
@@ -605,6 +617,7 @@ class Connection:
             self._move_wanted.set()
 
     async def _leave_host(self) -> None:
+        """Wait until a move is wanted and all consumers have detached, and then start draining."""
         while True:
             await self._move_wanted.wait()
             if await detach_consumers(self.receivers):
@@ -617,7 +630,7 @@ class Connection:
         """Wait for a redirect, then disconnect once in-flight requests finish or DRAIN_S passes."""
         await self._draining.wait()
         with anyio.move_on_after(self._drain_s):
-            while core.pending_short:
+            while core.pending_short:  # long polls are not waited for
                 self._response_received = new_event()
                 await self._response_received.wait()
         scope.cancel()
@@ -644,7 +657,10 @@ class Connection:
             self.post(Ping(0), ignore_reply)
 
     async def _renew_token(self, login: TokenLogin) -> None:
-        """Renew whenever half of the remaining time has passed. A reconnect would requeue the leases."""
+        """Renew the token whenever half of its remaining lifetime has passed.
+
+        Otherwise the broker may close the connection at its expiry, which requeues all unacknowledged messages.
+        """
         lifetime_ms = self.welcome.limits.get("token_lifetime_ms") if self.welcome is not None else None
         while lifetime_ms:
             lifetime_ms /= 2

@@ -30,7 +30,7 @@ class Declarations:
         self._settings[name, subscription] = sorted({*earlier, *settings})
 
     def start_sending(self) -> None:
-        """Send one request at a time, so that the program's own are not delayed."""
+        """Resend all declarations, one at a time, so that the program's own requests are not delayed."""
         self._unsent = list(self._settings)
         self._send_next()
 

@@ -5,7 +5,7 @@
 - On NotLeader without a leader, allow NO_LEADER_S for an election, then try the next address. Stay if the
   partition is offline: a switch would not help it, and would restart the consumers of all other partitions.
 - If the broker says that its host is slow, try the next address.
-- If the broker names a host in the client's rack, try that one, and less often while it cannot be reached.
+- If the broker names a host in the client's rack, try that "nearer" host. Back off while it is unreachable.
 
 Leader hints can be stale, so rapid redirects back off. Otherwise two brokers that point at each other would keep
 the client in a busy loop.
@@ -29,7 +29,7 @@ STABLE_S = 2.0
 REDIRECT_WAIT_MAX_S = 0.25
 """Maximum delay before following a redirect."""
 SLOW_RETRY_S = 60.0
-"""How long the client stays on a slow host that it has had to return to."""
+"""Minimum time between two departures from the same slow host, in case the client ends up there again."""
 NEARER_RETRY_S = 15.0
 NEARER_RETRY_MAX_S = 3_600.0
 """The time between attempts to reach the client's rack doubles with each that fails."""
@@ -46,14 +46,19 @@ class Failover:
         self.addresses = list(addresses)
         self._index = -1
         self._target: Address | None = None
+        """The address to try next, if it is not simply the next in the list."""
         self._current: Address = self.addresses[0]
         self._node_addresses: dict[int, Address] = {}
         self._failures = Backoff(random)
         self._redirects = Backoff(random)
         self._wait_s = 0.0
-        self._failed: dict[Address, TlsFailed | None] = {}  # the addresses that failed since the last connection
+        self._failed: dict[Address, TlsFailed | None] = {}
+        """The addresses that failed since the last connection, each with its TLS error, or None for another error.
+        """
         self._timeouts: Counter[Address] = Counter()  # how often each timed out since then
         self._stay_until_s: dict[Address, float] = {}
+        """For each host that the client has left as slow, the time before which it will not leave that host again.
+        """
         self._nearer: Address | None = None  # the host in the client's rack that is being tried
         self._nearer_due_s = -math.inf
         self._nearer_retry_s = NEARER_RETRY_S

@@ -34,7 +34,7 @@ def find_login(
         token = token_from_environment()
     if token is not None:
         return TokenLogin(token)
-    if user == "" and not password:
+    if user == "" and not password:  # an explicitly empty user asks for no login
         return None
     if in_url is not None and user in (None, in_url.user):
         user = in_url.user
@@ -76,6 +76,7 @@ class Login:
         `as_typed` uses the password without SASLprep's normalization, as Kafka's tools do when they set one.
         """
         if not self._imported:
+            # Import the SCRAM library in a thread, so that it does not block the event loop.
             await anyio.to_thread.run_sync(import_module, "scramp")
             self._imported = True
         if len(self.user.encode(errors="replace")) > USER_BYTES_MAX or not normalize(self.user):
@@ -108,6 +109,10 @@ class Exchange:
         self._scram = ScramClient([MECHANISM], login.user, "")
         self.client_first: str = self._scram.get_client_first()
         self._server_final = b""
+        """The final message that the broker must send to prove itself.
+
+        Empty until its challenge has been answered.
+        """
         self._verified = False
 
     async def step(self, fields: Sequence[Any]) -> str:

@@ -1,7 +1,7 @@
 """Detaches a connection's consumers before it leaves a slow or distant host.
 
 No message that the program is working on may be requeued. So the consumers first stop taking new messages, and
-stay where they are unless the program soon settles the rest.
+detach only if the program settles (acks, nacks or rejects) the ones that it has within SETTLE_S.
 """
 
 from __future__ import annotations
@@ -51,5 +51,6 @@ async def detach_consumers(by_tag: Mapping[int, Movable]) -> bool:
             await anyio.sleep(POLL_S)
         return False
     finally:
+        # Detached consumers resume too, so that they receive messages on the next connection.
         for consumer in consumers:
             consumer.resume()

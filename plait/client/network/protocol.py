@@ -145,7 +145,7 @@ class ConnectionCore(Generic[T]):
             if isinstance(response, Ok):
                 if self.welcome is None and self._logs_in:
                     events.append(response)
-                elif response.correlation:  # 0 is a heartbeat
+                elif response.correlation:  # 0 marks a heartbeat, which can suggest another host
                     events.append(ResponseReceived(self._token(response.correlation), response))
                 elif SLOW_HOST in response.fields:
                     events.append(HostIsSlow())

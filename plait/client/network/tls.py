@@ -85,7 +85,7 @@ class TlsStream:
         self._address = address
 
     async def receive(self, max_bytes: int = RECEIVE_BYTES_MAX) -> bytes:
-        """Return whole records, which may exceed `max_bytes` by the size of one."""
+        """Return the plaintext of whole TLS records, which may exceed `max_bytes` by the size of one record."""
         data = b""
         while not data:
             data = self.decrypt(await self.inner.receive(max_bytes))
@@ -95,6 +95,7 @@ class TlsStream:
         received = b""
         while not self._codec.established:
             try:
+                # Decrypting advances the handshake, and `encrypt(b"")` returns the handshake bytes to send.
                 self.decrypt(received)
             finally:  # after a failure, the alert tells the broker why
                 if reply := self._codec.encrypt(b""):

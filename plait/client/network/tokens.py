@@ -61,7 +61,8 @@ class TokenLogin:
             with anyio.fail_after(CALLBACK_S):
                 function = self._token
                 if callable(function):
-                    # in a list, because trio refuses a coroutine as a thread's result
+                    # The function may block, so it runs in a thread. An async one returns a coroutine, which trio
+                    # refuses as a thread's result unless it is wrapped, here in a list.
                     [token] = await anyio.to_thread.run_sync(lambda: [function()], abandon_on_cancel=True)
                 if inspect.isawaitable(token):
                     token = await token

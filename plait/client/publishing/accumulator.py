@@ -5,6 +5,14 @@ has room. While the window is full, new records join the open batch, so batches 
 
 Batches go through the client's main connection or directly to the leader (leaders.py). A partition switches
 connections only when it has nothing in flight, which preserves order.
+
+These terms are used below:
+
+- Keyless records go to the "sticky" partition, which changes whenever its batch is closed, as in Kafka.
+- An "identity" is a producer id with its epoch. A partition needs a new one after a gap in its sequence numbers.
+- A record's "insertion index" (`number`) is its place in the order of adding. Its index in the encoded batch can
+  differ, because a queue's records are grouped by priority and invalid records are removed.
+- A partition's `Sequencer` holds its closed batches, and decides when each is sent, retried or failed.
 """
 
 from __future__ import annotations
@@ -82,7 +90,10 @@ class AccumulatorOptions:
     transaction: tuple[int, int] | None = None
     """(producer id, epoch) of the transaction, if the producer is transactional."""
     group_by_priority: bool = False
-    """Whether records may be grouped by priority within a batch. True for queues."""
+    """Whether records may be grouped by priority within a batch.
+
+    It is true exactly for queues, so it also selects the other rules that only queues have.
+    """
 
 
 class OpenBatch:
@@ -299,11 +310,9 @@ class Accumulator:
 
     def partition_key(self, headers: Sequence[tuple[str, Buffer | None]]) -> bytes | None:
         """Return the message group or deduplication id by which to partition a keyless queue record, if any."""
-        return (
-            partitioning_key(headers)
-            if headers and self.options.group_by_priority and self.partitions > 1
-            else None
-        )
+        if headers and self.options.group_by_priority and self.partitions > 1:
+            return partitioning_key(headers)
+        return None
 
     def send_soon(self, batch: OpenBatch) -> None:
         """Mark an open batch as due, to be sent with the next write."""
@@ -355,6 +364,7 @@ class Accumulator:
             logger.warning(
                 "%d records for %r failed, and `flush` did not report it.", self.unreported_records, self.name
             )
+        # An encoded batch has its size in `records`, and an open one in `count`.
         records = sum(batch.records or batch.count for batch in self.unacknowledged() if not batch.awaited)
         records += self.drop_queued()
         if records:
@@ -401,6 +411,9 @@ class Accumulator:
             self._pump(buffer)
 
     def _pump(self, buffer: PartitionBuffer) -> None:
+        """Fail a partition's expired batches, send what can be sent, and set a timer for its next deadline or
+        retry.
+        """
         sequencer = buffer.sequencer
         empty = sequencer.empty
         if empty and not buffer.due:
@@ -410,8 +423,8 @@ class Accumulator:
             self._settle(sequencer.expire(now_s))
             self._send(buffer, now_s)
         if buffer.due and buffer.open is not None:
-            # If all batches in a full window have timed out, no timer is left. Closing the open batch then lets
-            # its own deadline end its wait.
+            # Only a closed batch can time out. So the open batch is also closed if the window is full of batches
+            # that have already timed out, since no timer would then end its wait.
             should_close = sequencer.has_room or sequencer.next_time_s(now_s) is None
             if should_close:
                 self._close(buffer, buffer.open)
@@ -506,7 +519,9 @@ class Accumulator:
             buffer.sequencer.identify(*self._identity)
             return True
         if self.options.transaction is not None:
-            return False  # a failed batch fails the whole transaction
+            # A transaction cannot change its producer id. The failed batch that left the gap fails the
+            # transaction.
+            return False
         if not self._identity_requested and self._connection.ready:
             self._identity_requested = True
             self._connection.post(NewProducer(0), self._on_identity)
@@ -526,6 +541,7 @@ class Accumulator:
             self._connection.timers.call_later(IDENTITY_RETRY_S, self.pump)
 
     def _settle(self, outcomes: list[Outcome]) -> None:
+        """Complete the futures of finished batches, and free their buffer space."""
         for outcome in outcomes:
             owner = self._owners.pop(outcome.batch)
             self.buffered_bytes -= outcome.batch.size_bytes
@@ -598,6 +614,8 @@ class Accumulator:
             self._connection.timers.call_at(oldest_s + self.options.linger_s, self._on_linger)
 
     def _check_unavailable(self, now_s: float) -> None:
+        """Ask in the background which partitions have no leader, at most once per UNAVAILABLE_REFRESH_S."""
+
         async def refresh() -> None:
             with suppress(PlaitError):
                 self._leaders.set_unavailable(self.name, await look_up(self._connection, self.name))

@@ -41,6 +41,7 @@ class LeaderConnection(Connection):
         return True
 
     def _location(self) -> dict[str, Any]:
+        """Return the HELLO option that tells the leader which node has this client's main connection."""
         return {OPTION_ENTRY: self._main.welcome.node_id} if self._main.welcome is not None else {}
 
     async def run(self) -> None:
@@ -80,7 +81,7 @@ class LeaderPool:
         self._main = main
         self._leaders: dict[int, _Leader] = {}
         self.unavailable: dict[str, frozenset[int]] = {}
-        """The partitions of each topic or queue that keyless records avoid."""
+        """By topic or queue, the partitions that have no leader. Keyless records avoid them."""
 
     def set_unavailable(self, name: str, description: dict[str, Any]) -> None:
         if partitions := description.get("unavailable"):

@@ -6,7 +6,9 @@ one. After a transient error or a disconnect, failed batches are resent in order
 An idempotent batch keeps its producer id, epoch and sequence across retries (Kafka protocol guide, "Record Batch";
 KIP-98). The broker remembers a producer's last five batches per partition, and so deduplicates retries. A
 permanently failed batch leaves a sequence gap. The broker rejects later batches with SequenceOutOfOrder, and they
-are resent under a new producer id. So is the rest of a batch whose invalid records were removed.
+are resent under a new producer id. A batch whose invalid records were removed is also resent under a new id.
+
+A producer id with its epoch is called an "identity" here.
 """
 
 from __future__ import annotations
@@ -60,7 +62,11 @@ class Batch:
         self.size_bytes = len(data)
         self.deadline_s = deadline_s
         self.number = 0
+        """The batch's place in the order of publishing."""
         self.sequence: int | None = None
+        """The sequence number in `data`, or None if the batch needs a producer id and a sequence before it is
+        sent.
+        """
         self.identities = 0
         """How many producer ids the batch has been given."""
         self.maybe_stored = False
@@ -95,13 +101,14 @@ class Sequencer:
         self._waiting: deque[Batch] = deque()
         self._in_flight: list[Batch] = []
         self._retries: list[Batch] = []
+        """Batches to resend. They return to the front of `_waiting` once nothing is in flight."""
         self._not_before_s = 0.0
         self._count = 0
         self._identity: tuple[int, int] | None = None
         self._next_sequence = 0
         self._gap = False
         """Whether a batch with a sequence number has failed, so that later batches need a new producer id."""
-        self._known = False
+        self._broker_knows_identity = False
         """Whether the broker has stored a batch under this producer id. Until then it accepts any sequence, so
         only one batch may be in flight.
         """
@@ -133,7 +140,7 @@ class Sequencer:
         """Switch to a producer id that has never been used on this partition."""
         self._identity = (producer_id, epoch)
         self._next_sequence = 0
-        self._known = False
+        self._broker_knows_identity = False
 
     def forget_identity(self) -> None:
         """Drop the producer id. Batches that are sent or retried from now on get a new one."""
@@ -152,7 +159,7 @@ class Sequencer:
         taken: list[Batch] = []
         if self._retries or now_s < self._not_before_s:
             return taken
-        limit = BATCHES_IN_FLIGHT_MAX if self._known and self._idempotent else 1
+        limit = BATCHES_IN_FLIGHT_MAX if self._broker_knows_identity and self._idempotent else 1
         while self._waiting and len(self._in_flight) < limit:
             first = self._waiting[0]
             if _too_late_to_retry(first, now_s) or not self._ready(first):
@@ -164,7 +171,7 @@ class Sequencer:
 
     def on_stored(self, batch: Batch, stored: Published, now_s: float) -> list[Outcome]:
         self._in_flight.remove(batch)
-        self._known = True
+        self._broker_knows_identity = True
         if stored.throttle_ms:
             self._not_before_s = max(self._not_before_s, now_s + stored.throttle_ms / 1000)
         self._requeue_retries()
@@ -202,7 +209,7 @@ class Sequencer:
         for batch in in_flight:
             batch.maybe_stored = True
             if batch.failed:
-                self._gap = self._idempotent
+                self._gap = self._idempotent  # it has timed out and is not resent, so its sequence may be missing
             elif self._idempotent:
                 self._retries.append(batch)
             else:
@@ -253,7 +260,9 @@ class Sequencer:
                 self._identity = None
                 self._gap = False
                 for later in self._waiting:
-                    if not later.maybe_stored:  # under the old id it would be rejected and overtaken
+                    # Under the old id, the broker would reject this batch, and newer ones would overtake it. But a
+                    # batch that may be stored keeps its id, so that the broker can deduplicate it.
+                    if not later.maybe_stored:
                         later.sequence = None
             return False
         if self._identity is None:
@@ -277,6 +286,7 @@ class Sequencer:
         return None
 
     def _final_sequence_error(self, batch: Batch, error: PlaitError) -> PlaitError | None:
+        """Handle SequenceOutOfOrder: return the error that fails the batch, or None to retry it."""
         if self._retries and not self._gap:
             return None  # retry after the earlier rejected batch
         if batch.maybe_stored:
@@ -288,7 +298,10 @@ class Sequencer:
         return None
 
     def _reset_identity_counts(self) -> None:
-        """Keep a gap left by a rejected batch from counting toward IDENTITIES_PER_BATCH_MAX of other batches."""
+        """Give the batches in flight or awaiting a retry their full IDENTITIES_PER_BATCH_MAX again.
+
+        This follows the rejection of one batch. The others then need a new producer id through no fault of theirs.
+        """
         for batch in (*self._in_flight, *self._retries):
             batch.identities = 0
 

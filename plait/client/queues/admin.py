@@ -1,4 +1,8 @@
-"""Queue administration requests: delete, purge, redrive and claim."""
+"""Queue administration requests: delete, purge, redrive and claim.
+
+A retry must never delete more than the first attempt would have. So a delete or purge names the queue's id, and a
+purge also names the offsets to stop at. With a broker that cannot check ids, a lost response is not retried.
+"""
 
 from __future__ import annotations
 
@@ -61,6 +65,7 @@ async def list_descriptions(connection: Connection, kind: str) -> list[dict[str,
     def build_request() -> ListNames:
         nonlocal after_id
         if not connection.supports(FEATURE_PAGES):  # an older broker sends all at once
+            # -1 leaves the cursor out of the request.
             after_id = -1
         return ListNames(0, kind, after_id)
 
@@ -118,6 +123,7 @@ async def redrive_status(connection: Connection, queue: str, stop: bool) -> Redr
 
 
 def _combine_statuses(partitions: Sequence[Mapping[str, Any]]) -> RedriveStatus:
+    """Sum the partitions' progress. The state is the first of running, stopped and done that any partition has."""
     waiting: Counter[str] = Counter()
     stayed: Counter[str] = Counter()
     for partition in partitions:
@@ -156,7 +162,10 @@ async def claim(
     limit: int,
     counts: bool,
 ) -> list[tuple[int, int]]:
-    """Take over up to `limit` messages leased to other consumers, and return their (partition, offset) pairs."""
+    """Take over up to `limit` messages leased to other consumers, and return their (partition, offset) pairs.
+
+    `tag` identifies the claiming consumer. `counts` says whether the claim counts as a delivery.
+    """
     claimed: list[tuple[int, int]] = []
     for partition, ranges in _claim_chunks(partitions, positions):
         while len(claimed) < limit:

@@ -276,7 +276,12 @@ class Browsable:
         partition: int | None,
         after: str | None,
     ) -> Page[T]:
-        """Scan partitions in turn until the page is full or the broker reaches its scan limit."""
+        """Scan partitions in turn until the page is full or the broker reaches its scan limit.
+
+        `build_request` takes a partition number, the priority and offset to start at, and the most items to
+        return. The priority is part of the cursor because delivery order lists the highest priority first. `read`
+        takes a response and its partition number.
+        """
         if limit < 1:
             raise BadRequest(f"limit must be at least 1, got {limit}.")
         number, priority, offset = _parse_cursor(after) if after else (partition or 0, PRIORITY_MAX, from_offset)
@@ -295,12 +300,13 @@ class Browsable:
                 if cursor is not None:
                     priority, offset = cursor
                     return Page(items, f"{number}:{priority}:{offset}", left_out)
+            # Before ending, check whether partitions have been added.
             if number >= last and partition is None:
                 self.partitions = await current_partition_count(self._connection, self.name, self.partitions)
                 last = self.partitions - 1
             if number >= last:
                 return Page(items, None, left_out)
-            number = number + 1
+            number += 1
             priority = PRIORITY_MAX
             offset = from_offset
             if len(items) >= limit:

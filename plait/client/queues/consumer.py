@@ -3,6 +3,16 @@
 The connection references the `Attachment`, and the application references the `Consumer`. If the application drops
 the consumer (for example with `break`), the attachment cancels itself once the yielded messages are settled or
 their leases expire.
+
+These terms are used below:
+
+- A "lease" is the right to delivered messages for a limited time. To "settle" is to ack, nack or reject.
+- A "run" is consecutive records that arrived under one lease. Messages pass from `_runs` through `current` to
+  `_ready` as they are decoded.
+- A message is "seen" once the application has received it. A broker with FEATURE_SEEN can requeue unseen messages
+  without counting a delivery.
+- A "probe" is an empty delivery, with which the broker asks after a lease timeout whether the application still
+  reads.
 """
 
 from __future__ import annotations
@@ -94,8 +104,10 @@ class Attachment:
         self._seen: dict[int, tuple[int, int]] = {}  # by partition: last yielded (lease id, offset)
         self.failed = False
         """Whether the application left the consumer's `async with` block with an exception."""
-        self._awake_s = anyio.current_time()  # lower bound on the arrival time of unread deliveries
+        self._awake_s = anyio.current_time()
+        """When the event loop was last known to run. Deliveries that are still in the socket came later."""
         self.has_claimed = False
+        """Whether the application has taken over other consumers' messages with `claim`."""
         self._verifying = False
         self._probed = False
         """Whether the broker, after a lease timed out, waits for a sign that the application still reads."""
@@ -109,10 +121,10 @@ class Attachment:
         """The prefetched, undecoded messages: runs of consecutive records, each with its lease."""
         self._wake: Event | None = None
         self._in_flight: dict[Settlement, None] = {}
-        self._abandoned = False
-        self._stopped = False
-        self._suspended = False
-        self._attached = False
+        self._abandoned = False  # whether the application has dropped its `Consumer` without closing it
+        self._stopped = False  # whether delivery has ended for good; yielded messages can still be settled
+        self._suspended = False  # whether delivery is paused before a move to another host
+        self._attached = False  # whether CONSUME was sent on this connection, and has not failed or ended
         self._reclaim_until_s = -math.inf  # until then, InUse may be due to this consumer's own lost attachment
         self.confirmed = False
         """Whether the broker has accepted the current registration."""
@@ -146,7 +158,9 @@ class Attachment:
 
     def poll(self) -> Leased | None:
         """Return the next prefetched message, or None if there is none or its lease may have expired."""
-        return self.take(self.connection.loop.time()) if self._ready or self._decode() else None
+        if self._ready or self._decode():
+            return self.take(self.connection.loop.time())
+        return None
 
     def has_message(self) -> bool:
         """Return whether `take` would return a message."""
@@ -155,6 +169,7 @@ class Attachment:
         return False
 
     def _decode(self) -> bool:
+        """Fill `_ready` if it is empty, and return whether it has a message."""
         while not self._ready:
             self._ready.extend(islice(self.current, DECODE_RECORDS))
             if not self._ready and not self.next_run():
@@ -178,6 +193,7 @@ class Attachment:
         if not self._runs and not self._suspended:
             self._flow.clear()
         if self._attached and self._ready:
+            # The caller waits although a message is ready, so the lease of that message may have expired.
             self._verify()
         elif self._attached and self._probed:
             self._probed = False
@@ -370,6 +386,7 @@ class Attachment:
         self.connection.before_write(self._collect)
 
     def _collect(self) -> None:
+        """Send the settlements that the tracker has batched."""
         for settlement in self.tracker.collect():
             if not self._attached:
                 self._fail(settlement, _unsent_error())
@@ -410,9 +427,10 @@ class Attachment:
 
     def _renew_leases(self) -> None:
         if self._auto_extend and not self.closed:
-            older_s = self.lease_ms / 1000 / EXTENSIONS_PER_LEASE
-            self.tracker.renew(anyio.current_time(), older_s / 2, self.lease_ms)
-            self.connection.timers.call_later(older_s, self._renew_leases)
+            interval_s = self.lease_ms / 1000 / EXTENSIONS_PER_LEASE
+            # Leases that are younger than half an interval can wait for the next round.
+            self.tracker.renew(anyio.current_time(), interval_s / 2, self.lease_ms)
+            self.connection.timers.call_later(interval_s, self._renew_leases)
 
     # Lease validity
 
@@ -424,7 +442,8 @@ class Attachment:
         """
         if not self.closed:
             self._awake_s = awake_s
-            may_release = self.connection.up and self.connection.supports(FEATURE_SEEN)  # a lost ping ends up here
+            # The connection may be down, for example if this is the callback of a failed ping from `_check_awake`.
+            may_release = self.connection.up and self.connection.supports(FEATURE_SEEN)
             if may_release and not self._auto_extend and not self.has_claimed:
                 half_lease_s = self.lease_ms / 2000
                 self._release_unseen(awake_s + half_lease_s)
@@ -454,7 +473,11 @@ class Attachment:
         self.tracker.settle(lease, offset, "release" if self.connection.supports(FEATURE_SEEN) else "return")
 
     def _check_awake(self, late_s: float) -> None:
-        """If this timer fired late, ping the broker to flush out deliveries whose leases aged in the socket."""
+        """Call `_tick`, but only after a ping if this timer fired after `late_s`.
+
+        A late timer means that the event loop was blocked, so old deliveries may wait in the socket. They arrive
+        before the ping's response, and so their leases are still counted from the earlier `_awake_s`.
+        """
         now_s = anyio.current_time()
         if now_s > late_s and self.connection.up and not self.closed:
             self.connection.post(Ping(0), lambda _: self._tick(now_s))
@@ -513,7 +536,9 @@ class Attachment:
         Without that list, the broker assumes a crash and redelivers the messages singly to find a poison message.
         """
         self.drop_runs()
-        if not self.connection.supports(FEATURE_SEEN) or (self.failed and self.tracker.open_records > 1):
+        # If the application raised while it held several messages, any of them may be the poison message.
+        is_culprit_unknown = self.failed and self.tracker.open_records > 1
+        if not self.connection.supports(FEATURE_SEEN) or is_culprit_unknown:
             return Cancel(0, self.tag)
         return Cancel(0, self.tag, [(partition, *last) for partition, last in sorted(self._seen.items())])
 
@@ -602,7 +627,8 @@ class Consumer:
             raise closed_error()
         if self._attachment is None:
             attachment = self._attachment = self._attach()
-            weakref.finalize(self, attachment.connection.schedule_cleanup, attachment.abandon).atexit = False
+            finalizer = weakref.finalize(self, attachment.connection.schedule_cleanup, attachment.abandon)
+            finalizer.atexit = False
             if self._stopped:
                 attachment.stop()
 
@@ -708,7 +734,7 @@ class Consumer:
     ) -> None:
         if self._attachment is not None:
             self._attachment.failed = error is not None
-        if is_orderly(error):
+        if is_orderly(error):  # not a cancellation or Ctrl-C, which must not wait
             await self.aclose()
         elif self._attachment is not None:
             self._closed = True

@@ -148,9 +148,8 @@ class Queue(Destination, Browsable, Receivable):
 
         A shared subscription's dead letters return to that subscription alone. `from_` selects messages by source
         queue or topic, `subscription` by source subscription, and `limit` caps their number.
-        Leased messages stay, as do those
-        without a target (`RedriveStatus.stayed`). Each message is moved exactly once, even across failures. The
-        redrive waits while a target is full.
+        Leased messages stay, as do those without a target (`RedriveStatus.stayed`). Each message is moved exactly
+        once, even across failures. The redrive waits while a target is full.
 
         With `wait=False` this returns immediately; see `redrive_status` and `stop_redrive`. Raises InUse if a
         redrive is already running, or NotFound if `to` does not exist.

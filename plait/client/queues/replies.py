@@ -52,7 +52,8 @@ OpenQueue = Callable[..., Awaitable[_Queue]]
 class Replies:
     """Sends one client's requests and replies.
 
-    A reply queue has the namespace prefix of the request queue, since the responder may reach nothing else.
+    A client in the default namespace reaches the queue "rpc" of the namespace "shop" as "shop.rpc". Its reply
+    queue then gets the same prefix, because the responder may have access only to "shop".
     """
 
     def __init__(self, connection: Connection, accumulators: AccumulatorPool, open_queue: OpenQueue) -> None:
@@ -61,7 +62,8 @@ class Replies:
         self._open_queue = open_queue
         self._requests = 0
         self._queues: dict[str, _ReplyQueue] = {}  # by prefix
-        self._targets: dict[str, _Queue] = {}  # least recently used first
+        self._targets: dict[str, _Queue] = {}
+        """Other clients' reply queues that this client has replied to, least recently used first."""
 
     async def request(self, queue: _Queue, message: Message, timeout_s: float) -> Received:
         """Publish `message` and wait for its reply. See `Queue.request`."""
@@ -114,7 +116,10 @@ class Replies:
         return True
 
     def _forget_targets(self) -> None:
-        """Drop the least recently used producer state, because every requester has a new reply queue."""
+        """Drop the idle targets beyond the newest TARGETS_MAX.
+
+        They would pile up, as each requester has its own.
+        """
         accumulators = self._accumulators.by_name
         for name in list(self._targets)[:-TARGETS_MAX]:
             if name in accumulators:
@@ -150,7 +155,7 @@ class _ReplyQueue:
 
     async def _listen(self) -> None:
         """Consume the reply queue until the client closes, and create the queue again if it was deleted."""
-        assert self._ready is not None, "set by _start"
+        assert self._ready is not None, "set by `start`"
         backoff = Backoff(self._connection.environment.random)
         failure: PlaitError = closed_error()
         try:

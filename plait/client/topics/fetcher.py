@@ -113,7 +113,7 @@ class Fetcher:
         stop_at: int | None,
     ) -> None:
         self.partition = partition
-        self._pending = start if start < 0 else None
+        self._unresolved_start = start if start < 0 else None
         """A negative `start` encodes a position, such as a time, that LOCATE has yet to resolve to an offset."""
         self.position = max(start, 0)
         """Offset of the next record to fetch."""
@@ -130,6 +130,7 @@ class Fetcher:
         self._request_id = 0
         self._in_flight = False
         self._archive_deadline_s = 0.0
+        """When to give up on reads from tiered storage that keep failing, or 0 while none has failed."""
         self._request: Request | None = None
         self._backoff = Backoff(connection.environment.random)
 
@@ -156,8 +157,9 @@ class Fetcher:
         self._connection.end_poll(self._request)
 
     def _fetch(self) -> Request:
-        if self._pending is not None:
-            return Locate(0, self._topic.wire_name, self.partition, self._pending)
+        """Build the next request: LOCATE while the start is unresolved, and then FETCH."""
+        if self._unresolved_start is not None:
+            return Locate(0, self._topic.wire_name, self.partition, self._unresolved_start)
         nearest = self._reader.nearest and self._connection.supports(FEATURE_NEAREST)
         arguments = self._topic.wire_name, self.partition, self.position, FETCH_BYTES, FETCH_WAIT_MS, nearest
         record_filter = self._reader.filter
@@ -183,14 +185,14 @@ class Fetcher:
         self._ahead_bytes = 0
         self.position = offset
         self.error = None
-        self._pending = None
+        self._unresolved_start = None
         self.pump()
 
     def _on_response(self, reply: Reply, request_id: int) -> None:
         if request_id != self._request_id or self.closed:
             return
         self._in_flight = False
-        if isinstance(reply, Ok) and self._pending is not None:
+        if isinstance(reply, Ok) and self._unresolved_start is not None:
             self._located(read_result(Located, reply).offset)
         elif isinstance(reply, Ok):
             self._backoff.reset()
@@ -219,7 +221,7 @@ class Fetcher:
 
     def _located(self, offset: int) -> None:
         self.position = offset
-        self._pending = None
+        self._unresolved_start = None
         # The empty chunk gives a subscription its first offset to commit.
         self._chunks.append(Chunk(self.partition, self.position, self.position, memoryview(b"")))
         self._reader.on_chunk(self)

@@ -164,6 +164,7 @@ class Reader:
         self._filter = record_filter
         self._name = name
         self._topic = PinnedTopic(connection, name)
+        """Adds the topic's id to requests, so that they fail if the topic is recreated."""
         self._reads_all = partitions is None
         self._partitions = list(partitions or ())
         self._from = from_
@@ -171,6 +172,7 @@ class Reader:
         self._nearest = nearest
         self._fetching: FetcherSet | None = None
         self._current: Iterator[Received] = iter(())
+        """The unread messages of the current slice. A FETCH response (a chunk) is decoded one slice at a time."""
         self._slices: Iterator[Iterator[Received]] = iter(())
         self._stop_at: dict[int, int] = {}
         self._closed = False
@@ -192,7 +194,8 @@ class Reader:
             self._partitions = list(range(count))
         positions = await self._positions()
         fetching = self._fetching = FetcherSet(self._connection, self._nearest, self._filter)
-        weakref.finalize(self, self._connection.schedule_cleanup, fetching.close).atexit = False
+        finalizer = weakref.finalize(self, self._connection.schedule_cleanup, fetching.close)
+        finalizer.atexit = False
         fetching.on_partitions = weakref.WeakMethod(self._follow_partitions)
         for partition, start in positions.items():
             self._start_partition(partition, start)
@@ -261,7 +264,7 @@ class Reader:
         await checkpoint()
         while not self._closed and not self._stopped:
             self._connection.check_usable()
-            for messages in self._slices:
+            for messages in self._slices:  # takes only the next slice, if any
                 self._current = messages
                 return
             self._chunk_done()
@@ -325,7 +328,9 @@ class Reader:
             with anyio.move_on_after(limit_s):
                 return await locate(self._connection, self._topic, partition, position)
             await self._topic.refresh()
-        if start == "end":  # the partition may have new records by the time it answers
+        # The partition may have new records by the time it is back. So start at the first record that is stored
+        # after this call began, by the broker's clock.
+        if start == "end":
             return pending_start(LOG_TIME, ceil(began_ms + self._topic.clock_offset_ms))
         if at_ms >= 0:
             return pending_start(TIMESTAMP, at_ms)
@@ -339,6 +344,7 @@ async def locate(connection: Connection, name: str | PinnedTopic, partition: int
     at = at_ms if at_ms >= 0 else keyword
     topic = PinnedTopic(connection, name) if isinstance(name, str) else name
     located = await connection.request(lambda: Locate(0, topic.wire_name, partition, at), Located)
+    # An offset needs no resolving. The request was only for the partition's start and end.
     if type(position) is int:
         return Located(position, located.start, located.end)
     return located

@@ -151,7 +151,10 @@ class SubscriptionAdmin:
         return SharedSubscription(self._connection, self.name, self.partitions, name)
 
     async def subscriptions(self) -> Sequence[dict[str, Any]]:
-        """List the topic's subscriptions with their lag or backlog, without the partitions in `unavailable`."""
+        """List the topic's subscriptions with their lag or backlog.
+
+        The figures leave out partitions that have no leader, which an entry lists under `unavailable`.
+        """
 
         def build_request() -> Subscriptions | SubscriptionsAvailable:
             if self._connection.supports(FEATURE_AVAILABLE):
@@ -189,6 +192,10 @@ class SubscriptionAdmin:
         return dict(response.positions)
 
     async def _kind_of(self, name: str, kind: SubscriptionKind | None) -> str:
+        """Return the kind of the one subscription with this name, and of `kind` if that is given.
+
+        Redis consumer groups are listed as subscriptions too, but cannot be managed here.
+        """
         if kind not in (None, "stream", "shared"):
             raise BadRequest(f"kind must be stream or shared, got {kind!r}.")
         kinds = [str(listed["kind"]) for listed in await self.subscriptions() if listed["subscription"] == name]

@@ -4,6 +4,9 @@ As with Kafka's log cleaner, the base offset and last offset delta are kept, so 
 range with a lower record count.
 
 A batch that is large when decompressed is read in several "sections", so that it is never in memory at once.
+
+The rule for deleting: `retain_records` removes a record only if its offset is in none of the ranges to keep, and
+never changes a control batch.
 """
 
 from __future__ import annotations
@@ -45,7 +48,9 @@ def has_gaps(header: BatchHeader) -> bool:
 
 
 def offset_deltas(body: Buffer, header: BatchHeader, starts: Sequence[int]) -> Sequence[int]:
-    """Return each record's offset delta in a decompressed batch. `starts` is the result of `positions(body)`.
+    """Return each record's offset delta in a decompressed batch.
+
+    `starts` has the byte position of each record in `body`, and then the end of the last.
 
     Raises BatchInvalid, including for a wrong record count: older brokers stored compressed batches unchecked.
     """
@@ -76,7 +81,8 @@ def retain_records(
         return None
     count = 0
 
-    def retained() -> Iterator[bytes]:
+    def retained(parts: Iterator[tuple[Buffer, BatchHeader]]) -> Iterator[bytes]:
+        """Yield each section's kept records, and add their number to `count`."""
         nonlocal count
         for body, section in parts:
             records, data = _retain(body, section, kept)
@@ -85,12 +91,12 @@ def retain_records(
 
     parts = sections(buffer, header, max_bytes)
     body, section = next(parts)
-    if section is header:  # the batch has only this section
+    if section is header:  # only a batch's sole section comes with the batch's own header
         count, data = _retain(body, header, kept)
         return None if count == header.count else _with_header(header, compress(header.compression, data), count)
-    parts = chain([(body, section)], parts)
+    all_parts = chain([(body, section)], parts)
     compressed = bytearray()
-    for chunk in compress_chunks(header.compression, retained()):
+    for chunk in compress_chunks(header.compression, retained(all_parts)):
         compressed += chunk
         if len(compressed) > ENCODED_RECORD_BYTES_MAX:  # the producer compressed far better
             raise BatchInvalid(f"rewritten, the batch at offset {header.base_offset} would be too large")
@@ -139,6 +145,7 @@ def _retain(body: Buffer, header: BatchHeader, kept: Sequence[tuple[int, int]]) 
 
 
 def _with_header(header: BatchHeader, records: bytes, count: int) -> bytes:
+    """Build a batch from encoded records. COVERED is the part of the header that the CRC covers."""
     covered = COVERED.pack(
         header.attributes,
         header.last_offset_delta,

@@ -1,4 +1,8 @@
-"""Versions, feature flags and limits of the native protocol."""
+"""Versions, feature flags and limits of the native protocol.
+
+A client states its options in HELLO, its first request. The broker lists its features in the response. Names in
+capitals are requests (see requests/), and names in backticks are their fields.
+"""
 
 VERSION_MIN = 1
 """Oldest supported protocol version."""
@@ -32,7 +36,7 @@ FEATURE_RECEIVE = "receive"
 FEATURE_PAGES = "pages"
 """Broker feature: LIST can return one page at a time (`after_id`)."""
 FEATURE_ATTEMPT = "attempt"
-"""Broker feature: BEGIN_TRANSACTION can carry an `attempt`, so that a delayed copy fences nothing."""
+"""Broker feature: BEGIN_TRANSACTION can number its `attempt`, so that a delayed one is harmless."""
 FEATURE_AVAILABLE = "available"
 """Broker feature: DESCRIBE_AVAILABLE and SUBSCRIPTIONS_AVAILABLE leave out partitions that have no leader."""
 FEATURE_DEFINITIONS = "definitions"
@@ -42,7 +46,7 @@ FEATURE_IDENTITY = "identity"
 FEATURE_CUTS = "cuts"
 """Broker feature: the BACKUP request, which reads a consistent snapshot (a "cut") of the cluster."""
 FEATURE_SHA_512 = "sha512"
-"""Broker feature: a request that sets a password can have a pair of hashes."""
+"""Broker feature: a request that sets a password can have a SCRAM-SHA-512 hash beside the SCRAM-SHA-256 one."""
 FEATURE_DECLARATIONS = "declarations"
 """Broker feature: NOTE_DECLARATION."""
 FEATURE_MIRROR = "mirror"

@@ -33,9 +33,12 @@ _SCALARS = frozenset((int, str, bytes, bool, type(None), float))
 _LISTS = frozenset((list, tuple))
 _SHORT_LIST = 10
 _BIGNUM = re.compile(rb"[\xc2\xc3][\x49-\x5b]")
-"""The start of an integer beyond 64 bits. Other values can contain these bytes too."""
+"""Matches the CBOR start of an integer beyond 64 bits.
+
+Other values can match too, so it is only a quick filter.
+"""
 _END = b"\x48 the end"
-"""A CBOR byte string: the byte that announces eight bytes, and those bytes."""
+"""The sentinel that `decode_plain` appends: a CBOR byte string, whose first byte announces the other eight."""
 
 
 def encode_frame(head: Sequence[Any], payload_parts: Sequence[Buffer] = ()) -> list[Buffer]:
@@ -171,6 +174,7 @@ class FrameReader:
         while self._buffered >= self._needed:
             if len(self._data) - self._at < self._needed:
                 self._refill()
+            # Each frame takes two rounds: the first reads its length, and the second the whole frame.
             if self._needed == _LENGTH.size:
                 self._needed += self._length()
                 continue
@@ -195,6 +199,7 @@ class FrameReader:
         return head, memoryview(data)[head_end:end]
 
     def _refill(self) -> None:
+        """Move received chunks into `_data`, so that the needed bytes are contiguous."""
         rest = self._data[self._at :]
         self._at = 0
         if not rest and len(self._chunks[0]) >= self._needed:

@@ -3,6 +3,8 @@
 The gateway encodes frames with `welcome`, `ok`, `failed`, `deliver` and `consumer_gone`. The client decodes them
 with `parse_response` and `read_result`. A response too large for a frame head is sent as LONG_OK, with its fields
 as CBOR in the payload.
+
+A frame's "head" is the list [kind, correlation id, *fields]. A "run" is a range of consecutive records.
 """
 
 from __future__ import annotations
@@ -51,6 +53,7 @@ MESSAGE_CHARACTERS_MAX = 4000
 """Length at which error messages are truncated."""
 _APPEND_TIME = 1
 _DELIVERED = "lease_id base_offset base_timestamp_ms first_delta count deliveries flags body_length"
+"""The fields of each run in a DELIVER frame."""
 SLOW_HOST = "slow"
 """The field of a heartbeat that asks the client to use another host. Older clients ignore it."""
 NEARER_HOST = "nearer"
@@ -69,6 +72,7 @@ class Welcome:
     cluster_id: str
     node_id: int
     incarnation: int
+    """How many times the node has started."""
     limits: dict[str, Any]
     """Includes max_frame_bytes, max_record_bytes, max_batch_bytes and the list of supported `features`."""
 
@@ -168,6 +172,7 @@ def ok_list(correlation: int, items: Sequence[bytes]) -> list[Buffer]:
     """Like `ok` with a list as its one field, for items that `encode_plain` has already encoded."""
     fields = _array_header(1) + _array_header(len(items)) + b"".join(items)
     if len(fields) <= HEAD_BYTES_MAX:
+        # A short list is cheap to decode again, and `ok` then chooses the kind of frame.
         return ok(correlation, *cbor2.loads(fields))
     return encode_frame([LONG_OK, correlation], [fields])
 
@@ -242,6 +247,7 @@ def parse_response(head: Sequence[Any], payload: memoryview) -> Response:
     if kind == WELCOME:
         return _WELCOME.read(head[1:])
     if kind == CONSUMER_GONE:
+        # This frame answers no request, so its correlation id is skipped too.
         return _GONE.read(head[2:])
     raise BadRequest(f"unknown response kind {kind!r:.40}")
 

@@ -9,7 +9,7 @@ from plait.wire.native.fields import U31, U63, text
 STRINGS_TOPIC = "plait.strings"
 """The internal topic whose one Raft group stores Redis strings from feature level 7."""
 MARKER_PREFIX = "restore-in-progress-"
-"""With a backup's id, names the topic that exists while that backup is being restored."""
+"""While a backup is being restored, a marker topic exists whose name is this prefix and the id of the backup."""
 _MARKER = re.compile(MARKER_PREFIX + "[0-9a-f]{16}")
 
 
@@ -27,7 +27,10 @@ class BackupDefinitions(Request):
 
 @request(171, "BACKUP_OFFSETS", read_only=True)
 class BackupOffsets(Request):
-    """List a page of committed offsets. The response has the next request's fields, with -1 after the last."""
+    """List a page of committed offsets.
+
+    The two fields are a cursor. The response has the next cursor, whose `coordinator` is -1 after the last page.
+    """
 
     coordinator: Annotated[int, U31]
     after: str
@@ -40,7 +43,10 @@ class RestoreEntry(Request):
 
 @request(173, "BACKUP_STRINGS", read_only=True)
 class BackupStrings(Request):
-    """List a page of Redis strings. The response has the next request's fields, with -1 after the last."""
+    """List a page of Redis strings.
+
+    The two fields are a cursor. The response has the next cursor, whose `bucket` is -1 after the last page.
+    """
 
     bucket: Annotated[int, U31]
     after: Annotated[str, text(1_024)]

@@ -1,4 +1,8 @@
-"""Core requests of the native protocol, version 1."""
+"""Core requests of the native protocol, version 1.
+
+A "stream subscription" stores a reader's offsets, like a Kafka consumer group. A "shared subscription" consumes a
+topic like a queue. An unsigned last field can default to -1, because `last_optional` leaves the default unsent.
+"""
 
 from collections.abc import Sequence
 from dataclasses import field

@@ -1,4 +1,4 @@
-"""Imports and files of definitions, and dry runs of other requests."""
+"""Requests that import, apply and export definitions (queues, users and so on), and dry runs of others."""
 
 from typing import Annotated
 
@@ -43,7 +43,10 @@ class ExportDefinitions(Request):
 
 @request(242, "NOTE_DECLARATION", read_only=True)
 class NoteDeclaration(Request):
-    """Names the settings that the client declared on an earlier connection. Requires FEATURE_DECLARATIONS."""
+    """After a reconnect, repeat which settings of a queue, topic or subscription the client has declared.
+
+    `plait apply` guards those settings against changes. Requires FEATURE_DECLARATIONS.
+    """
 
     name: str
     subscription: str

@@ -66,7 +66,10 @@ class CommitInTransaction(Request):
     name: str
     positions: Annotated[Sequence[tuple[int, int]], POSITIONS]
     sought: Annotated[int, U63] = -1
-    """Identifies the last offset reset (seek) the reader saw. After a newer one, these offsets are ignored."""
+    """Identifies the last offset reset (seek) the reader saw. After a newer one, these offsets are ignored.
+
+    The default, -1, is not sent, and skips the check.
+    """
 
 
 @request(74, "END_TRANSACTION")
