@@ -55,6 +55,8 @@ class _Search:
         self._catalogue = catalogue
         self._clock = clock
         self._exchanges = catalogue.definitions.exchanges
+        self._routes: dict[str, Route] = {}
+        """By queue. Each is looked up once, because a binding can change it while the search pauses."""
         self._reachable: dict[tuple[str, str], frozenset[str]] = {}
         """By namespace and exchange, the queues that its bindings lead to with any routing key."""
         self._on_a_route: set[tuple[str, str]] = set()
@@ -66,6 +68,7 @@ class _Search:
         async for queue in paced(self._clock, queues):
             route = self._route(queue)
             if route:
+                self._routes[queue.name] = route
                 sources[route].append(queue.name)
         targets = {route: await self._targets(route) async for route in paced(self._clock, sources)}
         routed = await self._fed_by_other_queues(sources, targets)
@@ -104,7 +107,7 @@ class _Search:
         """Return a queue's code, or "" if it needs a consumer."""
         settings = queue.settings
         assert isinstance(settings, QueueSettings)
-        route = self._route(queue)
+        route = self._routes.get(queue.name)
         dead_letters_on_expiry = settings.message_ttl_ms is not None and settings.expired == "dead-letter"
         if not gets_dead_letters:
             has_target = route or settings.dead_letter
