@@ -32,7 +32,16 @@ MARKED_DROPS_MAX = 20
 
 Clients pause before they reconnect, so more would make a large test take minutes.
 """
-CLIENT_VARIABLES = ("USER", "PASSWORD", "PASSWORD_FILE", "TLS_CA", "TLS_CLIENT_CERT", "TLS_CLIENT_KEY")
+CLIENT_VARIABLES = (
+    "USER",
+    "PASSWORD",
+    "PASSWORD_FILE",
+    "TOKEN",
+    "TOKEN_FILE",
+    "TLS_CA",
+    "TLS_CLIENT_CERT",
+    "TLS_CLIENT_KEY",
+)
 _CONTROLS = pytest.StashKey[list[Controls]]()
 """A test's broker, cluster or both."""
 

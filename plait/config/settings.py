@@ -25,7 +25,7 @@ from plait.wire.setting_limits import RECORD_BYTES_MAX
 VARIABLE_PREFIX = "PLAIT_"
 VARIABLES_OF_OTHERS = frozenset(
     {"CONFIG", "SERVER", "NAMESPACE", "PROFILE", "COMPILE", "TLS_CA", "TLS_CLIENT_CERT", "TLS_CLIENT_KEY"}
-    | {"USER", "PASSWORD", "PASSWORD_FILE", "CONTEXT"}
+    | {"USER", "PASSWORD", "PASSWORD_FILE", "TOKEN", "TOKEN_FILE", "CONTEXT", "MIRROR_URL", "MIRROR_GATEWAY"}
 )
 """PLAIT_* variables that are valid but are not broker settings."""
 SERVICE_LINK = re.compile(
