@@ -2,6 +2,8 @@
 
 A subscription indexes a record's attributes from when it is stored until it is done. Records without attributes
 cost nothing here. Every replica keeps the index, so a new leader can serve immediately.
+
+As in SQS FIFO queues, only the oldest unsettled record of a message group, its "head", can start a lease.
 """
 
 from __future__ import annotations
@@ -73,7 +75,9 @@ class AttributeIndex:
         self.schedule = DeadlineIndex()
         """Delivery times of records published with a delay."""
         self.expiry = DeadlineIndex()
-        """Expiry times of records with a TTL. Leased and locked records are suspended."""
+        """Expiry times of records with a TTL. An entry is "suspended", and never due, while its record is leased
+        or locked.
+        """
         self.groups = MessageGroups()
         self.sizes = BodySizes()
         self.records = 0
@@ -132,7 +136,7 @@ class AttributeIndex:
         return matching == last - first + 1
 
     def set_priority(self, first: int, last: int, priority: int) -> None:
-        """Change the priority of unsettled records. The caller moves them in the ready set."""
+        """Change the priority of unsettled records. The caller moves them to that level of its `ReadyQueue`."""
         before = self._orderings.within(first, last)
         if priority:
             self._orderings.assign(first, last, UNGROUPED[priority])
@@ -142,7 +146,8 @@ class AttributeIndex:
         for low, high, ordering in before:
             if ordering.group:  # restore the message group, which was overwritten above
                 self._orderings.assign(low, high, Ordering(priority, ordering.group))
-            # With a priority, these records were just counted a second time. Without one, only grouped ones count.
+            # `records` counted these before the call. With a priority, they have now been counted twice. With
+            # priority 0, they must stop counting unless they are in a group.
             if priority or not ordering.group:
                 self.records -= high - low + 1
 
@@ -253,13 +258,15 @@ class AttributeIndex:
 
     def snapshot(self) -> Steps[list[Any]]:
         """Encode the index for a snapshot, yielding between chunks so the event loop is not blocked."""
-        sizes = [self.sizes.runs.freeze().packed(int)] if self.sizes.records else []  # older nodes expect none
-        return _snapshot(self._orderings.freeze(), [self.schedule.snapshot(), self.expiry.snapshot(), *sizes])
+        tables = [self.schedule.snapshot(), self.expiry.snapshot()]
+        if self.sizes.records:  # left out if empty, because older nodes cannot read this table
+            tables.append(self.sizes.runs.freeze().packed(int))
+        return _snapshot(self._orderings.freeze(), tables)
 
     @classmethod
     def restored(cls, snapshot: list[Any]) -> Steps[AttributeIndex]:
         """Rebuild the index from a snapshot. The caller must suspend the expiry of leased and locked records."""
-        table, numbered, schedule, expiry, *sizes = snapshot
+        distinct, numbered_runs, schedule, expiry, *sizes = snapshot
         index = cls()
         if sizes:
             for number, run in enumerate(unpack_runs(sizes[0])):
@@ -269,11 +276,11 @@ class AttributeIndex:
         index.schedule = yield from DeadlineIndex.restored(schedule)
         index.expiry = yield from DeadlineIndex.restored(expiry)
         orderings: list[Ordering] = []
-        for row in unpack_rows(table):
+        for row in unpack_rows(distinct):
             orderings.append(Ordering(*row))
             if len(orderings) % STEP_ITEMS == 0:
                 yield
-        yield from index._orderings.fill_in_steps(_ordering_runs(numbered, orderings))
+        yield from index._orderings.fill_in_steps(_ordering_runs(numbered_runs, orderings))
         for number, (first, last, ordering) in enumerate(index._orderings):
             index.records += last - first + 1
             if ordering.group:

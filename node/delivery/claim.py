@@ -40,11 +40,12 @@ def claim(
         shared.history.record(CLAIMED, first, last, state)
         deliveries = state.deliveries + 1 if count_delivery else state.deliveries
         max_deliveries = shared.rules.max_deliveries  # 0 means unlimited
+        # Excused deliveries were lost through no fault of the record, and do not count toward the limit.
         if max_deliveries > 0 and deliveries - state.excused > max_deliveries:
             shared.requeue(first, last, state, log_time_ms)
             continue
         leased = state.with_kind(LEASED, until_ms, lease_id, consumer, log_time_ms)._replace(deliveries=deliveries)
-        expired_by_ms = log_time_ms if window.expires else 0
+        expired_by_ms = log_time_ms if window.expires else 0  # at time 0, no TTL has ended
         leasable = window.attributes.leasable(expired_by_ms, first, last) if window.attributes else [(first, last)]
         for low, high in subtract([(first, last)], leasable):
             shared.requeue(low, high, state, log_time_ms)
@@ -88,10 +89,9 @@ def _held_since(shared: SharedSubscription, since_ms: int, consumer: str) -> Ite
         if lease.consumer == consumer:
             continue
         for first, last in lease.ranges:
-            for run in shared.window.states.within(first, last):
-                _, _, state = run
+            for low, high, state in shared.window.states.within(first, last):
                 if state.lease_id != lease.lease_id:
                     continue
-                if run[2].leased_ms > since_ms:  # this lease is too recent, and so are all later ones
+                if state.leased_ms > since_ms:  # this lease is too recent, and so are all later ones
                     return
-                yield run
+                yield low, high, state

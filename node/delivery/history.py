@@ -50,7 +50,7 @@ REDRIVE_CANCELLED = 112
 REDRIVEN = 113
 """A redrive returned the record's dead letter to the subscription."""
 DISCARDED = 200
-"""Added to a dead-letter reason code when the record was discarded instead of dead-lettered."""
+"""The kind DISCARDED + reason code means that the record was discarded instead of dead-lettered."""
 
 EVENT_NAMES = {
     ACKED: "acked",
@@ -163,7 +163,7 @@ class History:
                 others[-1] = Event(self.now_ms, kind, previous.first, last, state, until_ms, queue)
                 return
         self._began_ms = self.now_ms
-        if others is EMPTY_DEQUE:
+        if others is EMPTY_DEQUE:  # a shared placeholder, which saves memory until the first event
             others = deque(maxlen=HISTORY_EVENTS_MAX)
             self._others = others
         others.append(Event(self.now_ms, kind, first, last, state, until_ms, queue))

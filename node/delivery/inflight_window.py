@@ -6,6 +6,10 @@ are derived from them. To keep these consistent, change a record's state by call
 
 Records from `end` on were never delivered, and need no state. A run is a range of consecutive records in one
 state. A record that waits for delivery has the kind RETURNED, even before its first delivery.
+
+A record is "free" if it is RETURNED or DELAYED. It is HELD while an open transaction locks it. A record is
+"reserved" once the leader has picked it for a lease or an eviction that the replicated state does not show yet. A
+"suspect" has lost its last lease to a crash or timeout, and may be a poison message.
 """
 
 from __future__ import annotations
@@ -48,8 +52,8 @@ acking every other record of a large lease turns each remaining record into a ru
 """
 
 LARGE_WINDOW_MAX = 50_000_000
-"""Replaces both limits in a *large* window. The leader asks for one in each command, from LEVEL_7 on and as
-long as its node has memory to spare.
+"""Replaces both limits where `large` is passed. The leader sets that flag in its commands from LEVEL_7 on, as long
+as its node has memory to spare.
 """
 
 WINDOW_LIMIT = "unacknowledged_messages"
@@ -85,12 +89,13 @@ class InflightWindow:
         # Every run lies below `end`. `lower_end` removes trailing UNDELIVERED records that have no attributes.
         self.end = start_offset
         self.expires = True
-        """False while `Rules.keeps_expired` is set."""
+        """Whether TTLs take effect. They do not for a while after a restore (`Rules.keeps_expired`)."""
         self.filtered_until = HIGHEST_OFFSET
         """The first offset not yet checked against the subscription's filter. Leasing stops here."""
-        self.lost_several: dict[str, None] = {}  # smaller than a set while it is empty
-        """Consumers that lost one of several leased records and still hold others. The last record they lose must
-        not be blamed as if it had been held alone. Replicated in the partition's snapshot.
+        self.lost_several: dict[str, None] = {}
+        """The consumers that have lost the lease of one record and still hold others. A lost lease normally counts
+        toward `max_deliveries` only if its record was held alone, and such a consumer's last record only seems so.
+        Part of the snapshot. A dict serves as the set, because an empty one is smaller.
         """
         self.cancelled: dict[str, None] = {}
         """Consumers that were cancelled and still hold records. Replicated in the partition's snapshot."""
@@ -134,13 +139,14 @@ class InflightWindow:
         self._deadlines = yield from SortedInts.build(self._deadline_keys())
 
     def _rebuild_ready_and_expiry(self, first: int, last: int, state: RecordState) -> Steps[None]:
+        """Index one run. The expiry index has one timer for adjacent records that expire at the same time."""
         for low, high in self._rebuild_chunks(first, last):
             if state.kind == RETURNED:
                 self.make_ready(low, high)
                 self.ready_bytes += self.attributes.sizes.bytes_within(low, high)
             if state.kind not in FREE:  # expiry is suspended until the record is requeued
                 self.attributes.expiry.suspend(low, high)
-            elif low == first:  # these records may share their expiry entry with suspended ones before them
+            elif low == first:  # suspending the previous run may have stopped this run's timer too
                 self.attributes.expiry.resume(low, low)
             yield
 
@@ -204,6 +210,7 @@ class InflightWindow:
         if len(self.states) >= WINDOW_RANGES_MAX and self.free_range_capacity(large) <= 0:
             return 0
         records_max = LARGE_WINDOW_MAX if large else WINDOW_RECORDS_MAX
+        # Records that wait for a transaction, a delay, their priority or their group do not use up the limit.
         in_flight = sum(self.counts) - self.counts[HELD] - self.attributes.waiting
         return max(0, records_max - in_flight)
 
@@ -326,14 +333,15 @@ class InflightWindow:
                 if not self.attributes:
                     yield low, high, state
                 else:
-                    for begin, end in self.attributes.leasable(log_time_ms if self.expires else 0, low, high):
+                    expired_by_ms = log_time_ms if self.expires else 0  # at time 0, no TTL has ended
+                    for begin, end in self.attributes.leasable(expired_by_ms, low, high):
                         yield begin, end, state
 
     def next_available(self, priority: int, offset: int, end: int) -> Range | None:
         """Return the first records of a priority, from `offset` and below `end`, that the leader can select."""
         level = self.ready.at_priority(priority)
         available = next(level.ranges_from(offset), None) if level else None
-        if available is None and not priority:
+        if available is None and not priority:  # the records beyond the window all have priority 0
             available = self._next_unreserved(max(offset, self.end))
         if available is None:
             return None
@@ -350,7 +358,7 @@ class InflightWindow:
         return offset, HIGHEST_OFFSET
 
     def followers(self, log_time_ms: int, head: int) -> Iterator[int]:
-        """Yield the records that follow the head of a message group, as long as they could be leased with it."""
+        """Yield the records after `head`, the oldest of its message group, while they could be leased with it."""
         attributes = self.attributes
         for group, _, _ in attributes.grouped(head, head):
             for offset in attributes.groups.after_head(group):
@@ -488,7 +496,7 @@ class InflightWindow:
         self._remove_deadline(first, last, state.until_ms)
         if state.kind in FREE and self.attributes.expiry.records:
             self.attributes.expiry.suspend(first, last)
-            # The following records may have shared the suspended entry, and must still expire.
+            # Adjacent records with one expiry time share a timer, so restart it for those that stay free.
             following = self.states.get(last + 1)
             if following is not None and following.kind in FREE:
                 self.attributes.expiry.resume(last + 1, last + 1)
@@ -529,6 +537,7 @@ class InflightWindow:
                 self._lock_groups(first, last)
 
     def _lock_groups(self, first: int, last: int) -> None:
+        """Block the message groups of newly leased records. As on AWS, leases of SQS clients take no such lock."""
         for group, low, high in self.attributes.grouped(first, last):
             self.attributes.groups.lock(group, low, high)
 
@@ -542,7 +551,8 @@ class InflightWindow:
         self.counts[RETURNED] += last - first + 1
         self._free_from = min(self._free_from, first)
         self.states.assign(first, last, UNDELIVERED)
-        if self.on_available is not None and priority:  # until now, they were available at priority 0
+        # Beyond the window, these records counted as available at priority 0. Any other priority is a change.
+        if self.on_available is not None and priority:
             self.on_available(first, last)
         self.ready.add(first, last, priority)
         if self.attributes.sizes.records:
@@ -593,7 +603,7 @@ class InflightWindow:
         self._deadlines.remove(when | first, when | last)
         following = self.states.get(last + 1)
         if following is not None and following.until_ms == until_ms:
-            self._deadlines.add(when | (last + 1))
+            self._deadlines.add(when | (last + 1))  # the rest of the run needs its own key
 
     def fill_to(self, offset: int) -> None:
         """Track the records from `end` up to `offset` as UNDELIVERED, before the caller moves `end` past them."""
@@ -612,6 +622,7 @@ class InflightWindow:
             before_bytes = sizes.total_bytes
             sized = [(start, stop) for start, stop, _ in sizes.runs.within(low, high)]
             for start, stop in subtract([(low, high)], sized):
+                # start..stop has no size yet. Copy it from the runs that overlap that range.
                 for first, run_last, size_bytes in runs[bisect_left(lasts, start) :]:
                     if first > stop:
                         break
@@ -638,7 +649,8 @@ class InflightWindow:
         self.end = end
         self.states.fill(runs)
         on_available = self.on_available
-        if not len(attributes.groups):  # only a message group's new head can have become available
+        # Removing records makes no others available, except in message groups. So mute the callback.
+        if not len(attributes.groups):
             self.on_available = None
         run_steps(self.rebuild_indexes())
         self.on_available = on_available

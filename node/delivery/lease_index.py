@@ -86,11 +86,11 @@ class LeaseIndex:
         return sorted(self._by_consumer)
 
     def holders(self) -> Collection[str]:
-        """Like `consumers`, but a view in no particular order. Each receive request is a holder."""
+        """Like `consumers`, but an unsorted view. In both, each pull request counts as its own consumer."""
         return self._records.keys()
 
     def connected(self) -> list[str]:
-        """Like `consumers`, but only those whose leases end with a connection or a node."""
+        """Return the sorted consumers whose leases end with their connection or node, not only by a timeout."""
         return sorted(self._connected)
 
     def oldest_first(self) -> Iterable[Lease]:
@@ -106,7 +106,8 @@ class LeaseIndex:
             self.add(lease_id, consumer, ranges, records)
             consumer_leases = self._by_consumer[consumer]
             self._is_ordered = False
-            for higher in _higher(reversed(consumer_leases)):  # reinsert them after the new id
+            # Keep the consumer's ids ascending: move the higher ones behind the new id.
+            for higher in _higher(reversed(consumer_leases)):
                 consumer_leases[higher] = consumer_leases.pop(higher)
         else:
             _, last_held = lease.ranges[-1]

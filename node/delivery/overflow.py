@@ -1,4 +1,11 @@
-"""Overflow policies of a full queue: drop or dead-letter unleased records."""
+"""Overflow policies of a full queue: drop or dead-letter unleased records.
+
+Rule: overflow removes only records that wait for delivery or for the end of a delay. It never removes one that is
+leased, locked by a transaction, or already being dead-lettered.
+
+A subscription's `window` stores the states of its unsettled records, from offset `floor` to `end`. Records from
+`end` on were never delivered, and have no stored state.
+"""
 
 from __future__ import annotations
 
@@ -24,12 +31,14 @@ def dead_letter_oldest(shared: SharedSubscription, log_time_ms: int, limit: int,
     chosen = window.oldest_free(limit, next_offset)
     for first, last in chosen:
         for low, high, state in window.states.within(first, last):
-            if state.kind == DELAYED:  # `anticipate_due` may have made it ready
+            if state.kind == DELAYED:  # the leader lists a delayed record as ready shortly before its release
                 window.ready.remove(low, high)
+            assert state.kind in (RETURNED, DELAYED), "overflow must not take a leased or locked record"
             window.leave(low, high, state)
             shared.dead_letter(low, high, state, OVERFLOW)
         if last >= window.end:
-            first, window.end = max(first, window.end), last + 1
+            first = max(first, window.end)
+            window.end = last + 1
             shared.dead_letter(first, last, UNDELIVERED, OVERFLOW)
     return sum(last - first + 1 for first, last in chosen)
 
@@ -38,9 +47,10 @@ def evict(
     shared: SharedSubscription, log_time_ms: int, ranges: Iterable[Sequence[int]], dead_letters: bool
 ) -> int:
     """Drop or dead-letter the records in `ranges` that are still ready, and return the number dropped."""
-    window, dropped = shared.window, 0
+    window = shared.window
+    dropped = 0
     for first, last in ranges:
-        if last >= window.end:
+        if last >= window.end:  # extend the window, so that all of these records have a state
             window.fill_to(last + 1)
             window.end = last + 1
         for low, high, state in window.states.within(first, last):
@@ -48,7 +58,7 @@ def evict(
                 window.leave(low, high, state)
                 shared.dead_letter(low, high, state, OVERFLOW)
             elif state.kind == RETURNED:
-                dropped += shared.drop(log_time_ms, high, low)
+                dropped += shared.drop(log_time_ms, first=low, last=high)
     return dropped
 
 

@@ -1,6 +1,6 @@
 """The ready set: leasable offsets in delivery order, by descending priority and then by offset.
 
-Records past the end of the in-flight window are not listed. They are delivered after all of these.
+Only records with a stored state (inflight_window.py) are listed. The rest of the backlog is delivered after them.
 """
 
 from __future__ import annotations

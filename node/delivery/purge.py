@@ -38,7 +38,8 @@ def purge(shared: SharedSubscription, log_time_ms: int, first: int, before: int,
             return swept, before
     until = min(before, shared.chunk_end(first, PURGE_RUNS_MAX)) if first < window.end else before
     window.ready.remove(first, until - 1)  # cheaper than removing run by run
-    return shared.drop(log_time_ms, until - 1, first, leased), until
+    last = until - 1
+    return shared.drop(log_time_ms, last, first, leased), until
 
 
 def _sweep(shared: SharedSubscription, before: int, leased: bool) -> int | None:
@@ -57,7 +58,7 @@ def _sweep(shared: SharedSubscription, before: int, leased: bool) -> int | None:
                 shared.history.record(DROPPED, first, min(last, before - 1), state)
             elif first < before:
                 extend(dropped, first, min(last, before - 1))
-            first = max(first, before)
+            first = max(first, before)  # the part from `before` on is kept
         if first <= last:
             kept.append((first, last, state))
     attributes = window.attributes.subset(((first, last) for first, last, _ in kept), PURGE_RUNS_MAX)

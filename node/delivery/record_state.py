@@ -39,7 +39,9 @@ class RecordState(NamedTuple):
     consumer: str = ""
     """The lease holder or, for a HELD record, the consumer that acked it in the transaction."""
     leased_ms: int = 0
-    """The log time at which the lease began. During a redrive, the end of any delay to restore on cancellation."""
+    """The log time at which the lease began. A record that a redrive is moving has no lease, and reuses this field
+    for the end of its delay, which applies again if the move is cancelled.
+    """
     excused: int = 0
     """Deliveries that do not count toward `max_deliveries`: they were not lost through this record's fault."""
     suspicion: int = 0
@@ -72,7 +74,9 @@ class RecordState(NamedTuple):
 
 
 SUSPICION_MAX = 5
-"""Leases that a record may lose in a row together with others; further losses count toward `max_deliveries`."""
+"""A lease that is lost together with others does not count toward `max_deliveries`, since any of the records may
+be at fault. After this many losses in a row, it counts anyway.
+"""
 
 
 class Blame(IntEnum):
@@ -85,11 +89,13 @@ class Blame(IntEnum):
     SOLE = 2
     """The consumer crashed or timed out: a record counts if the consumer held no other."""
     SOLE_SUSPECT = 3
-    """Like SOLE, for a consumer of several partitions: only a suspected poison message counts."""
+    """Like SOLE, but the record must also be a suspect already, since the consumer may have held records of other
+    partitions.
+    """
     KEEP = 4
-    """The consumer was cancelled and keeps the leases of the records that it has seen. The others do not count."""
+    """The consumer was cancelled. It keeps the records that it has seen, and the others are requeued uncounted."""
     CANCELLED = 5
-    """Like KEEP, and a single active consumer no longer waits for those records. Needs LEVEL_7."""
+    """Like KEEP, and the queue's next single active consumer need not wait for the kept records. Needs LEVEL_7."""
 
 
 class Loss(NamedTuple):
@@ -98,7 +104,9 @@ class Loss(NamedTuple):
     blame: int = Blame.ALL
     seen_lease_id: int = 1 << 62
     seen_offset: int = 0
-    """With `seen_lease_id`, the last record the application may have seen. Later deliveries are not counted."""
+    """With `seen_lease_id`, the last record that the application may have seen. Later deliveries do not count. The
+    default lease id is above all real ones, so that every record counts as seen.
+    """
 
 
 COUNTED = Loss(Blame.ALL)
@@ -124,11 +132,11 @@ class Rules(NamedTuple):
     expired_dead_letters: bool = False
     """Whether expired records are dead-lettered instead of discarded."""
     isolation: str = ""
-    """See `SubscriptionSettings.isolation`."""
+    """How records of open and aborted transactions are treated; see `SubscriptionSettings.isolation`."""
     max_leased: int = 0
-    """The leader leases no more records at a time. 0 means unlimited."""
+    """The most records that may be leased at a time. 0 means unlimited."""
     paused: bool = False
-    """Whether the leader leases nothing to a topic's subscription. A queue's pause is not replicated here."""
+    """Whether a topic's subscription is paused. A queue's leader reads its pause from the settings instead."""
     keeps_expired: bool = False
     """Whether TTLs have no effect, after a restore."""
     fair_by: str = ""

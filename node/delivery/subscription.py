@@ -15,6 +15,14 @@ with a delay, TTL, priority or message group enter the window as soon as they ar
 The state changes only through commands, each carrying the log time (milliseconds, never decreasing). Equal states
 have equal snapshots. The design follows rabbit_fifo's checkout and the share-partition state of KIP-932 (SPSO,
 SPEO, state batches).
+
+A "soft" lease exists only in the leader's memory, which saves a log write. It is "made durable" by writing it to
+the log. A record is "reserved" once the leader has picked it for a lease or an eviction that the replicated state
+does not show yet. A record is HELD while an open transaction locks it. A "suspect" may be a poison message: its
+last lease was lost to a crash or timeout. An "excused" delivery does not count toward `max_deliveries`.
+
+Rule: `drop` never discards a HELD record or a pending dead letter, and a leased one only on request. A TTL ends
+only records that are not leased or locked. `trim` and `seek` forget records in any state.
 """
 
 from __future__ import annotations
@@ -136,7 +144,9 @@ class SharedSubscription:
         self.evicting = 0
         """How many of the leader's reserved records it is evicting instead of leasing. Not replicated."""
         self.selected: int | None = None
-        """For a quorum queue, whose priorities take turns: the records selected so far. Not replicated."""
+        """For an AMQP quorum queue, the number of records selected so far, by which the leader gives low
+        priorities a turn. None for any other subscription. Not replicated.
+        """
         self.fair: FairOrder | None = None
         """The leader's order of tenants, if `rules.fair_by` is set. Not replicated."""
 
@@ -195,7 +205,8 @@ class SharedSubscription:
         for first, last in normalize([(first, last) for first, last in ranges]):
             if first < window.end:
                 for low, high, state in window.leasable(log_time_ms, first, min(last, window.end - 1)):
-                    if state is not before:  # adjacent runs usually share one state object
+                    # Adjacent runs usually share one state object, and can then share `leased` too.
+                    if state is not before:
                         before = state
                         deliveries = state.deliveries + 1
                         since_ms = state.first_delivery_ms if state.deliveries else log_time_ms
@@ -237,7 +248,7 @@ class SharedSubscription:
         lease_ms: int,
         large: bool = False,
     ) -> list[Leased]:
-        """Like `lease`, but also lease the records in `ranges` that directly follow a message group's head."""
+        """Like `lease`, which takes only a message group's oldest record, but also lease those that follow it."""
         window = self.window
         granted = self.lease(log_time_ms, lease_id, consumer, ranges, lease_ms, large=large)
         wanted = {offset for first, last in ranges for offset in range(first, last + 1)}
@@ -333,7 +344,10 @@ class SharedSubscription:
         return self._settle(items, ack_run)
 
     def ack_soft(self, log_time_ms: int, items: Iterable[LeaseItem]) -> Settled:
-        """Acknowledge records delivered under soft leases, which exist only in the leader's memory."""
+        """Acknowledge records delivered under soft leases, which exist only in the leader's memory.
+
+        The replicated state does not show these leases, so the records look RETURNED or never delivered.
+        """
         window = self.window
         count = 0
         lost: list[Range] = []
@@ -389,6 +403,7 @@ class SharedSubscription:
                 wait_ms = delay_ms or self._retry_delay_ms(state, has_failed)
             self.history.record(REQUEUED, first, last, state, log_time_ms + wait_ms if wait_ms else 0)
             if state.suspicion and count_delivery:  # the record did not crash its consumer
+                # `requeue` sees only the new state, so the count of suspects is corrected here.
                 self.window.suspects -= last - first + 1
                 state = state._replace(suspicion=0)
             self.requeue(first, last, state, log_time_ms, wait_ms, count_delivery)
@@ -422,8 +437,9 @@ class SharedSubscription:
     def consumer_gone(self, log_time_ms: int, consumer: str) -> int:
         """Requeue all records leased to a consumer, and return their number."""
         count = self.leased_by(consumer)
+        # A budget of `count` may not be enough in one call, since a record with attributes costs more than 1.
         while self.requeue_consumer(log_time_ms, consumer, count):
-            pass  # records with attributes can cost more than 1 each
+            pass
         return count
 
     def requeue_consumer(self, log_time_ms: int, consumer: str, budget: int, loss: Loss = COUNTED) -> int:
@@ -593,6 +609,7 @@ class SharedSubscription:
         max_deliveries = self.rules.max_deliveries
         ends_delivery = state.kind != DELAYED and count_delivery
         is_at_limit = max_deliveries != 0 and state.deliveries - state.excused >= max_deliveries
+        # An SQS message at the limit is dead-lettered only by its next receive (visibility.py).
         if ends_delivery and is_at_limit and not is_sqs_owner(state.consumer):
             self.dead_letter_or_discard(first, last, state, DELIVERIES)
             return
@@ -622,7 +639,7 @@ class SharedSubscription:
             last = unseen - 1
         consumer_failed = loss.blame != Blame.NONE
         always_counts = loss.blame == Blame.ALL or counts_every_timeout(state.consumer)
-        if consumer_failed and is_share_owner(state.consumer):
+        if consumer_failed and is_share_owner(state.consumer):  # a Kafka share consumer
             always_counts = True
         delay_ms = self._retry_delay_ms(state, consumer_failed) if self.rules.retry_type else 0
         detects_poison = self.rules.max_deliveries or self.rules.dead_letters
@@ -634,9 +651,13 @@ class SharedSubscription:
         # a record that was held alone, or has been a suspect too often.
         if self.leased_by(state.consumer) > 1:
             window.lost_several[state.consumer] = None
-        alone = state.consumer not in window.lost_several and (loss.blame == Blame.SOLE or state.suspicion > 0)
+        # Unless the blame is SOLE, the consumer may have held records of other partitions. Only a suspect is
+        # delivered without those.
+        alone_elsewhere = loss.blame == Blame.SOLE or state.suspicion > 0
+        alone = alone_elsewhere and state.consumer not in window.lost_several
         count_delivery = consumer_failed and (alone or state.suspicion >= SUSPICION_MAX)
         if consumer_failed and not state.suspicion:
+            # `requeue` sees only the new state, so the count of suspects is corrected here.
             window.suspects += last - first + 1
         excused = state.excused if count_delivery else state.excused + 1
         suspicion = state.suspicion + 1 if consumer_failed else state.suspicion
@@ -645,7 +666,11 @@ class SharedSubscription:
 
     def dead_letter_or_discard(self, first: int, last: int, state: RecordState, reason: int) -> None:
         """Dead-letter or discard records according to the rules. Call `window.leave` first."""
-        if self.rules.dead_letters if reason != EXPIRED else self.rules.expired_dead_letters:
+        if reason == EXPIRED:
+            is_dead_lettered = self.rules.expired_dead_letters
+        else:
+            is_dead_lettered = self.rules.dead_letters
+        if is_dead_lettered:
             self.dead_letter(first, last, state, reason)
         else:
             self.history.record(DISCARDED + reason, first, last, state)

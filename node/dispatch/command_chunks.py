@@ -5,6 +5,9 @@ that costs too much is split into several commands.
 
 A command whose cost is unknown, such as expiring leases, is repeated in bounded steps until no work is left. If
 the leader fails midway, the next leader finishes the work, because it detects it or the requester retries.
+
+A command is the list [number, *arguments]. A settle command names its records as "items": (lease id, first offset,
+last offset).
 """
 
 from __future__ import annotations
@@ -60,7 +63,10 @@ def _split_command(
     """Split a command into (cost, part) pairs sized for one log entry. `waiter` gets one combined result."""
     declared = declaration_of(command)
     if not declared.settles:
-        cost = declared.cost if isinstance(declared.cost, int) else max(1, declared.cost(costs, *command[1:]))
+        if isinstance(declared.cost, int):
+            cost = declared.cost
+        else:  # a function of the command's arguments
+            cost = max(1, declared.cost(costs, *command[1:]))
         return ((cost, (command, waiter)),)
     kind, subscription, items, *more = command
     if len(items) == 1:  # the usual case
@@ -130,7 +136,7 @@ def enqueue(commands: list[QueuedCommand], command: list[Any], waiter: Waiter) -
 
     Later steps are appended to the same list. `waiter` is called once, after the last step.
     """
-    step = declaration_of(command).step
+    step = declaration_of(command).step  # the number of the command that does one step of this one
     if step is None:
         commands.append((command, waiter))
     else:

@@ -45,7 +45,10 @@ DEFAULT_DISPATCH_OPTIONS = DispatchOptions()
 
 
 class Consumer(Struct):
-    """One consumer of one subscription, at one partition."""
+    """One consumer of one subscription, at one partition.
+
+    A pull request ("receive request") is a consumer too, for as long as it lasts.
+    """
 
     consumer_id: str
     """The lease owner's id (node/delivery/lease_owners.py)."""
@@ -68,13 +71,15 @@ class Consumer(Struct):
     attached_ms: int = 0
     """The log time at which the consumer attached, or 0 for a receive request."""
     stored_before: int = 0
-    """All records with a TTL that were stored before the consumer attached lie below this offset."""
+    """An offset above every record with a TTL that was stored before the consumer attached. It tells which records
+    with AMQP's TTL of 0 the consumer came too late for.
+    """
     reserved: int = 0
-    """Records that count against `prefetch` although their leases are not in the replicated state yet."""
+    """The number of records picked for it whose leases are not replicated yet. They count against `prefetch`."""
     soft_records: int = 0
     """The total of records delivered to it under soft leases, which exist only in the leader's memory."""
     acking: int = 0
-    """Leased records that no longer count against `prefetch`, because their acknowledgement is proposed."""
+    """The number of its leased records whose ack is proposed. They no longer count against `prefetch`."""
     paused: bool = False
     throttled: bool = False
     """Whether new leases are withheld because the client's prefetch buffer is full."""
@@ -82,7 +87,7 @@ class Consumer(Struct):
     isolation: Isolation = field(default_factory=Isolation)
 
     @property
-    def holds(self) -> bool:
+    def has_untimed_leases(self) -> bool:
         """Whether its leases have no deadline, so that it holds records until it settles them, as in AMQP."""
         return self.lease_ms == NO_DEADLINE_MS
 

@@ -6,6 +6,10 @@ consumer reports the last record it received, and its later leased records are s
 A record goes through three stages. `choose` reserves it for a consumer in a `Grant`. The leader proposes the grant
 as a lease. When that has committed, the record waits as a `_PendingDelivery` until it has been read and sent. A
 consumer's credit is the unused part of its prefetch.
+
+AMQP consumers are recognized by their untimed leases, and a basic.get request by `is_node_owner`. A "soft" lease
+exists only in the leader's memory, which saves a log write. It is "made durable" by writing it to the log. In a
+"fair" queue, tenants take turns, so records may be delivered out of offset order.
 """
 
 from __future__ import annotations
@@ -45,7 +49,9 @@ UNREAD_BYTES_MAX = 4 << 20
 GRANT_BYTES = 1 << 20
 """Maximum bytes assigned to one consumer at a time, estimated from the backlog's mean record size."""
 WINDOW_RETRY_MS = 1_000
-"""How often a full window is checked, since its limits grow without an event when memory is freed."""
+"""How often a subscription at its in-flight limit is checked. The limit rises, without notice, when the node has
+memory to spare again.
+"""
 TENANTS_RETRY_MS = 50
 """How often a fair queue is checked while its deliveries wait for the tenants of its backlog to be read."""
 INTERLEAVE_RECORDS_MAX = 32
@@ -67,12 +73,13 @@ class _ConsumerPool(Struct):
     polled_ms: int = 0
     """When the last pull request ended."""
     archive_problem: str = ""
+    """Why the next records cannot be downloaded from the archive, or an empty string."""
 
     def active(self) -> list[Consumer]:
         """Return the single active consumer, and any requests of AMQP's basic.get.
 
-        None is active while another consumer still holds records, since requeuing those would break the order.
-        As in RabbitMQ, this excludes cancelled AMQP consumers, which may keep their records for a long time.
+        No consumer is active while another still holds records, since requeuing those would break the order.
+        As in RabbitMQ, the records of cancelled AMQP consumers are ignored, as they may be kept for a long time.
         """
         gets = [consumer for name, consumer in self.consumers.items() if is_node_owner(name)]
         candidates = [
@@ -104,7 +111,7 @@ class _PendingDelivery(Struct):
 
 
 def _one_record_per_turn(ready: Sequence[tuple[Consumer, int]], records: int) -> list[tuple[Consumer, int]]:
-    """Deal out `records` among (consumer, credit) pairs in round robin, as pairs with a credit of 1."""
+    """Deal out `records` in round robin among (consumer, credit) pairs. Return (consumer, 1) for each record."""
     turns = []
     for round_number in range(records):
         for consumer, credit in ready:
@@ -137,7 +144,7 @@ class Dispatcher:
         self.on_window_full: Callable[[], object] = lambda: None
         """Called when a subscription's in-flight limit begins to hold back records."""
         self.tiered: TieredLog | None = None
-        self._behind = False
+        self._behind = False  # whether leasing is paused until disk reads have caught up
         self._in_flight: dict[Grant, None] = {}  # grants that have neither been leased nor failed
         self._ranges_left = ENTRY_RANGES_MAX  # the remaining work budget of this turn
         self._room = 0  # how many more records the rate limit allows the current subscription in this turn
@@ -145,7 +152,7 @@ class Dispatcher:
         self._timed_out: dict[str, Consumer] = {}
         self.allows_large_windows: Callable[[], bool] = lambda: False
         self.large = False
-        """Whether the last `choose` applied the limits of a large window, so that its leases must too."""
+        """Whether the last `choose` used the higher in-flight limits. Its lease commands must then say so too."""
         self.now_ms = 0
         """The leader's current time, set before each call of `choose`."""
         self.retry_ms: int | None = None
@@ -256,7 +263,7 @@ class Dispatcher:
         return [consumer_id for pool in self._pools.values() for consumer_id in pool.consumers]
 
     def has_exclusive(self) -> bool:
-        """Return whether an exclusive consumer is attached, which is then the only one."""
+        """Return whether an exclusive consumer is attached. It would be the only one, so the first one tells."""
         for pool in self._pools.values():
             for consumer in pool.consumers.values():
                 return consumer.options.exclusive
@@ -264,7 +271,9 @@ class Dispatcher:
 
     def has_holders(self) -> bool:
         """Return whether any consumer gets leases without a deadline."""
-        return any(consumer.holds for pool in self._pools.values() for consumer in pool.consumers.values())
+        return any(
+            consumer.has_untimed_leases for pool in self._pools.values() for consumer in pool.consumers.values()
+        )
 
     def available(self, subscription: str, proposed_next: int) -> int:
         """Return how many records of a subscription that has a consumer could be assigned now."""
@@ -324,9 +333,10 @@ class Dispatcher:
         return grants
 
     def holder_of(self, subscription: str, lease_id: int) -> Consumer | None:
-        """Return the consumer whose credit the ACK of a replicated lease may free early, if any.
+        """Return the attached consumer that holds a replicated lease, if `anticipate_ack` may be used for it.
 
-        With message groups, the next record must be chosen after the ACK, which may unblock a more urgent one.
+        Returns None while there are message groups. An ack may then unblock a more urgent record, so the next
+        record must be chosen only after the ack is applied.
         """
         pool = self._pools.get(subscription)
         if pool is None:
@@ -449,7 +459,9 @@ class Dispatcher:
             return 0
         consumers = pool.active() if single else pool.consumers.values()
         taking = (
-            consumer for consumer in consumers if consumer.holds and not (consumer.paused or consumer.throttled)
+            consumer
+            for consumer in consumers
+            if consumer.has_untimed_leases and not (consumer.paused or consumer.throttled)
         )
         return sum(max(0, self._credit(pool, consumer)) for consumer in taking)
 
@@ -490,7 +502,7 @@ class Dispatcher:
     ) -> int:
         """Divide `available` records evenly among (consumer, credit) pairs, and return how many are left."""
         may_interleave = len(ready) > 1 and available <= INTERLEAVE_RECORDS_MAX
-        if may_interleave and all(consumer.holds for consumer, _ in ready):
+        if may_interleave and all(consumer.has_untimed_leases for consumer, _ in ready):
             ready = _one_record_per_turn(ready, available)
         for index, (consumer, credit) in enumerate(ready):
             consumers_left = len(ready) - index
@@ -533,6 +545,7 @@ class Dispatcher:
         """Reserve up to `limit` records for a consumer, following its options for groups and batches."""
         if consumer.whole_groups:
             return pool.selector.choose_groups(limit, proposed_next, self._ranges_left, self.now_ms)
+        # A batch with redelivered records may have to shrink, so that a poison message fails few others.
         may_have_failed = pool.shared.rules.max_deliveries and pool.shared.window.counts[RETURNED]
         may_shrink = consumer.batch_records_max and may_have_failed
         if may_shrink and (consumer.reserved or pool.shared.window.ready.count):
@@ -558,7 +571,7 @@ class Dispatcher:
     def _downloaded(self, log: TieredLog, pool: _ConsumerPool, ranges: list[Range]) -> list[Range]:
         """Return the part of `ranges` before the first record that is only in the archive, and release the rest.
 
-        If those were leased now, a slow object store could make the leases time out and use up their deliveries.
+        If the rest were leased now, a slow object store could make the leases time out and use up deliveries.
         """
         pool.archive_problem = ""
         for first, last in ranges:
@@ -597,7 +610,8 @@ class Dispatcher:
         shared = self._pools[consumer.subscription].shared
         if not shared.window.suspects or consumer.reserved + shared.leased_by(consumer.consumer_id) != 1:
             return 0
-        return sum(isolation_ms(state.suspicion) for _, _, state in shared.window.runs(offset, offset))
+        state = shared.window.states.get(offset)
+        return isolation_ms(state.suspicion) if state is not None else 0
 
     def _credit(self, pool: _ConsumerPool, consumer: Consumer) -> int:
         return (
@@ -636,7 +650,8 @@ class Dispatcher:
                 if not consumer.subscription:  # a queue, whose only subscription has no name
                     self._close_consumer(consumer, error)
                     continue
-                complete = self._drop_undecodable(self._pending[0], error)
+                self._drop_undecodable(self._pending[0], error)
+                complete = True  # no disk read is needed to go on
             if ready:
                 try:
                     consumer.deliver(ready)
@@ -676,7 +691,7 @@ class Dispatcher:
             self._pending.popleft()
         return True
 
-    def _drop_undecodable(self, delivery: _PendingDelivery, error: PlaitError) -> bool:
+    def _drop_undecodable(self, delivery: _PendingDelivery, error: PlaitError) -> None:
         """Drop the leased records of a batch that cannot be decoded, so that it cannot block the subscription."""
         last = min(delivery.last, self._source.end_of(delivery.first))
         _logger.warning(
@@ -691,7 +706,6 @@ class Dispatcher:
         delivery.first = last + 1
         if delivery.first > delivery.last:
             self._pending.popleft()
-        return True
 
     def _consumer_of(self, delivery: _PendingDelivery) -> Consumer | None:
         pool = self._pools.get(delivery.subscription)

@@ -3,6 +3,9 @@
 The replicated state knows nothing of a selection until its lease is applied, so the leader reserves the records in
 the meantime to avoid selecting them twice. A double selection would be wasteful but safe, because
 `SharedSubscription.lease` skips records that are already leased.
+
+A message group is delivered in order, so only its oldest record, its "head", is ready. In a fair queue
+(node/delivery/fairness/), tenants take turns, and a record may "overtake" older ones.
 """
 
 from __future__ import annotations
@@ -40,7 +43,7 @@ class LeaseSelector:
         self._shared = shared
         self._is_fair = is_fair
         self.large = False
-        """Whether the limits of a large window apply."""
+        """Whether the higher in-flight limits apply, which need spare memory."""
         self.is_limited = False
         """Whether the last call of `available` found records that a full window holds back."""
 
@@ -87,7 +90,11 @@ class LeaseSelector:
         return self._choose_oldest(priority, limit, next_offset, ranges_max)
 
     def next_suspect(self, limit: int, next_offset: int) -> tuple[int, int]:
-        """Like `InflightWindow.next_suspect`, in the order of `choose`."""
+        """Find the next suspected poison message, in the order of `choose`.
+
+        Returns (the records before it, up to `limit`; the leases that it has lost in a row, or 0 if none is
+        found).
+        """
         shared = self._shared
         if shared.fair is not None:
             priority, _, end = self._next_priority(limit, self._end(next_offset))
@@ -101,11 +108,11 @@ class LeaseSelector:
         shared = self._shared
         ready = shared.window.ready
         highest, _ = next(ready.levels())
-        if shared.selected is None:  # not a quorum queue
+        if shared.selected is None:  # only a quorum queue counts its selected records
             return _Next(highest, limit, end)
-        if highest >= STRICT_LOWEST_LEVEL:
+        if highest >= STRICT_LOWEST_LEVEL:  # stored under `strict_priorities`, where the oldest gets no turn
             return self._before_setting_change(limit, end) or _Next(highest, limit, end)
-        if ready.default_level:
+        if ready.default_level:  # records of priority 0 are waiting
             before_oldest_is_due = TURN_RECORDS - 1 - shared.selected % TURN_RECORDS
             limit = min(limit, before_oldest_is_due)
             if not limit:
@@ -124,6 +131,7 @@ class LeaseSelector:
         if not others:
             return None
         change = max(min(strict), min(others))  # the first offset that was stored under the newer setting
+        # Among the records from before the change, the highest priority goes first.
         priority = max(priority for priority, (first, _) in heads.items() if first < change)
         first, last = heads[priority]
         return _Next(priority, min(limit, last - first + 1), min(end, change))
@@ -144,7 +152,7 @@ class LeaseSelector:
         return normalize(chosen)
 
     def _overtaking_end(self, next_offset: int, limit: int) -> int:
-        """Return the offset below which a tenant's records can be leased. A full window takes no more."""
+        """Return the offset below which records may overtake. If the window is full, only those inside it may."""
         return next_offset if self._capacity() >= limit else min(next_offset, self._shared.window.end)
 
     def _choose_oldest(self, priority: int, limit: int, next_offset: int, ranges_max: int) -> list[Range]:

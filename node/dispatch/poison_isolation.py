@@ -4,8 +4,8 @@ A suspect is a record whose consumer crashed or timed out. Isolation is not repl
 because a consumer may wait for a full batch before it acknowledges anything. If a consumer fails while it holds
 several records, none of them moves closer to its delivery limit, and each is isolated for longer next time.
 
-A receive request or share fetch needs no time limit, because it gets one batch. Its consumer may fail the whole
-batch for one record, so batches shrink as their records near the delivery limit.
+A pull request, such as a Kafka share fetch, gets only one batch and needs no time limit. But its client may fail
+the whole batch because of one record. So batches shrink as their records near the delivery limit.
 """
 
 from __future__ import annotations
@@ -22,7 +22,9 @@ ISOLATION_MS = 2_000
 SHRINK_BITS = 3
 """A failed record's batch shrinks by a factor of 2 ** SHRINK_BITS per attempt: ..., 64, 8, and finally 1."""
 TWICE_ALONE_FROM = 5
-"""From this delivery limit on, the last two attempts are alone: a client may merge several nodes' batches."""
+"""With at least this `max_deliveries`, a record is alone in its last two attempts instead of only the last. One
+may not be enough, because a client may merge the batches of several nodes.
+"""
 
 
 def isolation_ms(suspicion: int) -> int:
@@ -37,19 +39,21 @@ def isolation_ms(suspicion: int) -> int:
 def batch_records_max(failures: int, max_deliveries: int) -> int:
     """Return the size of the largest batch for a record with `failures` deliveries that count toward the limit."""
     if failures <= 0 or not max_deliveries:
-        return HIGHEST_OFFSET
+        return HIGHEST_OFFSET  # no limit
     attempts_alone = 2 if max_deliveries >= TWICE_ALONE_FROM else 1
     shared_attempts_left = max(0, max_deliveries - failures - attempts_alone)
     return 1 << min(SHRINK_BITS * shared_attempts_left, 32)
 
 
 def fit_batch(shared: SharedSubscription, ranges: list[Range], held: int, size: int) -> tuple[int, int]:
-    """Add `ranges` to a batch that has `held` of at most `size` records.
+    """Work out how much of `ranges` fits into a batch that has `held` records and may have `size`.
 
-    Return the first offset that does not fit, and the size that the records before it allow.
+    Each record that has failed before may lower that size. Returns the first offset that does not fit, or
+    HIGHEST_OFFSET if all do, and the lowered size.
     """
     for first, last in ranges:
         states = shared.window.runs(first, last)
+        # Excused deliveries were lost through no fault of the record, and are not failures.
         runs = [(low, high, state.deliveries - state.excused) for low, high, state in states]
         if last >= shared.window.end:  # these were never delivered, so they have no failures
             runs.append((max(first, shared.window.end), last, 0))

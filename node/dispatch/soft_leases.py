@@ -14,7 +14,7 @@ leader committed, so no other leader reuses them and a late settlement is report
 
 from __future__ import annotations
 
-from bisect import bisect_left
+from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Any
@@ -37,7 +37,9 @@ SOFT_MS = 1_000
 SOFT_RANGES_MAX = 1_000
 """Maximum offset ranges in a partition's in-memory leases, since all may have to be written to the log at once."""
 PIECE_RECORDS = 1_000
-"""Records per log entry while the cost of a range is unknown, because many acks are in flight."""
+"""Maximum records per log entry while many acks are in flight. Those may fragment a range before the entry is
+applied, so its cost cannot be estimated from the current state.
+"""
 
 DeliverLease = Callable[[str, str, int, list[tuple[int, int, int]]], None]
 """Delivers leased records, given (consumer id, subscription, lease id, [(first, last, delivery count)])."""
@@ -108,7 +110,8 @@ class SoftLeases:
     @property
     def is_open(self) -> bool:
         """Whether new leases may be kept in memory for now, instead of being written to the log."""
-        # Each log entry owns LEASE_POSITIONS lease ids. Soft leases take those that its commands cannot use.
+        # Each log entry owns LEASE_POSITIONS lease ids, of which its commands use at most the first
+        # ENTRY_RANGES_MAX. Soft leases take the rest of those of `entry`.
         ids_end = (self.entry + 1) * LEASE_POSITIONS
         has_room = self._ranges < SOFT_RANGES_MAX and self._last_id + ENTRY_RANGES_MAX < ids_end
         return self.entry > 0 and not self._others and has_room
@@ -141,7 +144,7 @@ class SoftLeases:
         runs = lease.shared.window.would_lease(lease.leased_ms, grant.ranges) if self.is_open else []
         if sum(last - first + 1 for first, last, _ in runs) != grant.records:
             return False  # for example, some records expired or were purged after selection
-        # The consumer proxy relies on soft and durable lease ids increasing together in delivery order.
+        # Lease ids, soft or durable, must rise in delivery order. The consumer's node relies on that.
         first_soft_id = self.entry * LEASE_POSITIONS + ENTRY_RANGES_MAX
         self._last_id = max(self._last_id + 1, first_soft_id)
         lease.lease_id = self._last_id
@@ -192,6 +195,7 @@ class SoftLeases:
                         if lease_id in self._held:
                             last = max(last, lease_id)
                 continue
+            # Any other command may affect every soft lease.
             last = self._last_id
             if number != lease_commands.lease.number:
                 self._others += 1
@@ -244,7 +248,7 @@ class SoftLeases:
         """Return the id up to which in-memory leases are old enough to be written to the log, or 0 for none."""
         if self.due_ms is None or log_time_ms < self.due_ms:
             return 0
-        soon_ms = log_time_ms + SOFT_MS // 2
+        soon_ms = log_time_ms + SOFT_MS // 2  # leases that are nearly due share the log write
         last = max((lease_id for lease_id, lease in self._held.items() if lease.due_ms <= soon_ms), default=0)
         self.due_ms = min(
             (lease.due_ms for lease_id, lease in self._held.items() if lease_id > last), default=None
@@ -252,11 +256,16 @@ class SoftLeases:
         return last
 
     def _covers(self, subscription: str, lease_id: int, first: int, last: int) -> bool:
+        """Return whether one range of a soft lease contains all of first..last."""
         lease = self._held.get(lease_id)
         if lease is None or lease.grant.consumer.subscription != subscription:
             return False
-        at = bisect_left(lease.grant.ranges, (first + 1,)) - 1  # the last range starting at or before `first`
-        return at >= 0 and first <= last <= lease.grant.ranges[at][1]
+        # Find the last range that starts at or before `first`.
+        index = bisect_right(lease.grant.ranges, (first, HIGHEST_OFFSET)) - 1
+        if index < 0:
+            return False
+        _, range_last = lease.grant.ranges[index]
+        return first <= last <= range_last
 
     def _hold(self, lease: SoftLease) -> None:
         self._held[lease.lease_id] = lease
@@ -316,7 +325,7 @@ class SoftLeases:
 
 
 def worst_cost(costs: Costs, subscription: str, first: int, last: int) -> int:
-    """Like `costs`, for a range that acks in flight may split anywhere."""
+    """Like `costs`, but assume that acks in flight fragment the range, so that PIECE_RECORDS fill an entry."""
     return max(costs(subscription, first, last), (last - first + 1) * ENTRY_RANGES_MAX // PIECE_RECORDS)
 
 
@@ -333,7 +342,7 @@ def _split_ranges(shared: SharedSubscription, ranges: list[Range]) -> Iterator[l
             elif (until := shared.chunk_end(first, left)) <= last:
                 yield [(first, until - 1)]
                 first = until
-            else:
+            else:  # the range cannot be cut any smaller
                 break
         chunk.append((first, last))
         left -= cost

@@ -3,6 +3,8 @@
 Every replica applies committed entries, takes snapshots and serves follower reads. While it leads, it passes its
 mailbox to a `PartitionLeader`; otherwise it redirects clients to the leader. A "turn" is one call of `handle`,
 which processes every message in the mailbox.
+
+A replica is "fenced" when it has been taken out of service after an error.
 """
 
 from __future__ import annotations
@@ -72,6 +74,7 @@ class Partition(Actor):
         self.topic = topic
         self.number = number
         self.failure: PlaitError | None = NotLeader(f"{self.name} is starting; nothing was done; try again")
+        """Why this replica does not serve as the leader, or None while it does. Every follower has one."""
         self.settled = trio.Event()  # set once the replica serves, is fenced or is closed
         context = context.for_partition(self)
         self._context = context
@@ -118,7 +121,8 @@ class Partition(Actor):
             self.cleaner = LogCleaner(
                 self.name, self.state, records, context, self.limits, post, self.schedule_turn
             )
-            self.publishes.needs_keys = self.cleaner.apply_settings(topic.settings)
+            is_compacted = self.cleaner.apply_settings(topic.settings)
+            self.publishes.needs_keys = is_compacted
         self.publishes.stamps_append_time = stamps_append_time(topic.settings)
         self.retention = Retention(self.state, log)
         self._exporter: Exporter | None = None
@@ -193,7 +197,7 @@ class Partition(Actor):
     def apply_settings(self, topic: Topic) -> None:
         self.topic = topic
         if has_dead_letter_target(topic.settings):
-            self.log.defers = False
+            self.log.defers = False  # from now on, every append waits for its sync
         self.policy.apply_settings(topic.settings)
         self.lifecycle.apply_settings(topic)
         self.publishes.is_loading = topic.is_loading
@@ -201,7 +205,8 @@ class Partition(Actor):
             self.publishes.settings = topic.settings
         self.movers.apply_settings(topic.settings)
         if self.cleaner is not None:
-            self.publishes.needs_keys = self.cleaner.apply_settings(topic.settings)
+            is_compacted = self.cleaner.apply_settings(topic.settings)
+            self.publishes.needs_keys = is_compacted
         self.publishes.stamps_append_time = stamps_append_time(topic.settings)
         self.update_limits()
         self.post(SettingsChanged(), always=True)
@@ -213,7 +218,9 @@ class Partition(Actor):
         """
         if self.leader is not None:
             self.leader.upgrade_priorities()
-            if self.publishes.has_sqs_groups or self.topic.settings.rules.delayed_retry.type:  # both need LEVEL_9
+            # Fairness by SQS group and delayed retry need LEVEL_9, so the leader may only now be able to replicate
+            # those rules.
+            if self.publishes.has_sqs_groups or self.topic.settings.rules.delayed_retry.type:
                 self.post(SettingsChanged(), always=True)
         length = length_limit_of(self.topic.settings, self._context.features())
         self.publishes.length.limit = length
@@ -232,6 +239,8 @@ class Partition(Actor):
         if self.leader is not None and self.failure is None:
             wall_ms = self._context.clock.wall_ms()
             log_time_ms = self.log_clock.log_time_ms(now_ns, wall_ms, self.state.log_time_ms)
+            # After a clock error, the log time must be corrected, or an earlier correction undone. That suspends
+            # the leader role, which is why it is checked again below.
             if self.state.rewound is not None or abs(log_time_ms - wall_ms) > STEP_MS:
                 self._correction_index = correct_time(self, self._context, now_ns)
                 log_time_ms = self.log_time_ms(now_ns)
@@ -250,7 +259,10 @@ class Partition(Actor):
 
     @property
     def holds_leases(self) -> bool:
-        """Whether this replica is the leader and has unacknowledged deliveries or registered consumers."""
+        """Whether this replica is the leader and has unacknowledged deliveries or registered consumers.
+
+        `dispatcher.soft` has the leases that exist only in the leader's memory.
+        """
         if self.leader is None:
             return False
         if self.dispatcher.soft or self.state.usage.consumers:
@@ -342,7 +354,8 @@ class Partition(Actor):
             self._read_gate = FollowerReadGate(
                 self.state, partial(self._context.leader_end_offset, self.group.group)
             )
-        return self._read_gate.is_open(self.publishes.needs_keys)
+        is_compacted = self.publishes.needs_keys
+        return self._read_gate.is_open(is_compacted)
 
     @property
     def traffic(self) -> TrafficCounters:
@@ -367,7 +380,7 @@ class Partition(Actor):
         completed: list[tuple[Waiter, Any]] = []
         is_corrected = False
         for entry in entries:
-            if self._context.tap is not None:
+            if self._context.tap is not None:  # a hook for the test controls
                 self._context.tap.before_apply(self.topic, self.number, entry, self.state.transactions)
             results = self.state.apply(entry)
             if entry.kind == KIND_COMMANDS:
@@ -391,11 +404,13 @@ class Partition(Actor):
                 if length.limit is not None and length.must_evict(self.publishes.leasable_next):
                     self.schedule_turn()
                 return
+        # The correction of the log time is applied, so the leader role, which it had suspended, starts again.
         if is_corrected:
             self.role_changed(RoleChange(self.publishes.term, Role.LEADER, ready=True))
         if has_new_records:
             self.fetches.wake()
-        if self.retention.release_pending and not self.stopped:  # a former leader's timer may be days away
+        # Schedule the freeing of disk space. The timer may still be set days ahead, from when this replica led.
+        if self.retention.release_pending and not self.stopped:
             self.advance_alarm((self.retention.next_release_ns,))
 
     def snapshot(self) -> Steps[bytes]:
@@ -419,6 +434,7 @@ class Partition(Actor):
         self.schedule_turn()
 
     def live_entries(self) -> Sequence[Range]:
+        """Return the offsets that storage must keep: those that the state or a running export needs."""
         live = self.state.live_entries()
         return live if self._exporter is None else self._exporter.with_pinned(live)
 

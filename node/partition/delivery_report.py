@@ -25,12 +25,15 @@ UNACKNOWLEDGED_MS = 300_000
 TRANSACTION_MS = 5_000
 """The age at which a message that an open transaction locks is reported."""
 ARCHIVE_WAIT_S = 0.05
+"""How long a report waits for a read from the archive."""
 REDELIVERIES = 5
 """The delivery count at which the oldest message is reported."""
 OF_SUBSCRIPTION = "of_subscription"
-"""A code that follows "paused" when a topic's subscription is paused, as opposed to a queue."""
+"""An extra item in `stuck`, after "paused", if a topic's subscription is paused and not a queue."""
 PROGRESS = "progress"
-"""Listed with the codes if a consumer settled a message recently. It cancels the stalls of other partitions."""
+"""Not a problem, but listed in `stuck` if a consumer has settled a message recently. When the partitions' reports
+are combined, it overrides the stalls that other partitions report.
+"""
 
 
 class DeliveryReport(NamedTuple):
@@ -69,11 +72,12 @@ def report_delivery(partition: Partition, name: str, now_ms: int) -> DeliveryRep
     idle_ms = now_ms - shared.history.last_settled_ms()
     stuck = [PROGRESS] if idle_ms < STALLED_MS else []
     if shared.rules.paused:
-        stuck += ["paused", OF_SUBSCRIPTION] if name else ["paused"]
+        stuck += ["paused", OF_SUBSCRIPTION] if name else ["paused"]  # a queue's `name` is empty
     if dead_letters and problem:
         stuck.append(f"dead_letters_blocked {problem}")
     if not backlog:
         return DeliveryReport(0, 0, 0, consumers, 0, stuck, dead_letters)
+    # Soft leases exist only in the leader's memory, so the window does not count them.
     leased = window.leased_count + dispatcher.soft.records(name)
     age = age_ms(partition, window.floor, now_ms)
     report = DeliveryReport(backlog, leased, window.counts[DELAYED], consumers, age, stuck, dead_letters)
@@ -101,9 +105,12 @@ def _diagnose(partition: Partition, name: str, report: DeliveryReport, idle_ms: 
     age = report.oldest_age_ms or 0
     window = state.shared[name].window
     end = min(state.last_stable_offset, window.filtered_until)
+    # Never-delivered records that the leader has already picked for a consumer.
     assigned = sum(last - first + 1 for first, last in window.reserved.ranges_from(window.end))
-    ready = window.ready.count > 0 or end - window.end > assigned
-    if not report.consumers and (ready or end < state.last_stable_offset):  # a filter runs only for consumers
+    never_delivered = end - window.end
+    ready = window.ready.count > 0 or never_delivered > assigned
+    awaits_filter = end < state.last_stable_offset  # the filter runs only while there are consumers
+    if not report.consumers and (ready or awaits_filter):
         return "no_consumers"
     archive_problem = dispatcher.archive_problem(name)
     if ready and archive_problem:
@@ -116,6 +123,7 @@ def _diagnose(partition: Partition, name: str, report: DeliveryReport, idle_ms: 
     if waited_ms >= STALLED_MS and now_ms - granted_ms >= STALLED_MS:
         if ready and dispatcher.is_out_of_credit(name, single=partition.policy.single):
             return "prefetch_full"
+        # Records that wait for delivery, and are neither ready nor picked, are behind their message group.
         if not ready and len(window.attributes.groups) and window.counts[RETURNED] > window.reserved.count:
             return "blocked_group"
     if min(held_ms, idle_ms) >= UNACKNOWLEDGED_MS:
@@ -130,7 +138,7 @@ def _diagnose(partition: Partition, name: str, report: DeliveryReport, idle_ms: 
 
 
 def _held_ms(window: InflightWindow, now_ms: int) -> int:
-    """Return the age of the oldest durable lease, or 0."""
+    """Return the age of the oldest replicated lease, or 0."""
     lease = next(iter(window.leases.by_id.values()), None)
     runs = window.runs_of_lease(lease, 1) if lease is not None else []
     if not runs:
@@ -160,7 +168,8 @@ async def _report_redis_group(partition: Partition, group: StreamGroup, now_ms: 
         age = max(unread_ms, age_ms(partition, offset, now_ms)) if offset >= state.start_offset else None
     polled_ms = max((max(consumer.seen_ms, consumer.polled_ms) for consumer in consumers), default=0)
     stuck = []
-    # A blocked read can be older than POLLED_MS, but it leaves no entry unread for that long.
+    # A consumer in a long blocking read has not polled lately either, but would have got the entry at once. So the
+    # consumers count as idle only if the unread entry is old too.
     if unread and (not consumers or min(now_ms - polled_ms, unread_ms) >= POLLED_MS):
         stuck.append("idle_consumers" if consumers else "no_consumers")
     elif pending and now_ms - max((consumer.active_ms for consumer in consumers), default=0) >= UNACKNOWLEDGED_MS:

@@ -147,7 +147,7 @@ def _discarded(partitions: Sequence[PartitionStats], subscription: str) -> dict[
     """Sum the discard counters of a queue or shared subscription over its partitions."""
     total: Counter[str] = Counter()
     for stats in partitions:
-        total.update(stats.partition.get("discarded"))
+        total.update(stats.partition.get("discarded"))  # only a queue has this field; None adds nothing
         total.update(stats.partition.get("subscription_discarded", {}).get(subscription))
     return dict(sorted(total.items()))
 
@@ -207,6 +207,7 @@ def describe_topic(topic: Topic, partitions: Sequence[PartitionStats]) -> dict[s
 
 
 def _policies(overlay: Overlay) -> dict[str, Any]:
+    """Describe the policies that override a topic's declared settings."""
     names = {"policy": overlay.policies.policy, "operator_policy": overlay.policies.operator_policy}
     return {
         **{field: name for field, name in names.items() if name},
@@ -223,6 +224,9 @@ def describe_subscriptions(
     """Describe stream subscriptions with their lag, and shared subscriptions with their backlog and settings.
 
     If a partition is out of service, the figures are incomplete and each subscription has its `failure`.
+
+    A stream subscription reads in order, like a Kafka consumer group. `positions` has its committed offsets, by
+    subscription and then by partition.
     """
     descriptions: list[dict[str, Any]] = [
         {
@@ -273,6 +277,7 @@ def _topic_subscription_fields(
     """Return the fields that a topic's shared subscription has and a queue does not."""
     if shared is None:
         return {}
+    # (partition, lowest unsettled offset, records lost to retention), as `_subscription_fields` reports them.
     progress = [
         (stats.partition["partition"], *stats.partition["subscriptions"][shared.name])
         for stats in partitions

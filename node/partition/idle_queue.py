@@ -41,6 +41,6 @@ async def is_empty(log: GroupLog) -> bool:
         for entry in entries:
             if entry.kind not in (KIND_NOOP, KIND_MEMBERSHIP):
                 state.apply(entry)
-    except Exception:  # opening the replica fences it, and reports the cause
+    except Exception:  # the node then opens the queue normally, which meets the error and reports it
         return False
     return state.start_offset == state.next_offset and not (state.imported.is_active or state.usage.expired)

@@ -3,6 +3,13 @@
 Begin with `handle`, which is one "turn": it takes all waiting requests, leases records to consumers, and proposes
 the resulting log entries together. Times in `_ms` are log time, the clock that log entries carry. Times in `_ns`
 are this node's monotonic clock.
+
+A consumer holds each delivered record under a lease, which is normally a command in the log. A "soft" lease exists
+only in the leader's memory, which saves a log write. It is "made durable" by writing it to the log. Before it
+delivers under a soft lease, the leader confirms with ReadIndex that it still leads.
+
+Rule: retention deletes nothing by age while the topic is being restored, or during the grace period that protects
+older records after a forward jump of the clock.
 """
 
 from __future__ import annotations
@@ -67,7 +74,9 @@ from replication.runtime.promise import Promise, rejected
 from replication.storage.log import GroupLog
 
 PROPOSING_MESSAGES = (Publish, Submit)
-"""These move no deadline of the replicated state until their entries are applied."""
+"""Messages that only propose log entries, and so change no replicated state during their turn. A turn with only
+these need not recompute most timers.
+"""
 
 
 class LeaderReplica(Protocol):
@@ -202,6 +211,7 @@ class PartitionLeader:
             self.tenant_scans.stop()
 
     def _poll_tenants(self) -> None:
+        """Read the tenants of new records for the fair subscriptions, in which tenants take turns."""
         if self.tenant_scans is None:
             replica = self._replica
             self.tenant_scans = TenantScans(
@@ -221,7 +231,7 @@ class PartitionLeader:
             replica.cleaner.set_term(term)
 
     def upgrade_priorities(self) -> None:
-        """Start to replace scaled AMQP priorities if that is due, and deliver nothing until it is done."""
+        """Restore the AMQP priorities that old releases scaled down, if any. Deliveries wait meanwhile."""
         replica = self._replica
         context = self._context
         state = self._state
@@ -255,7 +265,7 @@ class PartitionLeader:
         """Handle a batch of mailbox messages, lease records, and propose the resulting log entries together."""
         self._publishes.log_time_ms = log_time_ms
         self._publishes.is_in_grace_period = now_ns < self._context.clock_status.grace_until_ns
-        only_proposes = True
+        only_proposing = True
         ack_delay = self._ack_delay
         for message in messages:
             if type(message) is Publish:
@@ -264,11 +274,11 @@ class PartitionLeader:
             elif type(message) is Submit:
                 self._submit(message, now_ns)
             else:
-                only_proposes = False
+                only_proposing = False
                 if ack_delay.acks and type(message) not in (Poll, Alarm):
                     ack_delay.end()
                 self._handle_message(message, now_ns)
-        if self._publishes.has_new_sqs_groups:
+        if self._publishes.has_new_sqs_groups:  # the first SQS MessageGroupId makes a standard queue fair
             self._configure()
         if (receives := self._receives) is not None:
             receives.offer_credit()
@@ -276,14 +286,17 @@ class PartitionLeader:
         if receives is not None:
             receives.respond(self._publishes.log_time_ms)
         queued = len(self.proposals.commands) + len(self._publishes.proposals)
+        # If only acks are queued, they may wait briefly, to share a Raft round with the next publish.
         is_delayed = ack_delay.acks > 0 and ack_delay.holds(queued, now_ns)
-        if not is_delayed:  # acks may wait briefly, to share a Raft round with the next publish
+        if not is_delayed:
             has_proposed = self.proposals.flush(self._replica.group)
             if has_proposed and has_more:
                 self._replica.schedule_turn()
-        if self.tenant_scans is not None and not self._policy.soft:  # a soft lease awaits the commit
+        # A fair queue must know a record's tenant to lease it in turn, so read those of the new records now. Soft
+        # leases are only for committed records, and gain nothing from that.
+        if self.tenant_scans is not None and not self._policy.soft:
             self.tenant_scans.read_proposed(self._publishes.leasable_next)
-        self.set_alarm(now_ns, only_requests=only_proposes)
+        self.set_alarm(now_ns, only_proposing=only_proposing)
 
     def after_apply(self, has_new_records: bool) -> None:
         """Resume the fetches, publishes, deliveries and background tasks that applied entries may unblock."""
@@ -386,7 +399,7 @@ class PartitionLeader:
     def _settle(self, command: list[Any], waiter: Waiter, now_ns: int) -> None:
         """Queue an ack or reject, and free its consumer's credit."""
         kind, subscription, items = command[:3]
-        if not items:
+        if not items:  # an empty ack asks for the delayed acks to be proposed now
             self._ack_delay.end()
             waiter(Settled(0, []))
             return
@@ -394,8 +407,9 @@ class PartitionLeader:
         consumer = self._dispatcher.holder_of(subscription, lease_id)
         if consumer is not None:
             waiter = self._dispatcher.anticipate_ack(consumer, items, waiter)
-            # An AMQP client gets no response to an ack, so it does not notice a delay.
-            is_unanswered = consumer.holds and kind == lease_commands.ack.number
+            # Only AMQP consumers have untimed leases. They get no response to an ack, so they do not notice if it
+            # is delayed.
+            is_unanswered = consumer.has_untimed_leases and kind == lease_commands.ack.number
             if is_unanswered and self._ack_delay.is_busy(now_ns) and not self._awaits_acks(subscription):
                 self._ack_delay.acks += 1
         for part, on_result in self._dispatcher.soft.split_ack(command, waiter):
@@ -440,7 +454,8 @@ class PartitionLeader:
             return
         if command is None and consumer.consumer_id in self._dispatcher.soft.holders():
             self._lifecycle.expect(consumer)
-            # Any command makes the soft leases durable, so they can be redelivered from the replicated state.
+            # The consumer is reattaching, and only replicated leases can be sent to it again. So propose a
+            # harmless command: soft leases are made durable before any command that is not a settlement.
             command = self._expiry.due_command(self._publishes.log_time_ms)
         if command is None:
             self._admit(message, shared)
@@ -455,8 +470,9 @@ class PartitionLeader:
             self._admit(message, shared)
 
     def _admit(self, message: Attach, shared: SharedSubscription) -> None:
-        if self._policy.single and message.consumer.options.since_ms == UNRANKED:
-            # Advance the replicated log time, so that later leaders rank new consumers after this one.
+        if self._policy.single and message.consumer.options.since_ms == UNRANKED:  # its first attach
+            # The single active consumer is the one that attached first, by log time. Propose a harmless command to
+            # replicate the current time, so that later leaders rank new consumers after this one.
             self.proposals.add(self._expiry.due_command(self._publishes.log_time_ms))
         shared.gaps = self._state.compaction
         self._dispatcher.add(message.consumer, shared, message.delivered, self._publishes.log_time_ms)
@@ -479,13 +495,14 @@ class PartitionLeader:
         self.proposals.add_all(commands, message.promise.complete)
 
     def _release_orphans(self, log_time_ms: int) -> None:
+        """Requeue the records of consumers whose node is unreachable, without counting those deliveries."""
         if owners := self._orphans.check(log_time_ms):
             self._lifecycle.postpone_expiry(log_time_ms)
             self._release_consumers(ConsumersGone(owners, loss=EXCUSED))
 
     def _claim(self, message: Submit) -> None:
         """Propose moving other consumers' leases to a consumer, which must be attached to this partition."""
-        _, subscription, name, lease_ms, ranges, idle_ms, limit, counts = message.command
+        _, subscription, name, lease_ms, ranges, idle_ms, limit, count_delivery = message.command
         if self._dispatcher.find(name) is None:
             error = f"the consumer is not attached to {self._replica.name}; nothing was claimed; try again"
             message.promise.reject(Unavailable(error))
@@ -501,7 +518,8 @@ class PartitionLeader:
         lease_ms = lease_ms or self._replica.topic.settings.lease_ms
         limit = 0 if is_paused else limit
         self.proposals.add(
-            lease_commands.claim_idle(subscription, name, lease_ms, ranges, idle_ms, limit, counts), on_claimed
+            lease_commands.claim_idle(subscription, name, lease_ms, ranges, idle_ms, limit, count_delivery),
+            on_claimed,
         )
 
     def _grant(self) -> bool:
@@ -556,7 +574,7 @@ class PartitionLeader:
                 self._fetches.time_out(request)
 
     def _grace_until_ns(self) -> int:
-        """Return when deletion by age resumes, if the oldest record is from before a jump of the clock, or 0."""
+        """Return the end of the grace period if the oldest record predates a jump of the clock, or else 0."""
         status = self._context.clock_status
         state = self._state
         if not status.grace_until_ns:
@@ -579,10 +597,10 @@ class PartitionLeader:
     def _request_housekeeping(self) -> None:
         self._retention.release_pending = True
 
-    def set_alarm(self, now_ns: int, only_requests: bool = False) -> None:
+    def set_alarm(self, now_ns: int, only_proposing: bool = False) -> None:
         """Set the partition's alarm to the leader's earliest deadline. It is never postponed.
 
-        `only_requests` leaves out the deadlines that PROPOSING_MESSAGES cannot have changed.
+        `only_proposing` says that the turn had only PROPOSING_MESSAGES, so most deadlines cannot have changed.
         """
         deadlines = [
             self._replica.admission.next_deadline_ns(),
@@ -594,7 +612,7 @@ class PartitionLeader:
             self._dispatcher.retry_ms,
             self._receives.next_ms if self._receives is not None else None,
         ]
-        if not only_requests:
+        if not only_proposing:
             deadlines += self._fetches.next_deadline_ns, self._next_housekeeping_ns()
             if (aged_ms := self._queue_retention.next_ms()) is not None:
                 deadlines.append(self._aging_ns(aged_ms))
@@ -608,7 +626,7 @@ class PartitionLeader:
         """Return when log space reclamation, a retention check or compaction is next due, or None."""
         if self._retention.release_pending:
             return self._retention.next_release_ns
-        if self._replica.cleaner is None:  # a queue has neither
+        if self._replica.cleaner is None:  # a queue has no compaction, and `set_alarm` covers its retention
             return None
         trim_ns = self._aging_ns(self._retention.due_ms(self._replica.topic.settings))
         due_ns = None if trim_ns is None else max(self._retention.next_trim_ns, trim_ns)

@@ -12,6 +12,9 @@ A queue that rejects on overflow checks each batch before it is proposed. There 
 A queue that evicts on overflow stores everything and offers it to the consumers. If it is then too long, for
 whatever reason, it evicts from the head of the delivery order. Rule: only ready messages are evicted, and only
 while the queue exceeds its limit.
+
+A record is "reserved" once the leader has picked it for a lease or an eviction that the replicated state does not
+show yet. `end` is the offset after the last record to count, which may be uncommitted.
 """
 
 from __future__ import annotations
@@ -47,9 +50,11 @@ from plait.wire.batch.records import records_of
 from replication.runtime.environment import Buffer
 
 MEASURED_RECORDS_MAX = 1_000
-"""Records of a larger or compressed batch count with their share of its stored size, so that it is not parsed."""
+"""A batch with more records, or a compressed one, is not parsed. Its size is divided evenly among its records."""
 SIZE_RUNS_MAX = 1_000_000
-"""Stored changes of size per partition above which new records count with the mean size, to bound memory."""
+"""Sizes are stored per run of equally large records. From this many runs on, new records get the mean size, to
+bound memory.
+"""
 EVICTIONS_PER_TURN_MAX = 64
 """Maximum EVICT commands that the leader proposes at once."""
 
@@ -83,14 +88,18 @@ class _Removal(Struct, frozen=True):
 
 
 def length_limit_of(settings: Settings, features: int) -> LengthLimit | None:
-    """Return the backlog limits that came from an AMQP declaration, with their current values."""
+    """Return the limits that an AMQP client declared, or None if there are none.
+
+    `settings.rules` says which limits were declared. Their values come from the settings, which may have been
+    changed since.
+    """
     if features < LEVEL_7 or not isinstance(settings, QueueSettings) or settings.overflow == "block":
         return None
 
     def limit(declared: int | None, setting: int | None) -> int | None:
         if declared is None:
             return None
-        return 0 if declared == 0 and setting == 1 else setting  # a setting stores a declared 0 as 1
+        return 0 if declared == 0 and setting == 1 else setting  # a setting cannot be 0, so it holds 1
 
     rules = settings.rules
     records = limit(rules.max_length, settings.max_backlog_records)
@@ -177,6 +186,7 @@ class LengthLimiter:
         if limit is None or limit.overflow != "refuse":
             return
         ready = self.ready_records(end)
+        # With a queue TTL of 0 no record stays, which has the same effect as consumers that take them all.
         credit = ready + count if limit.expires_at_once else self.credit()
         spare = credit - ready  # how many new records go straight to a consumer
         # Count what occupies the queue once the consumers have taken all that they can.
@@ -193,6 +203,7 @@ class LengthLimiter:
             size_bytes += waiting * self._state.mean_record_bytes()
         if self._shared.rules.retry_type:  # as in RabbitMQ, messages that wait for a retry take up room
             window = self._shared.window
+            # `schedule` has the records that were published with a delay. The other delayed ones are retries.
             retries = max(0, window.counts[DELAYED] - window.attributes.schedule.records)
             records += retries
             size_bytes += retries * self._state.mean_record_bytes()
@@ -213,12 +224,15 @@ class LengthLimiter:
                 size_bytes += size
 
     def admits_oversized(self, count: int, sizes: Sequence[int], end: int) -> bool:
-        """Return whether to admit a batch that exceeds the limit by itself. That is so once no message waits."""
+        """Return whether a batch alone exceeds the limit and no message waits. It is then admitted anyway."""
         is_oversized = self.limit is not None and self.limit.is_exceeded_by(count, sum(sizes))
         return is_oversized and self.ready_records(end) <= self.credit()
 
     def drop(self, offsets: Iterable[int]) -> None:
-        """Withhold records that are being proposed. `pop_drops` returns the command that removes them."""
+        """Reserve records that are being proposed, so that no consumer gets them, and queue their removal.
+
+        `pop_drops` returns the queued commands.
+        """
         ranges = normalize((offset, offset) for offset in offsets)
         for first, last in ranges:
             self._shared.window.reserved.add(first, last)
@@ -256,9 +270,9 @@ class LengthLimiter:
         self, attributes: Sequence[RecordAttributes], sizes: Sequence[int], base_offset: int
     ) -> list[RecordAttributes]:
         """Add the result of `measure` to the attributes of a batch that is being proposed."""
-        self._proposed.remove(base_offset, HIGHEST_OFFSET - 1)  # of withdrawn batches
+        self._proposed.remove(base_offset, HIGHEST_OFFSET - 1)  # sizes left by batches that were withdrawn
         if self._state.next_offset:
-            self._proposed.remove(0, self._state.next_offset - 1)
+            self._proposed.remove(0, self._state.next_offset - 1)  # the window has the committed ones
         uncovered = subtract([(0, len(sizes) - 1)], [(attrs.first, attrs.last) for attrs in attributes])
         plain = [RecordAttributes(first, last) for first, last in uncovered]
         sized = []

@@ -72,7 +72,7 @@ class MirroredPartition:
         async with self._exclusive() as leader:
             self._check_epoch(step.epoch)
             plan = self._state.mirror.plan
-            if plan is None or step.plan.step > plan.step:  # or else it is a late retry
+            if plan is None or step.plan.step > plan.step:  # an older step is a late retry, and is ignored
                 await self._apply(leader, mirrors.plan_return(msgpack.encode(step.plan)))
 
     async def copy(self, page: Page) -> None:
@@ -106,6 +106,7 @@ class MirroredPartition:
             raise InUse(f"{self._partition.name} was finished or taken over by another mirror")
 
     def _check_unused(self) -> None:
+        """Raise if clients have published here, so that the log goes beyond what mirrors have copied."""
         if self._partition.publishes.proposed_next != self._state.mirror.copied_end:
             raise used_error(self._partition.name)
 

@@ -31,8 +31,8 @@ from replication.storage.log import GroupLog
 
 READ_BYTES = 256 << 10
 NEWER_BYTES_MAX = 256 << 10
-"""The scan ends after this many bytes of entries from LEVEL_7 on. It does not end at the first, because a new
-leader whose catalogue was behind may have written a few older ones after it.
+"""The scan ends after this many bytes in a row of entries with exact priorities. The first such entry is not
+enough: a new leader that had not learned of LEVEL_7 yet may have written a few scaled ones after it.
 """
 RETRY_MS = 100
 
@@ -52,19 +52,20 @@ async def upgrade_priorities(
 ) -> None:
     """Scan the log and commit the exact priorities, for as long as `is_wanted` is true.
 
-    It must become false once FINISH_PRIORITIES is applied or the term ends.
+    `is_wanted` must become false once FINISH_PRIORITIES is applied or the term ends.
     """
     offset = 0
     newer_bytes = 0
-    is_fenced = False
+    has_barrier = False
     while is_wanted():
         window = state.shared[QUEUE_SUBSCRIPTION].window
         offset = window.first_unsettled(offset)
         try:
-            if not is_fenced:
-                # After this barrier, every entry with scaled priorities is applied, and no leader writes another.
+            if not has_barrier:
+                # The barrier makes all later leaders know the current feature level. Once it is applied, so is
+                # every entry with scaled priorities, and no leader writes another.
                 await submit([queues.settings_barrier(context.catalogue_version())]).wait()
-                is_fenced = True
+                has_barrier = True
             elif offset >= state.next_offset or newer_bytes >= NEWER_BYTES_MAX:
                 await submit([priorities.finish_priorities()]).wait()
             else:
@@ -83,7 +84,7 @@ async def upgrade_priorities(
 
 
 def _is_before_level_7(entry: Entry) -> bool:
-    return not read_envelope(entry.payload).flags & KEEPS_SENDERS  # every later batch has this flag
+    return not read_envelope(entry.payload).flags & KEEPS_SENDERS  # an unrelated flag that level 7 always sets
 
 
 def _corrections(attributes: AttributeIndex, exact: list[list[int]]) -> list[list[Any]]:

@@ -1,4 +1,8 @@
-"""Collects a leader's batches and commands, proposes them to Raft, and passes each result to its callback."""
+"""Collects a leader's batches and commands, proposes them to Raft, and passes each result to its callback.
+
+A "soft" lease exists only in the leader's memory. `flush` lets `SoftLeases` insert commands that write such leases
+to the log, ahead of any command that may affect their records.
+"""
 
 from __future__ import annotations
 
@@ -56,7 +60,9 @@ class ProposalQueue:
         self._state = state
         self._publishes = publishes
         self._soft = soft
-        self._import_end = state.imported.end  # the base offsets of entries must never decrease
+        # During the import of a backup, the offset after its batches. Commands then take it as their base offset,
+        # which must never decrease from one entry to the next.
+        self._import_end = state.imported.end
         self.commands: list[QueuedCommand] = []
         """Commands for the next `flush`."""
         self.in_flight: list[tuple[int, list[Waiter]]] = []
@@ -97,12 +103,14 @@ class ProposalQueue:
             waiters.append([partial(self._on_published, publish)])
         ordered = self._soft.order_commands(self.commands, publishes.log_time_ms)
         costs: Costs = self._state.cost
+        # Many acks in flight may fragment the stored ranges, and make commands slower to apply than they look.
         if self._soft.acking > SOFT_RANGES_MAX:
             costs = partial(worst_cost, costs)
         chunks = pack_entries(ordered, costs, self._split_item) if ordered else ()
         for chunk in chunks:
             commands = [command for command, _ in chunk]
-            features = max(self._context.features(), LEVEL_5)  # a stale catalogue may show less
+            # Assume at least LEVEL_5, even if this node's catalogue is stale and shows a lower level.
+            features = max(self._context.features(), LEVEL_5)
             is_known = features >= FEATURES or all(
                 declaration_of(command).since <= features for command in commands
             )
@@ -125,6 +133,7 @@ class ProposalQueue:
         return True
 
     def _split_item(self, subscription: str, item: Sequence[int], budget: int) -> Iterable[Sequence[int]]:
+        """Split a (lease id, first, last) of a soft lease, or else of a replicated one, into cheaper parts."""
         return self._soft.split_item(item) or self._state.split_item(subscription, item, budget)
 
     def propose_import(self, group: Group, proposals: list[Proposal]) -> Promise[Any]:
@@ -152,7 +161,7 @@ class ProposalQueue:
         if index != entry.index or entry.term != self._term:
             return ()
         del self.in_flight[0]
-        self._soft.entry = entry.index
+        self._soft.entry = entry.index  # the ids of soft leases derive from it
         return zip(waiters, results, strict=True)
 
     def notify(self, results: Iterable[tuple[Waiter, Any]]) -> None:

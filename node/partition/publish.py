@@ -3,8 +3,11 @@
 The state here covers publishes that are not committed yet. It is not replicated and starts empty in each term.
 
 Begin with `PublishHandler.offer`, which answers retries, validates the batch and asks for admission. `_decide`
-acts on the answer, at once or after backpressure, and `_propose` builds the log entry. `on_committed` then
-responds.
+acts on the answer, at once or after backpressure, and `_propose` builds the log entry. `on_committed` responds.
+
+A "merged" batch holds single records of several idempotent producers, which a node has combined. Producer ids from
+OUTBOX_PRODUCERS on belong to the broker itself, when it moves dead letters or redrives them. `refuse` confirms the
+leadership before it rejects a publish for good, since a deposed leader may have outdated state.
 """
 
 from __future__ import annotations
@@ -198,7 +201,9 @@ class PublishHandler:
         self.is_in_grace_period = False
         """Whether the time has recently jumped forward (node/clock/monitor.py)."""
         self.is_loading = False
-        """See `Topic.is_loading`."""
+        """Whether the catalogue says that a restore is loading this topic, which may not have reached this
+        partition.
+        """
         self.cluster_is_restoring: Callable[[], bool] = lambda: False
         self.has_sqs_groups = False
         """Whether a batch had a MessageGroupId, which makes a standard queue fair."""
@@ -250,9 +255,9 @@ class PublishHandler:
         return self._unleasable[0] if self._unleasable else self.proposed_next
 
     def awaits_eviction(self) -> bool:
-        """Return whether the newest records have expired before the length limit could remove them.
+        """Return whether expiry must wait, because the newest records are due but the length limit has yet to act.
 
-        RabbitMQ applies the limit first, which decides the reason in their dead letters.
+        RabbitMQ applies the limit before the TTL. The order decides which reason their dead letters carry.
         """
         if not 0 < self._newest_expiry_ms <= self.log_time_ms:
             return False
@@ -260,7 +265,8 @@ class PublishHandler:
 
     def offer(self, publish: Publish, now_ns: int) -> None:
         """Accept a publish for replication, hold it under backpressure, reject it, or answer it as a duplicate."""
-        # Retries are refused too. The log may have their batch, although `on_committed` reported it as failed.
+        # An expired queue is about to be deleted. Check that before looking for duplicates: a batch that committed
+        # after the expiry was reported as failed, so its retry must not succeed.
         if self._state.usage.expired:
             self._reject(publish, self._being_deleted_error())
             return
@@ -288,8 +294,8 @@ class PublishHandler:
         header = publish.header
         outcome = self._admission.request(
             now_ns,
-            publish.client,
-            publish.client,
+            publish.client,  # as the owner
+            publish.client,  # as the producer
             header.count,
             len(publish.batch),
             self.backlog(),
@@ -493,6 +499,7 @@ class PublishHandler:
         if waited and publish.after and not self._follows_accepted(publish):
             self.on_failed(publish, behind_refused_error(), now_ns)
             return
+        # An empty partition must stay empty while a restore may still fill it.
         if self.is_importing or (not self.proposed_next and self._awaits_import()):
             cause = f"{self._name} is being restored from a backup; nothing was stored: wait for `plait restore`"
             self.on_failed(publish, Overloaded(cause, reason="restore", retry_after_ms=RESTORE_RETRY_MS), now_ns)
@@ -565,11 +572,14 @@ class PublishHandler:
         return zero_ttl_indexes(attributes, self.log_time_ms)
 
     def _propose_appends(self, publish: Publish, appends: AppendRequest, now_ns: int) -> None:
+        """Give Redis XADDs their stream IDs, which the batch stores as its "stamp", and propose those that got
+        one.
+        """
         if appends.after and not self.stream_ids.is_next(appends):
             self.on_failed(publish, behind_refused_error(), now_ns)
             return
         stamp = self.stream_ids.stamp_appends(appends, self.proposed_next, self.log_time_ms)
-        if not stamp.runs:
+        if not stamp.runs:  # every append was refused or is a repeat, so nothing is stored
             publish.promise.resolve(Published(self._partition, -1, self.log_time_ms, 0, False))
             self._release_permit(publish, now_ns)
             return
@@ -628,6 +638,7 @@ class PublishHandler:
             self.length.zero_ttl.add(publish.zero_ttl, self.proposed_next)
         if publish.dropped:
             self.length.drop(self.proposed_next + index for index in publish.dropped)
+        # These flags tell the replicas to keep deduplication entries for longer (node/records/entries.py).
         flags = KEEPS_SENDERS if self.features() >= LEVEL_7 else 0
         if self.is_in_grace_period and self.features() >= LEVEL_8:
             flags |= KEEPS_PRODUCERS
@@ -640,7 +651,10 @@ class PublishHandler:
         self.proposed_next += header.count
 
     def _validate_keys(self, publish: Publish) -> PlaitError | None:
-        """Return an error if a record for a compacted topic has no key. Dead letters are exempt."""
+        """Return an error if a record for a compacted topic has no key. Dead letters are exempt.
+
+        If `header_options` is set, the check from `validator` has already verified the keys.
+        """
         if publish.header.producer_id >= OUTBOX_PRODUCERS or publish.header_options is not None:
             return None
         try:
@@ -681,6 +695,7 @@ class PublishHandler:
             publish.options = option_runs_of(publish.batch, publish.header, settings, publish.header_options)
         except PlaitError as error:
             return error
+        # The SQS gateway publishes without a producer id, so batches of idempotent clients need no search.
         is_from_producer = publish.producers or 0 <= publish.header.producer_id < OUTBOX_PRODUCERS
         may_be_from_sqs = not is_from_producer and not settings.rules.by_amqp
         if may_be_from_sqs and not self.has_sqs_groups:
@@ -725,9 +740,10 @@ class PublishHandler:
         return attributes
 
     def _deliverable_at_once(self, attributes: Sequence[RecordAttributes]) -> int:
-        """Return how many new records idle AMQP consumers get in the order of arrival, as in RabbitMQ.
+        """Return how many of a new batch's records may go to idle AMQP consumers before the batch commits.
 
-        Waiting for the commit to order them by priority would let a short TTL pass.
+        As in RabbitMQ, these go in the order of arrival. Sorting them by priority would have to wait for the
+        commit, during which a short TTL could end.
         """
         if any(attrs.deliver_at_ms or attrs.group or attrs.dedup for attrs in attributes):
             return 0
@@ -779,7 +795,8 @@ def _require_keys(batch: Buffer, header: BatchHeader, max_decoded_bytes: int) ->
 
     Return None if the batch has too many records to check on the event loop. Raises PlaitError.
     """
-    if header.count > INLINE_PARSE_RECORDS and max_decoded_bytes < DECODED_BYTES_MAX:
+    is_on_event_loop = max_decoded_bytes < DECODED_BYTES_MAX  # only a thread gets the full limit
+    if is_on_event_loop and header.count > INLINE_PARSE_RECORDS:
         return None
     check_keys(batch, header, max_decoded_bytes)
     return []

@@ -1,7 +1,7 @@
 """Measures the messages that a queue stored before it had a limit on their bytes, so that the limit counts them.
 
-Publishes are measured only under such a limit. The leader reads the others from the log and replicates their
-sizes. Until it is done, the count is too low, so the queue never evicts a message that fits.
+A publish is measured only while the queue has such a limit. So the leader reads the older messages from the log,
+and replicates their sizes. Until it is done, the total is too low, which is safe: no message that fits is evicted.
 """
 
 from __future__ import annotations

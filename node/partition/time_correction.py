@@ -4,8 +4,8 @@ Log time is the clock in a partition's log entries, on which leases, TTLs and re
 itself, so a leader whose clock jumped ahead leaves it in the future. A rewind command then shifts all stored times
 back. If the clock later jumps forward by the same amount, the rewind was a mistake, and is undone.
 
-The leader role holds many times of its own. So it ends when such a command is proposed, and restarts once that is
-applied, as if the leader had changed.
+The leader also keeps many deadlines in memory. To reset those, the leader role ends when such a command is
+proposed, and restarts once it is applied, as if the leader had changed. Errors of up to STEP_MS need no command.
 """
 
 from __future__ import annotations
@@ -64,6 +64,7 @@ def correct_time(replica: LeadingReplica, context: PartitionContext, now_ns: int
         rewound_ms = -state.rewound.by_ms  # a shift into the past is negative
         least_jump_ms = rewound_ms - STEP_MS
         if status.jump_ms > least_jump_ms and wall_ms - state.log_time_ms > least_jump_ms:
+            # The entry carries log time 0, so that only the undo itself moves the time forward.
             return _propose(replica, context, 0, time_shift.undo_rewind())
     if wall_ms > log_time_ms + STEP_MS and now_ns >= status.grace_until_ns:
         replica.log_clock.reset()  # log time is behind, and moving it forward needs no command

@@ -1,7 +1,7 @@
 """Tracks the records with AMQP's TTL of 0 in a queue that has a length limit.
 
-RabbitMQ delivers or expires such a message before it looks at the next. Here it stays ready until its expiry has
-committed, so the leader must know which ready records take up no room. None of this is replicated.
+RabbitMQ delivers or expires such a message at once, so it never counts toward the limit. In Plait it stays ready
+until its expiry has committed, so the leader must know which ready records not to count. This is not replicated.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ from node.structures.ranges import Range, extend, normalize, subtract
 ZERO_TTL_MS = 1
 """How a TTL of 0 is stored."""
 RANGES_MAX = 16
-"""Maximum tracked ranges, which bounds the work per publish. Later records count as taking up room. They do in
-RabbitMQ too, because they wait behind other messages.
+"""Maximum tracked ranges, which bounds the work per publish. Records beyond them count toward the length limit. So
+they would in RabbitMQ, where a message that waits behind others does not expire.
 """
 
 
@@ -47,7 +47,7 @@ class ZeroTtlRecords:
         self.ranges = [(first, min(last, end - 1)) for first, last in self.ranges if first < end]
 
     def prune(self) -> None:
-        """Forget the records that are reserved, leased or gone."""
+        """Forget the records that are leased or gone, or that the leader has reserved for a lease or eviction."""
         window = self._state.shared[QUEUE_SUBSCRIPTION].window
         free: list[Range] = []
         for first, last in self.ranges:

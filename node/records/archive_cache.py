@@ -27,7 +27,7 @@ from replication.runtime.environment import NS_PER_MS, Clock, ObjectStore, Tasks
 CACHE_BYTES = 64 << 20
 GROWN_BYTES = 512 << 20
 BLOB_BYTES = 16 << 10
-"""Added to each size, which bounds the number of cached blobs."""
+"""An overhead that is added to the size of each cached blob, which bounds their number."""
 ITEM_BYTES = 200
 """The memory for a decoded batch or extent, beside its bytes."""
 SHORT_HOLD_MS = 30_000
@@ -36,8 +36,8 @@ LONG_HOLD_MS = 300_000
 EXPIRY_INTERVAL_MS = 10_000
 RETRY_MS = 500
 LATENCY_MS_PER_DOWNLOAD = 4
-"""Read-ahead may run one download for each such amount of the store's latency. That is enough to hide the latency,
-and more would take the CPU from other clients.
+"""Read-ahead runs about one concurrent download per this many milliseconds of the store's latency. That is enough
+to hide the latency, and more would take the CPU from other clients.
 """
 
 
@@ -102,9 +102,9 @@ class ArchiveCache:
         return None if slot is None else slot.download
 
     def get(self, source: Source, following: Sequence[Source] = ()) -> Download:
-        """Start a download, unless the source is cached, on its way or has just failed.
+        """Return a source's download, starting one unless it is cached, running or has just failed.
 
-        The same request reads ahead as many of `following` as it can.
+        A new request to the store also fetches as many of `following` as are adjacent and fit into the cache.
         """
         slot = self._slots.get(source)
         if slot is None:
@@ -137,7 +137,10 @@ class ArchiveCache:
             self._spare.take(slot)
 
     def leave(self, source: Source) -> float | None:
-        """Make a source spare if it has been read, and return the milliseconds since its first read, or None."""
+        """Note that a reader has moved on from a source, and make its download spare.
+
+        Returns the milliseconds since its first read. If it is not cached or was never read, only returns None.
+        """
         slot = self._slots.get(source)
         if slot is None or slot.download.first_read_ns is None:
             return None
@@ -185,7 +188,7 @@ class ArchiveCache:
         slot.size_bytes = _memory_bytes(download)
         self._make_room(slot.size_bytes)
         self._spare.add(slot)
-        if download.items is not None:
+        if download.items is not None:  # it succeeded; a failed one stays spare
             pool = self._held if download in self._awaited else self._ahead
             self._reserve(slot, pool, SHORT_HOLD_MS)
         self._awaited.discard(download)

@@ -26,9 +26,13 @@ ARCHIVE = "archive"
 DOWNLOADS_MAX = 16
 LATENCIES_KEPT = 64
 WAIT_MS = 4_000
-"""How long a reader waits for a download, which then goes on. A forwarded request times out after 5 s."""
+"""How long a reader waits before it gets an error; the download continues. It is below the 5 s after which a
+request from another node times out.
+"""
 FAILING_WAIT_MS = 100
-"""The wait for a download that has a problem. It is short, because the request may also be for recent records."""
+"""Replaces WAIT_MS for a download that has failed or is overdue. It is short, so that a fetch which also asks for
+records on local disks is not held up.
+"""
 WARN_MS = 10_000
 
 _logger = structlog.get_logger("plait.archive")

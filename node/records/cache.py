@@ -83,10 +83,12 @@ class DecodedBatch:
         self.weight = len(self.body) if is_whole_batch else CACHED_BYTES_MAX // CACHED_SECTIONS_MAX
         """How many bytes it counts toward CACHED_BYTES_MAX."""
         self.source = None if is_whole_batch else (entry.index, entry.term)
-        """The log position of a section's batch, until that batch has been read to its end."""
+        """For a section, the (index, term) of its log entry, by which `RecordCache` keeps it across a `clear`.
+        None for a whole batch, and once the last record of the last section has been read.
+        """
 
     def take_rest(self, entry: Entry, offset: int) -> Rest | None:
-        """Hand over the decoder, if it has yet to reach `offset` of `entry`."""
+        """Give away the undecoded rest of the batch, if this is a section of `entry` that ends before `offset`."""
         if self.base_offset != entry.base_offset or offset <= self.last:
             return None
         rest = self._rest
@@ -96,7 +98,7 @@ class DecodedBatch:
     def run(self, first: int, last: int) -> RecordRun | None:
         """Return the records first..last, stopping at any removed record. Return None if `first` was removed."""
         if self.source is not None and self._rest is None and last >= self.last:
-            self.source = None
+            self.source = None  # the whole batch has now been read
         first_delta = first - self.base_offset
         last_delta = last - self.base_offset
         deltas = self.deltas
@@ -120,7 +122,8 @@ class _DiskRead(NamedTuple):
     entries: Sequence[Entry] = ()
     offsets: Sequence[int] = ()
     truncations: int = 0
-    """The log's truncation count at the read, which may include uncommitted entries."""
+    """The log's truncation count at the time of the read. If it has changed, Raft may have replaced these entries.
+    """
 
 
 _NO_READ = _DiskRead()
@@ -210,7 +213,10 @@ class RecordCache:
         return read_header(batch_of(entry.payload)).producer_id
 
     def read_cost_us(self, offset: int, counted: set[int]) -> int:
-        """Estimate the time to read a record. `counted` collects the batches in memory, which count only once."""
+        """Estimate the microseconds to read a record.
+
+        `counted` has the base offsets of the batches whose decoding is already paid for. This call adds to it.
+        """
         if self._find_decoded(offset) is not None:
             return 0
         entry = self._hot(offset) or self._from_warm(offset)
@@ -234,6 +240,7 @@ class RecordCache:
     async def _read(self, first: int, records: int | None) -> Entry | None:
         size_bytes = COLD_READ_BYTES
         if records is not None:
+            # A read returns at least one whole batch, so 1 byte is enough for the first record.
             size_bytes = min(size_bytes, 1 + (records - 1) * self._cold_record_bytes)
         entries = await self._log.read_from_offset(first, size_bytes)
         if not entries or not entries[0].base_offset <= first < entries[0].base_offset + entries[0].record_count:
@@ -273,7 +280,10 @@ class RecordCache:
         return None
 
     def clear(self) -> None:
-        """Forget everything but a section that is being read, since starting over would take quadratic time."""
+        """Empty the cache, except for the current section of a large batch that is partly read.
+
+        Without it, the next read would have to decompress that batch from its start again.
+        """
         current = self._current
         self._unfinished = current if current is not None and current.source is not None else None
         self._decoded.clear()
@@ -290,6 +300,7 @@ class RecordCache:
         entry = self._hot(offset) or self._from_warm(offset)
         if entry is not None:
             return self._decode(entry, offset)
+        # Each read without read-ahead replaces the previous one, whose batches may still be here in decoded form.
         batch = self._find_decoded(offset) if self._scattered is not _NO_READ else None
         if batch is not None:
             self._touch(batch)

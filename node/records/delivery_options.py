@@ -42,7 +42,7 @@ OptionCache = dict[bytes, tuple[Delivery, int, str]]
 """(delivery options, AMQP priority, message id) by encoded headers, which most records share."""
 
 MESSAGE_ID = "sqs.id"
-"""The header with the id that the SQS gateway gave a message. The sender of a duplicate is told the original's."""
+"""The header with the id that the SQS gateway gave a message. A duplicate's sender gets the original's id."""
 MESSAGE_ID_BYTES = 36
 
 NO_OPTIONS = Delivery()
@@ -96,7 +96,8 @@ def parse_options(
     """Parse the delivery options in a batch's headers, decompressing at most `max_decoded_bytes`.
 
     With a limit below DECODED_BYTES_MAX, returns None if parsing would be too slow for the event loop.
-    `is_strict` gives AMQP messages the default of a queue with strict priorities.
+    `is_strict` says that the queue has strict priorities, where an AMQP message without a priority gets
+    STRICT_PRIORITY_DEFAULT.
     """
     option_runs: list[OptionRun] = []
     start = 0
@@ -126,6 +127,7 @@ def _add_options(
 ) -> None:
     """Append the options of the (first index, encoded headers) runs, of which the last stops before `end`."""
     cache = {} if cache is None else cache
+    # Each run stops where the next begins. A dummy run at `end` stops the last.
     for (first, headers), (stop, _) in pairwise((*runs, (end, b""))):
         options = cache.get(headers)
         if options is None:
@@ -152,7 +154,8 @@ def _read(headers: bytes, index: int, is_strict: bool) -> tuple[Delivery, int, s
     if delivery.priority:
         text = bytes(dict(pairs).get(AMQP_PRIORITY) or b"")
         is_number = text.isdigit() and len(text) <= 3
-        # The two must agree: a native client that republishes with another priority may have copied the header.
+        # An AMQP message has two headers: its exact priority, and Plait's, which is capped at PRIORITY_MAX. If
+        # they disagree, a native client has republished it with a new priority, and the exact one is outdated.
         if is_number and min(int(text), PRIORITY_MAX) == delivery.priority:
             amqp_priority = int(text)
     message_id = b""

@@ -11,6 +11,9 @@ which the checksum does not cover (Kafka protocol guide, "Record Batch").
 
 Log time is the leader's clock. The forward incarnation and request identify a publish that another node forwarded,
 so that its retry is recognized.
+
+An "incarnation" identifies one run of a node's process, and rises with each restart. A "merged" batch combines
+single records of several idempotent producers.
 """
 
 from __future__ import annotations
@@ -49,13 +52,16 @@ HAS_STAMP = 0x02
 """Batch entry flag, only in topics: stream IDs (node/records/redis/stream_ids.py) precede the batch."""
 
 KEEPS_SENDERS = 0x04
-"""Batch entry flag from LEVEL_7 on: the deduplication tables may grow to keep the senders that may still retry."""
+"""Batch entry flag, always set from LEVEL_7 on: the tables that recognize retries may exceed their usual size,
+instead of evicting a producer or forwarding node that may still retry.
+"""
 
 HAS_PRODUCERS = 0x08
 """Batch entry flag from LEVEL_7 on: each record has its own producer (node/routing/publish_merger.py)."""
 
 KEEPS_PRODUCERS = 0x10
-"""Batch entry flag from LEVEL_8 on: the time has jumped forward, so a producer that looks idle may still retry."""
+"""Batch entry flag from LEVEL_8 on: expire no idle producers, since a jump of the clock only makes them look so.
+"""
 
 LEASE_POSITIONS = 65_536
 """Maximum commands per entry. A lease id is the entry's index times this value, plus the command's position."""

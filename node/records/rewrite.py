@@ -2,6 +2,9 @@
 
 Storage calls these pure functions in a thread when it rewrites old segments. Until then, readers of a compacted
 topic call them on each read.
+
+Rule: a record is removed only if its offset is outside `live`, the ranges that the partition still needs. The
+entry keeps its log position and its offsets. An entry without any live record gets an empty payload.
 """
 
 from __future__ import annotations
@@ -36,7 +39,7 @@ def strip_entry(entry: Entry, live: Sequence[Range]) -> Entry:
         rewritten = retain_records(batch, live, DECODED_BYTES_MAX)
     except BatchInvalid:
         return entry
-    if rewritten is None:
+    if rewritten is None:  # the batch stays as it is
         return entry
     head = memoryview(entry.payload)[: len(entry.payload) - len(batch)]
     return Entry(

@@ -31,7 +31,9 @@ REQUEST_EXTENTS = 5
 _END = attrgetter("end")
 
 _Seen = dict[Source, Download]
-"""The downloads that one read has used. The cache may evict them while the read waits for its turn to run."""
+"""The downloads that one read has used. The read keeps them, because the cache may evict one between its arrival
+and the moment at which the read resumes.
+"""
 
 
 class HasTier(Protocol):
@@ -74,8 +76,9 @@ class TieredLog:
         return self.cached_from_offset(offset, max_bytes)
 
     async def read_from_offset(self, offset: int, max_bytes: int) -> list[Entry]:
-        """Read entries from the archive or the local log. Raises Unavailable if a download fails, or the log's
-        errors.
+        """Read entries from the archive or the local log.
+
+        Raises Unavailable if a download fails, or the local log's errors.
         """
         seen: _Seen = {}
         while True:
@@ -91,9 +94,10 @@ class TieredLog:
                 return entries
 
     def first_missing(self, first: int, last: int, on_arrival: Callable[[], object]) -> tuple[int, str] | None:
-        """Return the first offset of a range that must still be downloaded, and any problem with that.
+        """Return (the first offset of first..last that awaits a download, its error or ""), or None if none does.
 
-        The cache keeps the records before it, which the caller is about to lease and then read.
+        `on_arrival` is called when that download ends. The cache keeps the records before that offset, which the
+        caller is about to lease and then read.
         """
         seen: _Seen = {}
         missing = None
@@ -127,7 +131,7 @@ class TieredLog:
         return 0
 
     async def skip(self, offset: int, is_wanted: Callable[[Span | Extent], bool]) -> int:
-        """Return the offset after the archived records that a search by time need not download."""
+        """Return the first offset from `offset` on that is in a wanted extent, or else in the local log."""
         tier = self._state.tier
         for span in tier.spans:
             if span.end > offset and is_wanted(span):
@@ -156,22 +160,23 @@ class TieredLog:
             self._cache.hold(listing, hold_ms if is_last_extent else LONG_HOLD_MS)
             if entries:
                 return entries
-            offset = place.extents[place.index].end  # its last records were deleted before it was copied
+            offset = place.extents[place.index].end  # the rest of the extent was deleted before archiving
         return []
 
     def _open_extent(self, place: _Place, offset: int, seen: _Seen) -> Download:
         """Return an extent's download. If the reader has just reached it, also read ahead."""
         source = self._source(place, place.index)
         cached = self._cache.peek(source)
-        if cached is not None and cached.first_read_ns is not None:
-            if offset == source.contents.first:
+        if cached is not None and cached.first_read_ns is not None:  # read before, so start no read-ahead
+            if offset == source.contents.first:  # a reader has finished the previous extent
                 self._leave(place, place.index - 1)
             return self._get(source, seen)
 
         upcoming = self._leave_neighbour(place)
         download = self._get(source, seen, upcoming[: REQUEST_EXTENTS - 1])
         if download.items is not None:
-            # Start a request only where it can have REQUEST_EXTENTS within the read-ahead distance.
+            # Each request fetches up to REQUEST_EXTENTS. Start none so far ahead that AHEAD_EXTENTS would cut it
+            # short.
             for number, later in enumerate(upcoming[: AHEAD_EXTENTS - REQUEST_EXTENTS + 1]):
                 self._cache.read_ahead(later, upcoming[number + 1 : number + REQUEST_EXTENTS])
         return download

@@ -61,10 +61,11 @@ def batch_limits(settings: Settings, node_limits: BatchLimits, size_bytes: int) 
         return node_limits
     record_bytes = node_limits.max_record_bytes
     batch_bytes = node_limits.max_batch_bytes
-    # Kafka's limit is on the compressed batch, and a topic's may exceed the broker's.
+    # A topic may have Kafka's max.message.bytes, which limits the compressed batch and may exceed the node's
+    # limits.
     given_bytes = settings.rules.max_message_bytes or 0
     kafka_bytes = min(given_bytes, RECORD_BYTES_MAX)
-    # It applies only while `max_record_bytes` still has the value that was derived from it.
+    # That config also set `max_record_bytes`. If the setting has been changed since, the config no longer applies.
     is_current = settings.max_record_bytes in (given_bytes, min(given_bytes, record_bytes))
     if is_current and size_bytes <= kafka_bytes:
         return BatchLimits(max(record_bytes, kafka_bytes), max(batch_bytes, kafka_bytes))
@@ -100,7 +101,8 @@ def check_batch(
     """
     max_bytes = DECODED_BYTES_MAX if features >= LEVEL_7 else _older_limit(batch, header, limits, features)
     max_headers = BATCH_HEADERS_MAX
-    if max_decoded_bytes < DECODED_BYTES_MAX:  # on the event loop
+    is_on_event_loop = max_decoded_bytes < DECODED_BYTES_MAX  # only a thread gets the full limit
+    if is_on_event_loop:  # a batch that exceeds these lower limits is checked again in a thread
         max_headers = INLINE_HEADERS_MAX
         max_bytes = INLINE_LZ4_BYTES if header.compression == "lz4" else max_decoded_bytes
     highest_ms = -1
@@ -109,7 +111,7 @@ def check_batch(
         highest_ms = max(highest_ms, check_records(body, section, limits.max_record_bytes, max_headers, first))
         # Without a lower bound, a valid highest timestamp means that all are valid.
         if timestamps is not None and (timestamps.start > 0 or highest_ms not in timestamps):
-            if header.count > INLINE_PARSE_RECORDS and max_decoded_bytes < DECODED_BYTES_MAX:
+            if is_on_event_loop and header.count > INLINE_PARSE_RECORDS:
                 return None
             _check_timestamps(checked_records(body, section), timestamps, first, needs_keys)
         first += section.count

@@ -2,11 +2,15 @@
 
 The head of the outbox, its next batch, does not change until a command confirms its move. The leader publishes the
 head as an idempotent producer, with an id derived from the Raft group and a sequence number derived from the
-replicated count of moved records. After a crash, the new leader sends the same batch and the target deduplicates
-it.
+replicated count of moved records. After a crash, the new leader sends the same batch and the target
+deduplicates it.
 
 The leader "pins" a queue in the log before sending to it. If the target then changes, the pinned queue may already
 have the head. It becomes the "former" target, and is sent the head until it has stored or refused it.
+
+With a dead-letter exchange, records move from the outbox's FIFO to `routed` once their targets are chosen. A
+dead-lettering is "unseen" if no consumer has received the message since. A message that would return to a queue
+that it left unseen is in a cycle.
 """
 
 from __future__ import annotations
@@ -150,7 +154,7 @@ class Outbox:
         A redrive needs that id to find the subscription.
         """
         self._unpin(queue)
-        if self.target.version and queue != self.target.queue:
+        if self.target.version and queue != self.target.queue:  # version 0: no target was recorded yet
             self.epoch = (self.epoch + 1) % EPOCHS
             self.moved = 0
         self.target = DeadLetterTarget(queue, 0, version)
@@ -161,7 +165,7 @@ class Outbox:
         Does nothing if `queue` is no longer the target.
         """
         if self.target.queue in ("", queue):
-            self.pinned = queue.removeprefix(VIA_EXCHANGE)
+            self.pinned = queue.removeprefix(VIA_EXCHANGE)  # empty for an exchange, which is not pinned
             self.former = None
 
     def _unpin(self, queue: str) -> None:
@@ -264,9 +268,9 @@ class Outbox:
         while limit > 0 and self._waiting:
             tail = self._waiting.pop()
             first = max(tail.first, tail.last - limit + 1)
-            if not self._waiting and not head:
+            if not self._waiting and not head:  # this is the first entry, so spare its first batch
                 first = max(first, tail.first + MOVE_RECORDS)
-            if tail.first < first:
+            if tail.first < first:  # put back the part that is not cancelled
                 self._waiting.append(tail._replace(last=min(tail.last, first - 1)))
             if first > tail.last:
                 break
@@ -326,7 +330,12 @@ Headers = Sequence[tuple[str, bytes | None]]
 
 def kept_headers(record: Record) -> Headers:
     """Return the headers that a moved record keeps. Of the delivery options, only priority and group remain."""
-    return [header for header in record.headers if header[0] not in ONCE and _is_valid_header(header)]
+    kept = []
+    for header in record.headers:
+        name, _ = header
+        if name not in ONCE and _is_valid_header(header):  # ONCE has the delay, TTL and deduplication headers
+            kept.append(header)
+    return kept
 
 
 def _is_valid_header(header: tuple[str, bytes | None]) -> bool:
@@ -347,7 +356,7 @@ def producer_of(group: int, target: DeadLetterTarget | FormerTarget) -> int:
 def subscription_of(producer_id: int) -> tuple[int, int]:
     """Return the (subscription id, Raft group) in the producer id of a shared subscription's outbox.
 
-    For any other producer, the group is not one of a topic.
+    For any other producer id, the returned group belongs to no topic, which callers must check.
     """
     return divmod(max(0, producer_id - OUTBOX_PRODUCERS), 1 << GROUP_BITS)
 
@@ -430,7 +439,7 @@ async def pack_head(
     head = outbox.head()
     offset = head.first
     sending = True
-    numbers = outbox.former or outbox
+    numbers = outbox.former or outbox  # a former target must get the same epoch and sequence as before
     builder = BatchBuilder(
         producer_id=producer_id, producer_epoch=numbers.epoch, base_sequence=numbers.moved % SEQUENCES
     )

@@ -12,8 +12,8 @@ from replication.runtime.empty_deque import EMPTY_DEQUE
 DEDUP_IDS_MAX = 500_000
 """Maximum ids per partition while memory is tight. Further ids are refused until old ones expire."""
 DEDUP_IDS_LARGE_MAX = 20_000_000
-"""The maximum otherwise. Expired ids are removed only when a new id is stored. So they must not take enough memory
-for the node to refuse all publishes, or they would never be freed.
+"""The maximum while the node has memory to spare. It must stay well below what fills the memory: a full node
+refuses all publishes, and only a publish with a new id removes expired ones.
 """
 EXPIRE_IDS_MAX = 10
 """Maximum ids expired per new id. This bounds the work after a pause in which all ids have expired."""
@@ -51,8 +51,9 @@ class DedupTable:
         self.expire(log_time_ms)
         entry = self._entries.get(dedup_id)
         if entry is not None and _expiry_ms(entry, self._shifts) > log_time_ms:
-            return entry[1]  # the original's offset
-        self._entries.pop(dedup_id, None)
+            _, original_offset, _, _, _ = entry
+            return original_offset
+        self._entries.pop(dedup_id, None)  # so that the new entry goes to the end
         entry = (dedup_id, offset, until_ms, message_id, len(self._shifts))
         self._entries[dedup_id] = entry
         if self._order is EMPTY_DEQUE:

@@ -20,7 +20,7 @@ _NOTHING = PagedRanges()
 
 
 class ImportProgress:
-    """While an import is active, the log's batches belong to it, and the rest of the state shows none of them."""
+    """While an import is active, only this object tracks the log's batches. Clients see none of them."""
 
     __slots__ = ("chunks", "decoder", "dropped", "end", "export_id", "is_active", "origin", "snapshot_bytes")
 
@@ -29,10 +29,10 @@ class ImportProgress:
         """The export being imported. It is kept afterwards, so that a retry is recognized."""
         self.is_active = is_active
         self.origin: Origin | None = None
-        """The latest checkpoint that has changed the import. It is kept afterwards too."""
+        """The source's checkpoint that the import has last followed, if known. It is kept after the import."""
         self.end = 0
-        """The offset after the last imported batch. Once an import with an origin is complete, the offset at which
-        new publishes began.
+        """During the import, the offset after the last imported batch. After it, the offset at which new publishes
+        began, or 0 if there is no `origin`.
         """
         self.snapshot_bytes = snapshot_bytes
         """The size of the expected snapshot. It is 0 on a standby, until its promotion."""
@@ -61,6 +61,7 @@ class ImportProgress:
         self.dropped.add([(first, last) for first, last in ranges])
 
     def live_entries(self) -> Sequence[Range]:
+        """Return the imported offsets that storage must keep."""
         return self.dropped.complement(0, self.end - 1) if self.is_active and self.end else []
 
     def finished(self, next_offset: int) -> ImportProgress:

@@ -3,6 +3,9 @@
 Batch entries advance the next offset and update the producer, deduplication and time indexes. Command entries go
 to the handlers in node/state/commands/. Replicas that apply the same entries have equal states. Leader-only state,
 such as waiting clients and uncommitted proposals, lives in node/partition/.
+
+Rule: storage may free only what `live_entries` leaves out. A queue's start offset never passes an unsettled
+record, and a topic's never passes a pending dead letter.
 """
 
 from __future__ import annotations
@@ -75,24 +78,24 @@ class PartitionState:
         self.is_queue = is_queue
         self.start_offset = 0  # the lowest readable offset
         self.next_offset = 0  # the offset of the next record; start_offset <= next_offset
-        self.log_time_ms = 0  # the highest log time applied; only REWIND_TIME lowers it
-        self.rewound: TimeShift | None = None  # the last REWIND_TIME, until it is undone
+        self.log_time_ms = 0  # the highest log time applied; only a rewind after a clock error lowers it
+        self.rewound: TimeShift | None = None  # the last such rewind, until it is undone
         self.barrier_version = 0  # the catalogue version a leader needs to serve; never decreases
         self.has_exact_priorities = False  # see node/partition/priority_upgrade.py
         self.producers = ProducerTable()
-        self.forward_dedup = ForwardDedupTable()
+        self.forward_dedup = ForwardDedupTable()  # recognizes retries of publishes that other nodes forward
         self.time_index = TimeIndex()
-        self.outbox = Outbox()
-        self.dedup = DedupTable()
+        self.outbox = Outbox()  # a queue's dead letters that have yet to reach their target
+        self.dedup = DedupTable()  # the messages' own deduplication ids
         self.redrive = Redrive()
-        self.usage = QueueUsage()
+        self.usage = QueueUsage()  # consumers and idle time, for exclusive use, auto-delete and expiry
         self.discards = DiscardCounts({})
         self.compaction = CompactionState()
-        self.stream_marks = StreamMarks()
+        self.stream_marks = StreamMarks()  # the counters of a Redis stream
         self.stream_groups = StreamGroups()
-        self.imported = ImportProgress()
-        self.tier = NO_TIER
-        self.mirror = NOT_MIRRORED
+        self.imported = ImportProgress()  # the restore of a backup into this partition
+        self.tier = NO_TIER  # the old offset ranges ("spans") that are only in the archive
+        self.mirror = NOT_MIRRORED  # the copying of this partition from or to another broker
         self.shared: dict[str, SharedSubscription] = {}
         self.topic_subscriptions: dict[str, TopicSubscription] = {}
         """For a topic, the additional state of each subscription in `shared`."""
@@ -147,12 +150,13 @@ class PartitionState:
 
     def retained_entries(self) -> Sequence[Range]:
         """Like `live_entries`, with the offsets that are only in the archive."""
-        if self.start_offset >= self.next_offset:
+        if self.start_offset >= self.next_offset:  # empty, except for the batches of an unfinished import
             return self.imported.live_entries() if self.imported.end else []
         if self.is_queue:
             return self.shared[QUEUE_SUBSCRIPTION].live_ranges(self.next_offset)
         if not self.compaction:
             return [(self.start_offset, self.next_offset - 1)]
+        # Leased, locked and dead-lettered records must stay readable even if compaction has removed them.
         held = chain.from_iterable(
             subscribed.pinned_ranges(self.compaction.end) for subscribed in self.topic_subscriptions.values()
         )
@@ -248,7 +252,10 @@ class PartitionState:
         return _snapshot(fields, self._parts())
 
     def _parts(self) -> dict[str, Any]:
-        """Return the optional sections of a snapshot, by name. `_snapshot` omits the empty ones."""
+        """Return the optional sections of a snapshot, by name. `_snapshot` omits the empty ones.
+
+        The names are stored on disk, so some differ from those of today's attributes.
+        """
         parts: dict[str, Any] = {
             "cancelled": {
                 name: sorted(shared.window.cancelled)
@@ -376,7 +383,7 @@ class PartitionState:
                 keeps_senders,
                 keeps_idle,
             )
-        elif envelope.flags & HAS_PRODUCERS:
+        elif envelope.flags & HAS_PRODUCERS:  # each record has its own producer, and counts as a batch of 1
             for offset, producer in enumerate(read_producers(entry.payload), header.base_offset):
                 self.producers.record(*producer, 1, offset, log_time_ms, keeps_senders, keeps_idle)
         if envelope.forward_incarnation:
@@ -385,7 +392,7 @@ class PartitionState:
         offsets = header.last_offset_delta + 1  # more than its records, if a mirror's batch has gaps
         self.time_index.add(header.base_offset, offsets, len(batch), log_time_ms, header.max_timestamp_ms)
         self.next_offset += offsets
-        if self.mirror.next_gaps is not None:
+        if self.mirror.next_gaps is not None:  # a mirror announced this batch, and the offsets that it lacks
             self.compaction.add_gaps(self.mirror.next_gaps)
             self.mirror = replace(self.mirror, copied_end=self.next_offset, next_gaps=None)
         if header.is_transactional:
@@ -393,7 +400,7 @@ class PartitionState:
             self._trim_settled()
         elif envelope.flags & HAS_ATTRIBUTES:
             self._apply_attributes(log_time_ms, _with_offsets(header.base_offset, read_attributes(entry.payload)))
-        if envelope.flags & HAS_STAMP:
+        if envelope.flags & HAS_STAMP:  # Redis stream IDs
             self.stream.add(Stamp.decode(read_stamp(entry.payload)), header.base_offset)
         return header.base_offset, log_time_ms
 

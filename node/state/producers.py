@@ -170,7 +170,7 @@ class ProducerTable:
         self.expire(now_ms)
 
     def _evict(self, log_time_ms: int, keeps_retrying: bool) -> None:
-        """Make room for a new producer. Evicting two lets the table shrink after a burst."""
+        """Evict up to two producers beyond the limit. Two per new producer shrink the table after a burst."""
         producers = self._producers
         for _ in range(min(2, len(producers) - PRODUCERS_MAX)):
             oldest = next(iter(producers.values()))
@@ -327,7 +327,7 @@ class SpeculativeProducers:
         return True
 
     def begin_each(self, records: Iterable[tuple[int, int, int]], base_offset: int) -> None:
-        """Register the records of a merged batch, which `are_next` has just accepted."""
+        """Register a batch in which each record has its own producer. `are_next` must just have accepted them."""
         for offset, (producer_id, epoch, sequence) in enumerate(records, base_offset):
             self._proposed[producer_id] = [(epoch, sequence, sequence)]
             self._order.append((offset, producer_id))

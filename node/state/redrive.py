@@ -69,9 +69,9 @@ class RedriveSpec(NamedTuple):
     target_group: int = 0
     """For a move task, a Raft group of `target`. Once it is deleted, the remaining messages stay."""
     keeps_schedule: bool = False
-    """Whether messages that are no dead letters keep their delay, TTL and partition. Needs LEVEL_9."""
+    """Whether messages other than dead letters keep their delay, TTL and partition. Needs LEVEL_9."""
     target_has_delay: bool = False
-    """With `keeps_schedule`, whether the target had a default delay at the start, which those messages skip."""
+    """Whether the target had a default delay when the redrive began. Messages that keep their schedule skip it."""
 
     def to_list(self) -> list[Any]:
         """Return the fields for a command or snapshot, without unused optional ones, as older nodes expect."""
@@ -156,7 +156,7 @@ class Redrive(Struct):
         limit = spec.limit if spec.shared_limit else min(spec.limit, backlog)
         following = Redrive(self.number + 1, spec._replace(limit=limit), start, before, limit)
         following.earlier_tasks = self.tasks()
-        if spec.id_header:
+        if spec.id_header:  # a move task
             following.started_ms = log_time_ms
             following.total = backlog
         return following
@@ -164,7 +164,7 @@ class Redrive(Struct):
     def tasks(self) -> list[TaskRecord]:
         """Return the latest move tasks, newest first."""
         spec = self.spec
-        if not spec.id_header:
+        if not spec.id_header:  # this redrive is not a move task
             return self.earlier_tasks
         if self.is_finished:
             state = "stopped" if self.stopped else "done"
@@ -195,7 +195,7 @@ class Redrive(Struct):
         return True
 
     def count_refused(self, reason: str) -> None:
-        """Count a confirmed record as staying instead. It does not use up the message limit."""
+        """Correct the counts for a record that `confirm` counted as moved, but that its subscription refused."""
         self.moved -= 1
         self.remaining += 1
         self.stayed[reason] = self.stayed.get(reason, 0) + 1

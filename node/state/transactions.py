@@ -3,9 +3,14 @@
 A transaction's records stay invisible until it commits, and the records it acknowledges stay locked. The
 coordinator (cluster/transactions/table.py) decides the outcome and resends it until every partition confirms.
 
-A producer id and a serial (cluster/transactions/serials.py) identify a transaction, and a batch joins the open
-transaction of its epoch. A transaction may begin here until a deadline in log time, set by the coordinator. Its
-end is remembered until the same deadline, so that a delayed begin cannot reopen it.
+A producer id and a "serial" identify a transaction. The serial packs the producer's epoch with the transaction's
+number, since a Kafka producer runs many in one epoch. Batches and acks carry only the epoch, and join the open
+transaction of that epoch.
+
+A transaction may begin here until `until_ms`, a deadline in log time that the coordinator sets. Its end is
+remembered until the same deadline, as a "fence", so that a delayed begin cannot reopen it.
+
+`OpenTransaction.epoch` holds a serial. Everywhere else, `epoch` is the bare epoch.
 """
 
 from __future__ import annotations
@@ -45,9 +50,9 @@ class Limits:
     fences: int
     """Ended transactions that are remembered in order to fence their delayed requests."""
     held_records: int | None = None
-    """The uncommitted records of one transaction, and the total at which new ones are refused."""
+    """Uncommitted records. One transaction may have this many, and none may begin while all together do."""
     held_ranges: int | None = None
-    """The total of open transactions' ranges at which new ones are refused."""
+    """No transaction may begin while the open ones together have this many offset ranges."""
 
 
 LIMITS = Limits(open=10_000, ranges=10_000_000, aborted_ranges=10_000_000, fences=1_000_000)
@@ -61,7 +66,7 @@ RETRY_MS = 100
 
 class OpenTransaction(Struct):
     epoch: int
-    """The transaction's serial. `epoch_of` extracts the producer's epoch from it."""
+    """Despite its name, the transaction's whole serial. `epoch_of` extracts the producer's epoch from it."""
     opened_ms: int
     until_ms: int
     has_level_7: bool = False
@@ -132,10 +137,10 @@ class OpenTransaction(Struct):
     @classmethod
     def restored(cls, row: Sequence[Any], held: PackedRanges) -> Steps[OpenTransaction]:
         """Rebuild a transaction from its row without the producer id, and add its records to `held`."""
-        epoch, opened_ms, until_ms, records, delayed, dedup_ids, acked, attribute_runs, committed = row
-        has_level_7 = isinstance(records, bytes)
+        serial, opened_ms, until_ms, records, delayed, dedup_ids, acked, attribute_runs, committed = row
+        has_level_7 = isinstance(records, bytes)  # the older format has a list
         decode_ranges: Callable[[Any], PackedRanges] = PackedRanges.restored if has_level_7 else PackedRanges
-        transaction = cls(epoch, opened_ms, until_ms, has_level_7, decode_ranges(records))
+        transaction = cls(serial, opened_ms, until_ms, has_level_7, decode_ranges(records))
         transaction.acked = {name: decode_ranges(encoded) for name, encoded in acked}
         transaction.attribute_runs = attribute_runs
         transaction.committed = committed
@@ -204,31 +209,32 @@ class Transactions:
     # Commands
 
     def begin(
-        self, log_time_ms: int, producer_id: int, epoch: int, until_ms: int, has_level_7: bool = False
+        self, log_time_ms: int, producer_id: int, serial: int, until_ms: int, has_level_7: bool = False
     ) -> PlaitError | None:
         """Open a transaction in this partition, idempotently. Return an error if it is refused."""
         existing = self.open.get(producer_id)
-        if existing is not None and existing.epoch == epoch and existing.committed is None:
+        if existing is not None and existing.epoch == serial and existing.committed is None:
             return None
         refused = self.check_begin(
-            log_time_ms, producer_id, epoch, until_ms, LIMITS if has_level_7 else LEVEL_6_LIMITS
+            log_time_ms, producer_id, serial, until_ms, LIMITS if has_level_7 else LEVEL_6_LIMITS
         )
         if refused is None:
-            self.open[producer_id] = OpenTransaction(epoch, log_time_ms, until_ms, has_level_7)
+            self.open[producer_id] = OpenTransaction(serial, log_time_ms, until_ms, has_level_7)
         return refused
 
-    def begin_checked(self, log_time_ms: int, producer_id: int, epoch: int, until_ms: int) -> None:
-        """Like `begin`, after the leader's `check_begin`. Only the transaction's end can prevent it.
+    def begin_checked(self, log_time_ms: int, producer_id: int, serial: int, until_ms: int) -> None:
+        """Like `begin`, but without the limits, which the leader has already checked with `check_begin`.
 
-        Its first batch follows in the log, so any other refusal would lose records of a transaction that commits.
+        The transaction's first batch follows in the log, so a refusal here would lose records of a transaction
+        that may commit. It does nothing only if the transaction has ended, or the producer has an open one.
         """
-        if producer_id not in self.open and epoch > self._fences.last_ended(producer_id):
-            self.open[producer_id] = OpenTransaction(epoch, log_time_ms, until_ms, has_level_7=True)
+        if producer_id not in self.open and serial > self._fences.last_ended(producer_id):
+            self.open[producer_id] = OpenTransaction(serial, log_time_ms, until_ms, has_level_7=True)
 
     def check_begin(
-        self, log_time_ms: int, producer_id: int, epoch: int, until_ms: int, limits: Limits = LIMITS
+        self, log_time_ms: int, producer_id: int, serial: int, until_ms: int, limits: Limits = LIMITS
     ) -> PlaitError | None:
-        refused = self._fences.check_open(log_time_ms, producer_id, epoch, until_ms)
+        refused = self._fences.check_open(log_time_ms, producer_id, serial, until_ms)
         if refused is not None:
             return refused
         if producer_id in self.open:
@@ -284,7 +290,7 @@ class Transactions:
         self,
         log_time_ms: int,
         producer_id: int,
-        epoch: int,
+        serial: int,
         committed: bool,
         until_ms: int,
         budget: int = UNLIMITED_BUDGET,
@@ -293,14 +299,15 @@ class Transactions:
 
         The first call fixes the outcome and closes the transaction to further records and acks.
         """
-        if not self._fences:
+        if not self._fences:  # it may be the shared _NO_FENCES, which must stay empty
             self._fences = Fences()
-        self._fences.end(log_time_ms, producer_id, epoch, until_ms)
+        self._fences.end(log_time_ms, producer_id, serial, until_ms)
         transaction = self.open.get(producer_id)
-        if transaction is None or transaction.epoch > epoch:
+        if transaction is None or transaction.epoch > serial:
             return False
         if transaction.committed is None:
-            transaction.committed = committed and transaction.epoch == epoch
+            # If the outcome is that of a later transaction, this one was left behind, and is aborted.
+            transaction.committed = committed and transaction.epoch == serial
         budget = self._deduplicate(log_time_ms, transaction, budget)
         budget = self._release_published(log_time_ms, transaction, budget)
         self._release_acked(log_time_ms, transaction, budget)
@@ -390,7 +397,7 @@ class Transactions:
     def _caught_up(self, offset: int) -> list[SharedSubscription]:
         """Return the subscriptions that have read up to `offset` and must not deliver uncommitted records.
 
-        A queue's subscription is always included.
+        A queue's subscription, whose `uncommitted` is None, is always included.
         """
         isolated = (shared for shared in self._shared.values() if shared.rules.isolation != READ_UNCOMMITTED)
         return [shared for shared in isolated if shared.uncommitted is None or shared.window.end >= offset]

@@ -115,7 +115,8 @@ class PackedRanges:
         low_block = bisect_right(self._starts, first) - 1
         low = bisect_left(self._blocks[low_block], first)
         high_block, high = self._edge_after(last + 1)
-        # The edges within the range go. Each end needs a new one if the offset beyond it differs in membership.
+        # Delete the edges within the range. Then add an edge at each end of it where the neighbouring offset is in
+        # the set and the range is not, or the reverse.
         is_member_before = low % 2 == 1
         is_member_after = high % 2 == 1
         edges = array("q")
@@ -127,7 +128,7 @@ class PackedRanges:
 
     def _replace(self, block: int, low: int, high_block: int, high: int, new: array[int]) -> None:
         """Replace the edges from index `low` of one block up to index `high` of the same or a later one."""
-        if not self._edges:
+        if not self._edges:  # empty sets share NO_BLOCKS, which must not be changed
             if not new:
                 return
             self._blocks = [array("q")]

@@ -2,6 +2,9 @@
 
 A list of ranges is *normalized* if it is sorted and no two ranges touch or overlap. The functions here take and
 return normalized lists unless they say otherwise. `RangeSet` is the mutable form.
+
+The compact forms store "edges": first, last + 1, first, last + 1, and so on. An edge at an even index opens a
+range, and one at an odd index closes it. So a bisection that returns an odd index has landed inside a range.
 """
 
 from __future__ import annotations
@@ -228,7 +231,7 @@ class RangeSet:
         low = bisect_left(edges, first)
         high = bisect_right(edges, last + 1, low)
         added = last - first + 1 - _covered(edges, low, high, first, last)
-        # The edges within the range go. Each end needs a new one, unless it joins an existing range.
+        # Delete the edges within the range. Each end needs a new one, unless it joins an existing range.
         new_edges = array("q", (first,) if low % 2 == 0 else ())
         if high % 2 == 0:
             new_edges.append(last + 1)
@@ -275,7 +278,7 @@ class RangeSet:
         high = bisect_right(edges, last + 1, low)
         removed = _covered(edges, low, high, first, last)
         if removed:
-            # The edges within the range go. Each end that cuts through an existing range needs a new one.
+            # Delete the edges within the range. Each end that cuts through an existing range needs a new one.
             new_edges = array("q", (first,) if low % 2 else ())
             if high % 2:
                 new_edges.append(last + 1)

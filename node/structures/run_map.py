@@ -151,7 +151,7 @@ class RunMap(Generic[V]):
                 self._allocate()
                 keys = self._keys[0]
                 values = self._values[0]
-            if keys[-1] == first:
+            if keys[-1] == first:  # no gap after the previous run, so reuse the boundary that ended it
                 values[-1] = value
             else:
                 keys.append(first)
@@ -221,14 +221,14 @@ class RunMap(Generic[V]):
         return run_steps(self.edges_in_steps())
 
     def edges_in_steps(self) -> Steps[array[int]]:
-        """Like `edges`, which is quick afterwards: only blocks that have changed are scanned again."""
+        """Like `edges`, but yield between blocks. Each block's result is cached until that block changes."""
         if not self._count:
             self._edges = _NO_EDGES
             return array("q")
         edges = array("q")
         cached = self._edges
         self._edges = {}
-        ends_with_value = False  # whether the previous block does
+        ends_with_value = False  # whether the previous block's last boundary has a value
         for keys, values, gaps in zip(self._keys, self._values, self._gaps, strict=True):
             cached_keys, inner_edges = cached.get(keys[0], (None, None))
             if inner_edges is None or cached_keys is not keys:
@@ -240,7 +240,8 @@ class RunMap(Generic[V]):
                 edges.append(keys[0])
             edges += inner_edges
             ends_with_value = values[-1] is not None
-        # Copy on write gives a changed block a new list of keys, by which the next call recognizes it.
+        # Mark every block as shared, so that any change copies its list of keys. The next call can then tell a
+        # changed block by `cached_keys is not keys`.
         self._owned = [False] * len(self._keys)
         return edges
 
@@ -371,7 +372,7 @@ class RunMap(Generic[V]):
         else:
             high = bisect_right(keys, stop, low)
             after = values[high - 1]
-        # The boundaries from `low` to `high` go. Each end of the range needs one if the value changes there.
+        # Replace the boundaries from `low` to `high`. Each end of the range needs one if the value changes there.
         new_keys: list[int] = []
         new_values: list[V | None] = []
         if values[low - 1] != value:
@@ -396,11 +397,15 @@ class RunMap(Generic[V]):
             self.clear()
 
     def extend(self, firsts: list[int], values: list[V], stop: int) -> None:
-        """Append touching runs after every assigned offset. Neighbours must differ. `stop` is exclusive."""
+        """Append adjacent runs after every assigned offset. Consecutive `values` must differ.
+
+        Each run begins at its item of `firsts`, and the last one ends before `stop`.
+        """
+        # Assign the whole span as one run, and then insert the other runs' boundaries into it.
         self.assign(firsts[0], stop - 1, values[0])
         half = BLOCK_BOUNDARIES_MAX // 2
         for start in range(1, len(firsts), half):
-            # Insert them before the final boundary, which is `stop`.
+            # The slice [-1:-1] inserts before the final boundary, which is `stop`.
             self._keys[-1][-1:-1] = firsts[start : start + half]
             self._values[-1][-1:-1] = values[start : start + half]
             self._starts[-1] = self._keys[-1][0]

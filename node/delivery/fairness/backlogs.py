@@ -51,6 +51,7 @@ class TenantBacklogs:
             self.index.add(starts, end)
 
     def on_available(self, first: int, last: int) -> None:
+        """Queue records for listing. Those that the index lacks are queued later, by `add`."""
         self.unlisted.add(first, min(last, self.index.end - 1))
 
     def list_some(self) -> None:
@@ -60,6 +61,7 @@ class TenantBacklogs:
         budget = STEP_RUNS
         while budget > 0 and self.unlisted:
             first, last = next(iter(self.unlisted))
+            # Take only as many of them as the budget allows in each table that must be searched.
             end = min(last + 1, runs.chunk_end(first, budget), window.states.chunk_end(first, budget))
             if window.attributes:
                 end = min(end, window.attributes.chunk_end(first, budget))
@@ -94,7 +96,7 @@ class TenantBacklogs:
                 del self.rotations[priority]
         if self.rotations and self.listed > 2 * self.index.unsettled + SPARE_RECORDS:
             self.rotations.clear()
-            self.on_available(self._window.floor, self.index.end)
+            self.on_available(self._window.floor, self.index.end)  # list everything again
         if not self.rotations:
             self.listed = 0
 

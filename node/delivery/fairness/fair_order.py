@@ -9,6 +9,9 @@ Within a priority, tenants take turns, and each gets its oldest records. Two rul
 
 Delivery "by age" is the normal order of a queue, oldest first. A record "overtakes" when it is delivered before
 older ones. A "suspect" is a record that may have crashed its consumer, and is therefore delivered alone.
+
+A tenant is "new" until its first turn after having had no backlog. Its listed offsets are "stale" if those records
+are no longer available.
 """
 
 from __future__ import annotations
@@ -57,11 +60,12 @@ class Selection(Struct):
     end: int
     """No record at or after this offset may overtake others."""
     budget: int
-    """How many more stored ranges the lease may touch."""
+    """How many more stored ranges the lease may touch, which bounds the time to apply it."""
     admit: Admit | None = None
     is_blocked: bool = False
     """Whether the next record must not join this batch. Its tenant keeps the turn."""
-    is_over_budget: bool = False
+    is_out_of_time: bool = False
+    """Whether the time for overtaking is used up."""
     oldest: int = 0
     """The oldest available offset of this priority."""
     batches: set[int] = field(default_factory=set)
@@ -97,7 +101,8 @@ class FairOrder:
         self._by_age_until_ms = 0
         self._overtaking = OvertakingBudget()
         self.in_order_end = 0
-        """Roughly the offset that delivery by age has reached. Later records are read without read-ahead."""
+        """Roughly the offset that delivery by age has reached. The dispatcher reads ahead on disk only below it.
+        """
         self._report: list[TenantLoad] = []
         self._report_until_ms = 0
 
@@ -115,12 +120,13 @@ class FairOrder:
             self.in_order_end = HIGHEST_OFFSET
             return
         self.in_order_end = selection.oldest + wanted
-        # If the whole backlog fits into this selection, turns matter only where something may end it early.
+        # If the whole backlog fits into this selection, its order is irrelevant, unless a suspect or `admit` may
+        # end the selection early.
         fits_all = self.in_order_end >= self.backlogs.index.end
         if not fits_all or self._window.suspects or selection.admit is not None:
             self._take_turns(rotation, selection)
         found_nothing = selection.records_left == wanted and not selection.is_blocked
-        if selection.is_over_budget or found_nothing:  # the rest is delivered by age
+        if selection.is_out_of_time or found_nothing:  # the rest is delivered by age
             selection.oldest_records += selection.records_left
             selection.records_left = 0
         self.backlogs.listed -= wanted - selection.records_left
@@ -128,10 +134,10 @@ class FairOrder:
     def _take_turns(self, rotation: Rotation, selection: Selection) -> None:
         turn_records = max(1, selection.records_left // len(rotation.tenants))
         while selection.records_left > 0 and selection.budget > 0 and not selection.is_blocked:
-            if selection.is_over_budget:
-                if not rotation.prefer_new():  # only new tenants may exceed the budget
+            if selection.is_out_of_time:
+                if not rotation.prefer_new():  # only new tenants may overdraw the overtaking budget
                     return
-                selection.is_over_budget = False
+                selection.is_out_of_time = False
             tenant = self._next_tenant(rotation, selection)
             if tenant is None:
                 return
@@ -149,11 +155,12 @@ class FairOrder:
                 rotation.end_turn()
 
     def next_suspicion(self, priority: int, end: int) -> int | None:
-        """Return how often the next record crashed a consumer, or None if the oldest record is next.
+        """Return how many leases in a row the next record has lost, which is above 0 for a suspect.
 
-        `select` stops before a suspected poison message, unless this has just reported one.
+        Returns None if delivery is by age, so that the caller must look at the oldest record itself. The following
+        `select` may take a suspect only if this call has not returned 0.
         """
-        selection = Selection(priority, 1, end, 1)
+        selection = Selection(priority, records_left=1, end=end, budget=1)
         self._takes_suspect = True
         self._has_announced = False
         if (rotation := self._prepare(selection)) is None:
@@ -166,7 +173,7 @@ class FairOrder:
                 self._takes_suspect = suspicion > 0
                 self._has_announced = True
                 return suspicion
-            if tenant.offsets:
+            if tenant.offsets:  # its records cannot overtake now
                 break
         return None
 
@@ -185,7 +192,8 @@ class FairOrder:
         """Return the tenants that take turns, or None to deliver by age."""
         backlogs = self.backlogs
         backlogs.list_some()
-        if (unlisted := backlogs.unlisted.first) is not None:  # a tenant's later records must not overtake it
+        # A record that is not in its tenant's list yet must not be overtaken by that tenant's later records.
+        if (unlisted := backlogs.unlisted.first) is not None:
             selection.end = min(selection.end, unlisted)
         rotation = backlogs.rotations.get(selection.priority)
         if rotation is None or not rotation.tenants:
@@ -196,7 +204,7 @@ class FairOrder:
         oldest_offset, _ = oldest
         if oldest_offset < self.first_local:
             return None
-        if not self._has_announced:
+        if not self._has_announced:  # an update could change whose turn it is
             self._noisy.update(rotation, selection.records_left, self._now_ms())
         self._overtaking.refill(self._now_ms())
         selection.oldest = oldest_offset
@@ -223,7 +231,7 @@ class FairOrder:
         """Charge the overtaking budget. If it is used up, switch to delivery by age and return False."""
         if self._overtaking.spend(cost_us, is_new_tenant=tenant.is_new):
             return True
-        selection.is_over_budget = True
+        selection.is_out_of_time = True
         self._by_age_until_ms = self._now_ms() + BY_AGE_MS
         return False
 
@@ -237,7 +245,7 @@ class FairOrder:
             if offset == last_selected + 1:
                 return 0
             new_range_us = RANGE_US
-        if self._suspicion(offset):  # a suspect is free, because it must keep its turn
+        if self._suspicion(offset):  # a suspect costs nothing, so that the budget cannot take its turn away
             return 0
         return new_range_us + self._read_cost_us(offset, selection.batches)
 

@@ -20,7 +20,9 @@ RECOUNT_MS = 50
 """How often the records in flight are counted."""
 RECOUNT_PARTS = 8
 FEW_RECORDS = 100
-"""Up to FEW_RECORDS are cheap to count, so they are also recounted once 1 / RECOUNT_PARTS of them are new."""
+"""Up to this many records in flight are cheap to count. They are then recounted before RECOUNT_MS too, once the
+records selected since the last count amount to 1 / RECOUNT_PARTS of that count.
+"""
 
 
 class NoisyTenants:
@@ -42,8 +44,8 @@ class NoisyTenants:
             self._noisy.clear()
             self._recount_ms = 0
             return
-        has_changed = self._total <= FEW_RECORDS and self._taken * RECOUNT_PARTS >= self._total
-        if not has_changed and now_ms < self._recount_ms:
+        recounts_early = self._total <= FEW_RECORDS and self._taken * RECOUNT_PARTS >= self._total
+        if not recounts_early and now_ms < self._recount_ms:
             return
         self._counts = self._index.in_flight()
         self._total = self._counts.total()

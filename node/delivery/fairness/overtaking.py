@@ -35,8 +35,8 @@ class OvertakingBudget:
     def spend(self, cost_us: int, *, is_new_tenant: bool) -> bool:
         """Charge `cost_us`, or return False if the budget is used up.
 
-        A new tenant, which had no backlog until now, may overdraw the budget, so that busy tenants cannot delay
-        it.
+        A new tenant, which had no backlog until now, may overdraw the budget. Busy tenants would otherwise delay
+        its first records.
         """
         lowest_us = -BURST_US if is_new_tenant else 0
         if cost_us and self._credit_us <= lowest_us:

@@ -45,9 +45,9 @@ class Rotation:
         self._new_in_a_row = 0
 
     def add(self, runs: list[tuple[int, int, bytes]], is_retry: Callable[[int], bool]) -> int:
-        """Add (first, last, tenant) runs to their tenants' offsets, and return how many records were missing.
+        """Add (first, last, tenant) runs to their tenants' offsets, and return the number of offsets added.
 
-        A tenant that returns with a redelivery does not count as new.
+        A tenant that had no backlog joins the new line, unless its first record is a redelivery.
         """
         added = 0
         for first, last, name in runs:
@@ -79,7 +79,7 @@ class Rotation:
         """Give the turn to a new tenant. Return False if there is none, or one has it already."""
         if not self._new or self._line() is self._new:
             return False
-        self._new_in_a_row = 0
+        self._new_in_a_row = 0  # so that `_line` picks the new line
         return True
 
     def remove_current(self) -> None:

@@ -18,7 +18,7 @@ from node.structures.run_map import RunMap
 NO_TENANT = b""
 """The records that name no tenant count as one tenant."""
 SPARE_RUNS = 1_000
-"""By how many the stored runs may exceed the unsettled records before settled ones are forgotten."""
+"""A sweep is due once the index has this many more runs than there are unsettled records."""
 SWEEP_GAPS_MAX = 200
 SWEEP_RUNS_MAX = 10_000
 """One sweep visits at most this many ranges of settled records, and forgets about this many runs."""
@@ -40,7 +40,10 @@ class TenantIndex:
         self._swept_until = 0
 
     def add(self, starts: Sequence[TenantStart], end: int) -> None:
-        """Extend the index to `end`. An offset that compaction removed gets the tenant of the record before it."""
+        """Extend the index to `end`, ignoring the part of `starts` that it already covers.
+
+        An offset that compaction removed gets the tenant of the record before it.
+        """
         known = bisect_right(starts, self.end, key=itemgetter(0))
         later = starts[known:]
         # The run that contains `self.end` continues until the first of the later runs starts.
@@ -68,7 +71,7 @@ class TenantIndex:
         return runs
 
     def next_unsettled(self, offset: int) -> Range:
-        """Return the first unsettled records at or after `offset`. They may not have been published yet."""
+        """Return the first range of unsettled offsets at or after `offset`. It may lie beyond the log."""
         for first, last, _ in self._window.runs_from(offset):
             return max(first, offset), last
         first = max(offset, self._window.end)
@@ -114,4 +117,4 @@ class TenantIndex:
         for lease in self._window.leases.by_id.values():
             for first, last, _ in self._window.runs_of_lease(lease, SAMPLED_RUNS_MAX):
                 yield first, last
-        yield from self._window.reserved
+        yield from self._window.reserved  # picked for consumers, but not in a replicated lease

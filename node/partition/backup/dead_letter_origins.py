@@ -21,7 +21,10 @@ _UNKNOWN_SUBSCRIPTION = OUTBOX_PRODUCERS + (1 << GROUP_BITS)
 
 
 def origin_of(payload: Buffer, context: PartitionContext) -> SubscriptionOrigin | None:
-    """Name the subscription that dead-lettered a batch entry. The name is empty if it has been deleted."""
+    """Return the topic subscription that dead-lettered a batch entry, or None if the batch has another source.
+
+    The subscription's name is empty if it has been deleted.
+    """
     producer_id = read_header(batch_of(payload)).producer_id
     if producer_id < OUTBOX_PRODUCERS or context.dead_letter_router is None:
         return None
@@ -45,6 +48,7 @@ def translate_origin(batch: memoryview, origin: SubscriptionOrigin | None, conte
     header = read_header(batch)
     if header.producer_id < OUTBOX_PRODUCERS:
         return
+    # The fallback has no Raft group, but still tells whether a queue dead-lettered the batch.
     producer_id = OUTBOX_PRODUCERS if is_outbox_of_queue(header.producer_id) else _UNKNOWN_SUBSCRIPTION
     topic = context.topic(origin.topic) if origin is not None else None
     if origin is not None and topic is not None and origin.partition < len(topic.groups):

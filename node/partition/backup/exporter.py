@@ -42,7 +42,7 @@ class ExportedPage(NamedTuple):
 
 class _Export(Struct, eq=False):
     leader: object
-    """The leader role that began it. Two leaders may have begun an export with the same id."""
+    """The `PartitionLeader` of the term in which the export began. The export is valid only in that term."""
     saved: SavedState
     records: int = 0
     expires_ns: int = 0
@@ -77,8 +77,8 @@ class Exporter:
         except StorageDamaged:
             if export.leader is self._partition.leader and export in self._exports.values():
                 raise
-            raise self._interrupted() from None
-        if self._find(export_id) is not export:  # its records were not pinned throughout the read
+            raise self._interrupted() from None  # no damage: the export has ended, so its records were freed
+        if self._find(export_id) is not export:  # it ended during the read, so records may be missing
             raise self._interrupted()
         room = 0
         if is_complete:  # all batches have been read, so the snapshot fills the rest of the page
@@ -108,7 +108,7 @@ class Exporter:
                 reason="backup",
                 retry_after_ms=EXPORTS_RETRY_MS,
             )
-        saved = save_partition(state, self._log, self._context, ())
+        saved = save_partition(state, self._log, self._context, committed=())
         export = _Export(partition.leader, saved)
         self._exports[export_id] = export
         self._keep_alive(export)
@@ -150,5 +150,5 @@ class Exporter:
 
     def _end(self, export_id: str) -> None:
         del self._exports[export_id]
-        self._partition.retention.release_pending = True
+        self._partition.retention.release_pending = True  # storage may now free the export's records
         self._partition.schedule_turn()

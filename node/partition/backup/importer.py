@@ -5,8 +5,9 @@ to clients until IMPORT_FINISH activates that snapshot. Each page says where it 
 the log lacks.
 
 An import can also stay open while a restore follows an archive, as a standby cluster does. That client is called
-"the follower" here. It announces each checkpoint of the source, the import's "origin", with `prepare`, and frees
-space with `trim`.
+"the follower" here, and is not a Raft follower. It announces each new checkpoint of the source with `prepare`, and
+frees space with `trim`. The latest such checkpoint is the import's "origin". The follower's pages have a
+`snapshot_bytes` of 0. Once a snapshot is announced, the import is "final" and follows no later checkpoint.
 
 Rules: only a partition that has received no messages is imported into. `trim` drops only batches that the source
 no longer retains, and an import does not finish if its snapshot needs a dropped one.
@@ -57,14 +58,17 @@ class Importer:
         """The chunks of `trim` so far. Not replicated: after a leader change, the follower starts again."""
 
     def decode_ahead(self) -> None:
-        """Start decoding a complete snapshot, so that IMPORT_FINISH does not block a follower's event loop."""
+        """Start decoding a complete snapshot, so that IMPORT_FINISH does not block this node's event loop."""
         state = self._partition.state
         if state.imported.decoder is None and state.imported.has_snapshot:
             finish = TimeSlice(self._context.clock).finish
             self._context.tasks.spawn(f"{self._partition.name}/import", finish, decoder_of(state).steps())
 
     async def write(self, data: Buffer, hold: bool, catalogue_version: int) -> bool:
-        """Import a page, or with `hold` only begin its import. Return whether the import is complete."""
+        """Import a page, and return whether the import is complete.
+
+        With `hold`, store nothing of the page. Only begin the import, so that the partition refuses publishes.
+        """
         page = decode_page(data)
         async with self._exclusive(catalogue_version) as leader:
             if not page.snapshot_bytes and not self._partition.state.imported.export_id:
@@ -109,6 +113,7 @@ class Importer:
             if topic is None or not topic.is_loading:
                 raise self._refused("is not being restored", "run the restore again")
             if not is_same or progress.is_final:
+                # Check the request as if it were the import's first page, without contents.
                 empty = Page(
                     PAGE_FORMAT, request.export_id, partition.state.is_queue, 0, [], request.snapshot_bytes, 0, b""
                 )
@@ -138,12 +143,12 @@ class Importer:
         return commands
 
     async def trim(self, request: TrimImport) -> None:
-        """Receive a chunk of the source's snapshot. Once that is complete, drop the batches that it does not need.
+        """Receive a chunk of the source's snapshot. After the last, drop the batches that the source has removed.
 
-        No later snapshot of the source needs them either.
+        The snapshot serves only to find those batches, and is not imported.
         """
         partition = self._partition
-        async with self._exclusive(0) as leader:
+        async with self._exclusive(catalogue_version=0) as leader:
             progress = partition.state.imported
             if progress.is_final or progress.origin != request.origin:
                 return  # a promotion or another follower has taken over
@@ -165,6 +170,7 @@ class Importer:
             for start in range(0, len(unneeded), RANGES_MAX):
                 if partition.leader is not leader:
                     raise partition.refusal()
+                # The snapshot size stays 0, so the import stays open.
                 command = self._command(progress.end, imports.revise(0, unneeded[start : start + RANGES_MAX]))
                 await leader.proposals.propose_import(partition.group, [command]).wait()
 
@@ -174,7 +180,7 @@ class Importer:
         await self._partition.read_index().wait()
         if self._context.catalogue_version() < catalogue_version:
             raise self._overloaded("has not received the latest definitions")
-        if self._is_busy:  # the checks below need every earlier page to be applied
+        if self._is_busy:  # a request's checks need every earlier page to be applied
             raise self._overloaded("is still importing an earlier page")
         if (leader := self._partition.leader) is None:
             raise self._partition.refusal()
@@ -231,7 +237,8 @@ class Importer:
 
     def _batch(self, batch: PageBatch) -> Proposal:
         payload = bytearray(batch.payload)
-        # Kafka consumers ignore metadata with a lower leader epoch than that of a batch they have read.
+        # Replace the source's leader epoch with this partition's term, which may be lower. Kafka consumers ignore
+        # metadata with a lower leader epoch than that of a batch they have read.
         assign(batch_of(payload), batch.base_offset, self._partition.publishes.term)
         translate_origin(batch_of(payload), batch.origin, self._context)
         return Proposal(KIND_BATCH, batch.base_offset, batch.record_count, bytes(payload))

@@ -35,7 +35,9 @@ from replication.runtime.environment import Clock
 from replication.storage.log import GroupLog
 
 Committed = Container[tuple[int, int]]
-"""The (producer id, serial) of transactions whose commit is decided."""
+"""The transactions whose commit is decided, as (producer id, serial). A serial packs the producer's epoch with the
+transaction's number.
+"""
 
 
 def _last_offset(offsets: Range) -> int:
@@ -48,9 +50,10 @@ def _unchanged(entry: Entry) -> PageBatch:
 
 
 class SavedState:
-    """A snapshot for a backup, with access to the records that were live, or still needed, when it was taken.
+    """A snapshot for a backup, with access to the records that were "live" (still needed) when it was taken.
 
     The owner must keep those records on disk, by passing the replica's live offsets through `with_pinned`.
+    Replicas that store committed offsets or Redis strings use this class too.
     """
 
     def __init__(
@@ -72,8 +75,9 @@ class SavedState:
         self.tier = tier
 
     async def encoded(self, clock: Clock) -> tuple[bytes, int]:
-        """Return the encoded state and its item count: messages for a partition, or else offsets or strings."""
+        """Return the encoded state, and how many messages, committed offsets or Redis strings it has."""
         async with self._lock:
+            # `finish` runs the steps, or returns an earlier result as it is.
             result: tuple[bytes, int] = await TimeSlice(clock).finish(self._encoded)
             self._encoded = result
             return result
@@ -125,9 +129,9 @@ def with_pinned(saved: Sequence[SavedState], live: Sequence[Range]) -> Sequence[
     oldest = saved[0]
     end = saved[-1].end
     pinned = oldest.live.copy()
-    pinned.remove_below(oldest.tier.end)
-    pinned.add([(oldest.end, end - 1)])
-    pinned.replace_from(end, paged(live))
+    pinned.remove_below(oldest.tier.end)  # these are read from the archive
+    pinned.add([(oldest.end, end - 1)])  # a later state may need any of these
+    pinned.replace_from(end, paged(live))  # only the replica itself needs newer ones
     return pinned
 
 
@@ -141,7 +145,8 @@ def save_partition(
     """
     decided = []
     for producer_id, transaction in state.transactions.open.items():
-        if transaction.committed is None and (producer_id, transaction.epoch) in committed:
+        serial = transaction.epoch  # despite its name, the field holds the whole serial
+        if transaction.committed is None and (producer_id, serial) in committed:
             decided.append(transaction)
     # Mark them only while the copy is taken: the replicated state itself must not change.
     for transaction in decided:
@@ -181,6 +186,8 @@ def _page_batch(queue_context: PartitionContext | None, entry: Entry) -> PageBat
     """Convert a log entry for a backup.
 
     Its attributes and producers are left out, so that the largest batch fits in a frame. The snapshot has them.
+
+    `queue_context` is None for a topic. In a queue, it serves to name the source of a dead-letter batch.
     """
     envelope = read_envelope(entry.payload)
     payload = entry.payload

@@ -162,11 +162,11 @@ class Browser:
                 cursor = None
             elif page.is_finished:
                 break
-            elif span.state is None:
+            elif span.state is None:  # records to skip
                 cursor = span.priority, span.last + 1
             else:
                 run = source.run(span.first, min(span.last, span.first + STEP_RECORDS - 1))
-                if run is None:  # not in memory yet
+                if run is None:  # not in memory: load it, and try again
                     next_offset = await self._load(source, query.subscription, span.first)
                 else:
                     next_offset = self._add_matches(page, query, shared, span.state, run)
@@ -174,7 +174,10 @@ class Browser:
         return {"messages": page.items, "after": cursor, "records_read": page.records_read}
 
     async def _load(self, source: RecordCache, subscription: str, offset: int) -> int:
-        """Load a record from disk and return the offset to resume at, skipping a record that was removed."""
+        """Load a record from disk and return the offset to resume at, skipping a record that was removed.
+
+        A record that was settled meanwhile may be gone from disk, which is not damage.
+        """
         try:
             await source.load(offset)
             return offset
@@ -200,6 +203,7 @@ class Browser:
                 continue
             if query.header and not has_header(record, query.header, query.value):
                 continue
+            # Below `filtered_until`, the subscription has already dropped the records that fail its filter.
             if matcher and record.offset >= shared.window.filtered_until and not matcher.matches(record):
                 continue
             name = state_name(shared, record.offset, state, now_ms)
@@ -218,6 +222,7 @@ class Browser:
         while offset is not None and not page.is_finished:
             await _yield_if_due(page)
             offset = self._scan_leases(page, query, offset)
+        # A cursor is (priority, offset), as in a peek. The priority is unused here.
         return {"ranges": page.items, "after": None if offset is None else (0, offset)}
 
     def _scan_leases(self, page: Page, query: PendingQuery, offset: int) -> int | None:
@@ -234,7 +239,7 @@ class Browser:
             if state.kind == LEASED and query.consumer in ("", state.consumer):
                 lease = record_state.pending(max(first, offset), last, state, now_ms)
                 if lease.idle_ms >= query.idle_ms:
-                    page.add(_describe_lease(lease), 0)
+                    page.add(_describe_lease(lease), size_bytes=0)
         page.charge_runs(scanned)
         return next_offset if scanned == STEP_RUNS else None
 
@@ -265,7 +270,7 @@ class Browser:
 
 async def _yield_if_due(page: Page) -> None:
     """Yield to the event loop if the scan has done enough work since it last yielded."""
-    if page.step >= 1:
+    if page.step >= 1:  # `step` is the used fraction of the work allowed between two yields
         page.step = 0.0
         await trio.lowlevel.checkpoint()
 

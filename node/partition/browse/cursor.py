@@ -42,6 +42,7 @@ BATCH_AS_RECORDS = 10
 
 READY = "ready"
 WAITING = "waiting"
+"""The state of a record that would be ready, but is behind another record of its message group."""
 KINDS_BY_STATE_NAME = {
     READY: (RETURNED,),
     WAITING: (RETURNED,),
@@ -57,8 +58,9 @@ _STATE_NAMES = {LEASED: "leased", DELAYED: "delayed", HELD: "held", DEAD_LETTER_
 Cursor = tuple[int, int]
 """The (priority, offset) at which a scan resumes. The priority is ignored in offset order.
 
-Clients start a scan with the priority PRIORITY_MAX, so that value means "from the highest priority". But AMQP
-priorities can be higher. In a queue that has such, a cursor stores each priority from PRIORITY_MAX on plus one.
+Clients start a scan with PRIORITY_MAX (9), so that value must mean "from the highest priority". But AMQP
+priorities can exceed 9. In a queue with such priorities, cursors therefore avoid the value 9: they store priority
+9 as 10, 10 as 11, and so on.
 """
 
 
@@ -157,7 +159,7 @@ def by_offset(
             return StateSpan(max(first, offset), last, state)
         scan_end = last + 1
     page.charge_runs(scanned)
-    if scanned == STEP_RUNS:
+    if scanned == STEP_RUNS:  # nothing so far; the caller skips these and calls again
         return StateSpan(offset, scan_end - 1, None)
     first = max(offset, shared.window.end)
     return StateSpan(first, next_offset - 1, UNDELIVERED) if RETURNED in kinds and first < next_offset else None
@@ -215,6 +217,7 @@ def state_name(shared: SharedSubscription, offset: int, state: RecordState, now_
     expires_at_ms = attributes.expiry.at(offset)
     if expires_at_ms is not None and expires_at_ms <= now_ms and shared.window.expires:
         return ""
+    # `priority_runs` leaves out the records that their message group blocks.
     is_blocked_by_group = not any(attributes.priority_runs(offset, offset))
     return WAITING if is_blocked_by_group else READY
 
@@ -230,7 +233,7 @@ def describe_message(shared: SharedSubscription, record: Record, state: RecordSt
         "state": name,
         "deliveries": state.deliveries,
     }
-    if state.excused:
+    if state.excused:  # some deliveries do not count toward `max_deliveries`
         fields["attempts"] = state.deliveries - state.excused
     if state.deliveries:
         fields["first_delivery_ms"] = state.first_delivery_ms

@@ -2,4 +2,14 @@
 
 Begin with `delivery_policy.py`, which turns the dispatcher's choices into lease commands. `lease_expiry.py` and
 `orphaned_leases.py` end the leases that consumers do not settle. `pull_receive.py` serves polling consumers.
+
+`shared` is the replicated state of a queue or shared subscription (node/delivery/). A subscription's `window`
+stores the states of its unsettled records, from offset `floor` to `end`. Records from `end` on were never
+delivered, and have no stored state. RETURNED is the state of any record in the window that waits for delivery. A
+record is "reserved" once the leader has picked it for a lease or an eviction that the replicated state does not
+show yet.
+
+A "turn" is one pass of the leader over its waiting requests. "Log time" is the leader's clock as stored in log
+entries. The "catalogue" is the cluster's metadata. LEVEL_n is a feature level: what needs it is used only once
+every node of the cluster understands it.
 """

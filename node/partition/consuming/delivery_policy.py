@@ -44,7 +44,8 @@ class DeliveryPolicy:
         self._clock = clock
         self.paused = False
         self.awaits_priorities = False
-        """Whether leases and evictions wait for their order to be known (node/partition/priority_upgrade.py)."""
+        """Whether leases and evictions are on hold while old records get their exact priorities after an upgrade.
+        """
         self.single = False
         """Whether the queue has a single active consumer."""
         self.soft = False
@@ -84,23 +85,28 @@ class DeliveryPolicy:
         """Assign records to consumers, and evict those that exceed the length limit.
 
         Return (commands to replicate, leases to keep only in memory).
+
+        `publishes.leasable_next` includes uncommitted records, whose lease can follow them in the log. "Drops" are
+        the commands that remove records which a full queue stored only to drop or dead-letter them.
         """
         if self._is_quorum and state.shared[QUEUE_SUBSCRIPTION].selected is None:
-            state.shared[QUEUE_SUBSCRIPTION].selected = 0  # this makes its priorities take turns
+            # Start to count the selected records. By that count, a quorum queue gives low priorities a turn.
+            state.shared[QUEUE_SUBSCRIPTION].selected = 0
         length = publishes.length
         if self.awaits_priorities:
             return length.pop_drops(), []
         if length.limit is None and not length.has_drops:
             return self._lease(dispatcher, publishes, state, settings)
         commands = length.pop_drops()
-        # New records do not count yet, because consumers must first get the chance to take them.
+        # New records do not count toward the length limit yet: consumers must first get the chance to take them.
         already_offered = min(max(self._offered_next, state.next_offset), publishes.leasable_next)
         commands += length.evict_requeued(already_offered)
         leases, soft = self._lease(dispatcher, publishes, state, settings)
         self._offered_next = publishes.leasable_next
         if (leases or soft) and length.credit():  # the consumers take more in the next turn
             return commands + leases, soft
-        offered = state.next_offset if self.soft else publishes.leasable_next  # a soft lease awaits the commit
+        # Only committed records can get a soft lease, so uncommitted ones have not been offered then.
+        offered = state.next_offset if self.soft else publishes.leasable_next
         return commands + leases + length.evict(offered), soft
 
     def amqp_credit(self, dispatcher: Dispatcher) -> int:
@@ -129,15 +135,17 @@ class DeliveryPolicy:
             lease_ms = consumer.lease_ms or settings.lease_ms
             records += grant.records
             if softly:
-                is_soft = is_connection(consumer.consumer_id)  # an SQS receipt must survive this leader
+                # Only an attached consumer gets one. A pull request's lease, such as an SQS receipt, must survive
+                # a leader change.
+                is_soft = is_connection(consumer.consumer_id)
             else:
                 is_soft = _is_soft_share(grant, dispatcher, state)
             if is_soft:
                 shared = state.shared[consumer.subscription]
                 soft.append(SoftLease(grant, shared, lease_ms, publishes.log_time_ms, grant.records))
             else:
-                has_just_arrived = consumer.attached_ms in (0, publishes.log_time_ms)  # 0 is a receive request
-                if lease_ms == NO_DEADLINE_MS and has_just_arrived:
+                has_just_arrived = consumer.attached_ms in (0, publishes.log_time_ms)  # 0 for a pull request
+                if lease_ms == NO_DEADLINE_MS and has_just_arrived:  # only AMQP leases have no deadline
                     commands += _expire_missed(grant, publishes, state)
                 commands.append(_lease_command(dispatcher, grant, lease_ms))
         self.charge(records)
@@ -167,14 +175,15 @@ class DeliveryPolicy:
 
 
 def _expire_missed(grant: Grant, publishes: PublishHandler, state: PartitionState) -> list[QueuedCommand]:
-    """Return the command that expires the records with AMQP's TTL of 0 for which the consumer was not waiting.
+    """Return a command that expires the granted records with AMQP's TTL of 0 that preceded their consumer.
 
-    That TTL is stored as 1 ms, so that a waiting consumer can lease the record. basic.get never waits, and a
-    consumer that attached in this millisecond may have come after the record.
+    Such a record may go only to a consumer that was already waiting. Its TTL is stored as 1 ms, so it must be kept
+    from a consumer that attached later in that millisecond, and from basic.get, which never waits.
     """
     if not state.is_queue or publishes.features() < LEVEL_8:
         return []
-    end = publishes.proposed_next if is_node_owner(grant.consumer.consumer_id) else grant.consumer.stored_before
+    is_basic_get = is_node_owner(grant.consumer.consumer_id)
+    end = publishes.proposed_next if is_basic_get else grant.consumer.stored_before
     ranges = [(first, min(last, end - 1)) for first, last in grant.ranges if first < end]
     if not ranges:
         return []
@@ -204,7 +213,10 @@ def _is_soft_share(grant: Grant, dispatcher: Dispatcher, state: PartitionState) 
 
 
 def _is_current(lease: SoftLease, state: PartitionState) -> bool:
-    """Return whether the lease's subscription still exists, and compaction has left no gaps for LEASE to skip."""
+    """Return whether the lease's subscription still exists, and its log was never compacted.
+
+    Only a LEASE command skips the records that compaction has removed.
+    """
     return state.shared.get(lease.grant.consumer.subscription) is lease.shared and not state.compaction
 
 

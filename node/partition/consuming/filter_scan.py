@@ -25,7 +25,9 @@ FILTER_SCAN_BYTES = 1 << 20
 FILTER_RANGES_MAX = 500
 """Maximum record ranges in one filter command."""
 FILTER_AHEAD_RECORDS = 10_000
-"""A filter scan pauses once this many matching records are waiting for delivery, unless tenants take turns."""
+"""A filter scan pauses once this many matching records wait for delivery. It does not in a fair subscription,
+which picks its records from the whole backlog.
+"""
 FILTER_RETRY_MS = 1_000
 """Delay before a filter scan retries after an error."""
 
@@ -46,7 +48,10 @@ class FilterScanner:
         next_kept: Callable[[int], int] = lambda offset: offset,
         allows_large_window: Callable[[], bool] = lambda: False,
     ) -> None:
-        """`end` returns the last stable offset. `submit` replicates [start, end, non-matching ranges]."""
+        """`end` returns the last stable offset. `submit` replicates [start, end, non-matching ranges].
+
+        `next_kept` returns the first offset, at or after a given one, that compaction has not removed.
+        """
         self._name = name
         self._subscribed = subscribed
         self._matcher = matcher
@@ -73,11 +78,13 @@ class FilterScanner:
         window_max = LARGE_WINDOW_MAX if self._allows_large_window() else WINDOW_RANGES_MAX
         if not self._active or window.filtered_until >= self._end():
             return False
-        awaiting_delivery = window.ready.count + window.filtered_until - window.end
+        matches_beyond_window = window.filtered_until - window.end
+        awaiting_delivery = window.ready.count + matches_beyond_window
         if awaiting_delivery >= FILTER_AHEAD_RECORDS and shared.fair is None:
             return False
         # Scattered matches each take a range of the in-flight window. They may fill only half of it.
         ranges_max = window_max // 2
+        # The second count decides. The first is an upper bound on it, and is quicker to get.
         return window.range_count < ranges_max or window.filtered_range_count < ranges_max
 
     async def _run(self) -> None:

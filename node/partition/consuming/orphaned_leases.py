@@ -6,6 +6,8 @@ minutes.
 
 If the node's process has exited, they are released at the next check, before its clients have reconnected to
 another node. If the node is only silent, they are released after SILENT_MS.
+
+An "owner" is the id of a consumer that holds leases or a registration. The id names the consumer's node.
 """
 
 from __future__ import annotations
@@ -18,7 +20,9 @@ from node.state.machine import PartitionState
 SILENT_MS = 60_000
 """How long a node that has not exited may be silent. Its clients may still be connected. As in RabbitMQ."""
 CHECK_MS = 2_000
-"""Interval of checks while a node is unreachable. Longer than it takes a new lease to become durable."""
+"""Interval of checks while a node is unreachable. A check sees only replicated leases, so this is longer than a
+lease can stay in the leader's memory only.
+"""
 
 
 def has_owner_without_deadline(state: PartitionState) -> bool:

@@ -43,6 +43,7 @@ TIMEOUT_STEP_MS = 100
 GRACE_MS = 1_000
 """How long a request may outlast its wait while records are still being filtered or read from disk."""
 _UNSEEN = Loss(Blame.NONE, *NOTHING_DELIVERED)
+"""Tells `consumer_gone` that the client saw none of its records, so that no delivery counts."""
 
 
 class LeaseTimes(NamedTuple):
@@ -103,6 +104,7 @@ class _Waiting(Struct):
     @property
     def is_leasing(self) -> bool:
         """Whether records were assigned to the request, and their lease has not begun yet."""
+        # Records under a soft lease, which only the leader's memory has, stay reserved after it has begun.
         return self.consumer.reserved > self.consumer.soft_records
 
     def collect(self, runs: list[LeasedRun]) -> None:
@@ -117,10 +119,11 @@ class _Waiting(Struct):
                 leased = leased._replace(run=replace(run, count=count, body=run.body[: starts[count]]))
             if count:
                 state = self.shared.window.states.get(run.first_offset) or UNDELIVERED
+                # A record in its last attempts is delivered alone. `isolation_ms` keeps the other partitions from
+                # adding to the response.
                 if leased.deliveries > 1 and self.consumer.batch_records_max and not leased.isolation_ms:
                     failures = leased.deliveries - 1 - state.excused
                     if batch_records_max(failures, self.shared.rules.max_deliveries) == 1:
-                        # The record must stay alone, so other partitions must not add to the response.
                         leased = leased._replace(isolation_ms=ISOLATION_MS)
                 self.runs.append(leased)
                 self.times.append(LeaseTimes(state.first_delivery_ms, state.leased_ms))
@@ -172,14 +175,16 @@ class ReceiveHandler:
             earlier.request.promise.reject(_ended_error())
         deliver = partial(self._deliver, owner)
         on_closed = partial(self._on_closed, request)
+        # Its prefetch is 0 until `offer_credit`.
         consumer = Consumer(owner, request.subscription, 0, request.lease_ms, deliver, on_closed)
         consumer.whole_groups = request.whole_groups
         consumer.whole_batches = owner.startswith(BATCHES_REQUEST)
-        # Batches shrink near the delivery limit, except for SQS, which lets a whole batch reach that limit.
+        # Batches shrink as their records near the delivery limit, so that a poison message fails few others. SQS
+        # requests, for which every timeout counts, are exempt.
         if shared.rules.max_deliveries and not counts_every_timeout(owner):
             consumer.batch_records_max = request.max_records
         self._waiting[owner] = _Waiting(request, consumer, shared, now_ms + request.wait_ms)
-        shared.gaps = self._state.compaction
+        shared.gaps = self._state.compaction  # the offsets that compaction has removed
         self._dispatcher.add(consumer, shared)
         request.promise.when_abandoned(partial(self._wake, owner))
 
@@ -191,6 +196,7 @@ class ReceiveHandler:
         request.promise.resolve(None)
 
     def postpone(self, duration_ms: int) -> None:
+        """Move every request's deadline, because a test has moved the clock."""
         while (earliest := self._parked.first_deadline()) is not None:
             _, owner = earliest
             self._unpark(owner)
@@ -202,7 +208,7 @@ class ReceiveHandler:
         for owner, waiting in list(self._waiting.items()):
             if waiting.request.promise.abandoned:
                 self._abort(owner, _ended_error())
-            elif self._policy.single and not is_node_owner(owner):
+            elif self._policy.single and not is_node_owner(owner):  # AMQP's basic.get is exempt
                 self._abort(owner, single_active_error("the queue"))
             else:
                 waiting.consumer.prefetch = 0 if _has_records(waiting) else waiting.request.max_records
@@ -232,7 +238,8 @@ class ReceiveHandler:
             available = self._dispatcher.available(request.subscription, self._state.next_offset)
             available = min(available, self._policy.allowance()) if available else 0
             timed_out = now_ms >= waiting.deadline_ms
-            promised = 0 if timed_out else woken[request.subscription]  # one record must not wake every long poll
+            # A request for 0 records only waits to hear that there are some. Wake one such request per record.
+            promised = 0 if timed_out else woken[request.subscription]
             if not request.max_records and available > promised:
                 woken[request.subscription] += 1
                 self._finish(waiting, available=True)
@@ -326,9 +333,10 @@ class ReceiveHandler:
         self._dispatcher.remove(waiting.consumer)
         self._dispatcher.note_poll(waiting.request.subscription)
         if self._lifecycle.tracks_consumers and not self._state.usage.consumers:
-            self._proposals.add(usage.touch())
+            self._proposals.add(usage.touch())  # restart the queue's idle time
 
     def _release(self, owner: str, command: list[Any]) -> None:
+        """Propose a command that requeues `owner`'s records. A retry of the request waits until it is applied."""
         released: Promise[Any] = Promise()
         self._releasing[owner] = released
 

@@ -4,8 +4,14 @@ The leader of a queue's first partition decides. The other partitions only refus
 is attached, because a consumer may start while the first is unavailable. The first partition's leader registers
 consumers in the replicated state when these features need them, records idle time with UNUSED commands, and
 deletes the queue from the catalogue once it has expired. An auto-delete queue expires as soon as its last consumer
-cancels, or RECONNECT_GRACE_MS after that consumer disconnects. A queue does not expire while any of its partitions
-has pending dead letters, and is deleted only once it is sealed and has none.
+cancels, or RECONNECT_GRACE_MS after that consumer disconnects.
+
+Rule: a queue is deleted only after its first partition has committed that it has expired. A queue with a
+dead-letter target does not expire while any partition has pending dead letters. From LEVEL_8 on, it is also
+"sealed" before its deletion: every partition stops serving, so that no further dead letter can appear.
+
+`usage.counted_ms` is the log time up to which idle time has been counted. Every registration, detach and `touch`
+sets it, so an unchanged value shows that the queue has not been used since.
 """
 
 from __future__ import annotations
@@ -100,7 +106,7 @@ class QueueLifecycle:
         self._idle_check_in_flight = False
         self._deleting = False
         self._cancelled_ms: int | None = None
-        """`usage.counted_ms` when the last consumer cancelled. While they are equal, no other has come since."""
+        """The value of `usage.counted_ms` after the last consumer cancelled."""
         self._auto_delete = False
         self._expires_ms: int | None = None
         self._has_dead_letter_queue = False
@@ -109,7 +115,7 @@ class QueueLifecycle:
         self._expiry_changed = False
         """Whether the idle time must start again, so that a new `expires_ms` deletes no queue at once."""
         self.apply_settings(topic)
-        self._expiry_changed = False
+        self._expiry_changed = False  # the initial settings are not a change
 
     def apply_settings(self, topic: Topic) -> None:
         settings = topic.settings
@@ -125,13 +131,14 @@ class QueueLifecycle:
         """Start working as the leader of `term`, or stop if `term` is 0. `alone` means a single-node cluster."""
         self._term = term
         self._term_start_ms = log_time_ms
-        self._keep_until_ms = log_time_ms + RECONNECT_GRACE_MS if self._state.log_time_ms else 0
+        is_new_queue = not self._state.log_time_ms  # it has applied no entry yet
+        self._keep_until_ms = 0 if is_new_queue else log_time_ms + RECONNECT_GRACE_MS
         self._attaching.clear()
         self._idle_check_in_flight = False
         self._drained_ms = -1
-        had_leader = self._state.log_time_ms > 0 and not alone
+        may_have_consumers = self._state.log_time_ms > 0 and not alone
         self._reattach_deadline_ns = (
-            self._clock.monotonic_ns() + REATTACH_GRACE_MS * 1_000_000 if had_leader else 0
+            self._clock.monotonic_ns() + REATTACH_GRACE_MS * 1_000_000 if may_have_consumers else 0
         )
 
     # Consumers
@@ -160,7 +167,7 @@ class QueueLifecycle:
                 raise self._reattaching_error()
             if consumer.options.exclusive and self._topic.kind == "queue" and not self._state.usage.counted_ms:
                 self.expect(consumer)
-                return usage_commands.touch()  # see `_awaits_exclusive`
+                return usage_commands.touch()  # tells later leaders that there was an exclusive consumer
             return None
         name = consumer.consumer_id
         usage = self._state.usage
@@ -212,7 +219,7 @@ class QueueLifecycle:
             del self._attaching[consumer.consumer_id]
         if isinstance(result, PlaitError):
             return result
-        if result and self._is_first_partition:
+        if result and self._is_first_partition:  # there, the result is 0 or the code of a refusal
             return self._refusal(result)
         return None if still_attaching else Unavailable("the consumer left before it was attached")
 
@@ -224,7 +231,7 @@ class QueueLifecycle:
         """Record an explicit cancel once `gone` completes, so that auto-delete skips its grace period."""
 
         def on_result(_: Promise[None]) -> None:
-            # Otherwise another consumer left later and may reconnect.
+            # If another consumer left after these, it may reconnect, so the grace period stays.
             if self._state.usage.last_detached in consumers:
                 self._cancelled_ms = self._state.usage.counted_ms
 
@@ -235,7 +242,8 @@ class QueueLifecycle:
 
         An AMQP client takes a refusal as final, so it gets a retriable error if the others may already be gone.
         """
-        if consumer.holds and all(map(self._may_be_ending, others)):
+        is_amqp = consumer.has_untimed_leases
+        if is_amqp and all(map(self._may_be_ending, others)):
             return Unavailable(f"a consumer of {self._topic.name} may have ended with its node; try again")
         return self._refusal(reason)
 
@@ -267,7 +275,8 @@ class QueueLifecycle:
         if self._clock.monotonic_ns() < self._reattach_deadline_ns:
             raise self._reattaching_error()
         # In AMQP, a channel that only holds unacknowledged messages is not a consumer.
-        holders = () if consumer.holds else self._state.shared[QUEUE_SUBSCRIPTION].window.leases.holders()
+        is_amqp = consumer.has_untimed_leases
+        holders = () if is_amqp else self._state.shared[QUEUE_SUBSCRIPTION].window.leases.holders()
         known = chain(attached, self._attaching, holders, self._state.usage.consumers)
         if others := [name for name in known if name != consumer.consumer_id]:
             raise self._conflict(consumer, others, HAS_OTHERS)
@@ -294,7 +303,7 @@ class QueueLifecycle:
         self._keep_until_ms = log_time_ms + RECONNECT_GRACE_MS
 
     def next_ms(self) -> int | None:
-        """Return when to next check whether the queue is unused and should expire, or None for no check."""
+        """Return the log time of the next check for expiry: 0 for at once, or None for no check."""
         usage = self._state.usage
         if not self.tracks_consumers or usage.consumers or usage.expired or self._idle_check_in_flight:
             return None
@@ -335,7 +344,7 @@ class QueueLifecycle:
             self._context.tasks.spawn(name, self._wait_for_dead_letters, self._term, counted_ms)
             return None
         if ends_now:
-            return usage_commands.unused(self._term_start_ms, 0)
+            return usage_commands.unused(self._term_start_ms, 0)  # an idle limit of 0 expires it at once
         return usage_commands.unused(self._term_start_ms, self._expires_ms or 0)
 
     def on_idle_result(self, _: Any) -> None:
@@ -375,6 +384,7 @@ class QueueLifecycle:
         _logger.info("queue is deleted, nobody uses it", queue=self._topic.name)
         try:
             while self._term:  # a successful deletion closes the partition, which ends the term
+                assert self._state.usage.expired, "only a queue whose expiry is committed may be deleted"
                 try:
                     if await self._seal_and_check():
                         await self._context.delete(self._topic).wait()

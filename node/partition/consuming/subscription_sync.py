@@ -5,6 +5,9 @@ changes, and on request. Its catalogue may be stale, so it leaves newer subscrip
 
 A subscription's id is comparable with catalogue versions: a catalogue whose version is at least the id has seen
 its creation. Rule: a subscription is deleted only if such a catalogue no longer has it.
+
+In names, `subscription` is the catalogue's entry, and `subscribed` is this partition's replicated state for it.
+Its `outbox` lists the dead letters that have yet to reach the dead-letter queue.
 """
 
 from __future__ import annotations
@@ -46,8 +49,8 @@ SUBSCRIPTION_ID_SHIFT = 32
 Queues use their plain Raft group id, so the two cannot collide.
 """
 LATE_START_MS = 1_000
-"""A partition that creates a subscription this late takes "end" to mean the time of the request. It may have
-accepted publishes before its node learned of the subscription.
+"""If a partition learns of a subscription that starts at the "end" this long after its creation, it starts it at
+the time of the creation instead. The subscription would otherwise miss what was published in between.
 """
 
 
@@ -113,14 +116,14 @@ class SubscriptionSync:
         Rejects with NotLeader, NotFound if it has been deleted, or an error from looking up its start time.
         """
         created = self._create(subscription)
-        if not subscription.settings_version:
+        if not subscription.settings_version:  # its settings were never changed
             return created
         promise: Promise[bool] = Promise()
         created.then(partial(self._configure, subscription, promise))
         return promise
 
     def _configure(self, subscription: Subscription, promise: Promise[bool], previous: Promise[Any]) -> None:
-        """Submit commands until the settings apply and no dead letters without a dead-letter queue remain."""
+        """Submit `configure` commands, each after the `previous` one, until `_needs_configure` is false."""
         subscription_id = subscription.subscription_id
         version = subscription.settings_version
         if previous.error is not None:
@@ -137,6 +140,10 @@ class SubscriptionSync:
             promise.resolve(True)
 
     def _needs_configure(self, subscription: Subscription) -> bool:
+        """Return whether the replicated settings are outdated, or dead letters wait although they have no target.
+
+        Each `configure` command discards only some of those.
+        """
         subscribed = self._state.topic_subscriptions.get(subscription.name)
         if subscribed is None or subscribed.subscription_id != subscription.subscription_id:
             return False
@@ -235,6 +242,10 @@ class SubscriptionSync:
 
     def _delete(self, name: str, subscription_id: int) -> None:
         """Delete a subscription, first logging the catalogue version so that a stale leader cannot recreate it."""
+        version, existing = self._context.subscriptions(self._topic.topic_id)
+        is_listed = name in existing and existing[name].subscription_id == subscription_id
+        assert subscription_id <= version, "a catalogue from before a subscription's creation must not delete it"
+        assert not is_listed, "a subscription that the catalogue has must not be deleted"
         self._submit(queues.settings_barrier(self._context.catalogue_version()))
         self._submit(subscriptions.delete(name, subscription_id))
 
@@ -274,7 +285,7 @@ class SubscriptionSync:
             # Consumers may have attached before the local catalogue had the subscription.
             self._scanners[subscription_id].poll(self._dispatcher.consumer_count(subscription.name) > 0)
         if (target or subscribed.outbox.target.queue) and subscription_id not in self._movers:
-            epoch = 0  # of the last batch sent; the command that confirms its move repeats it
+            epoch = 0  # the producer epoch of the last batch sent, for the command that confirms its move
 
             def send(queue: str, source: int, batch: bytes) -> Promise[Published]:
                 nonlocal epoch

@@ -5,6 +5,10 @@ In exchange, a new leader reads its backlog once. Records that it has not read y
 
 A tenant is a name in each message, at the place that `fair_by` gives. Tenants take turns
 (node/delivery/fairness/).
+
+The scan fills an index of each record's tenant, stored as runs of consecutive records. Indexed records are then
+"listed" in their tenants' backlogs, and a "sweep" removes settled ones from the index. All three happen in small
+steps.
 """
 
 from __future__ import annotations
@@ -46,8 +50,8 @@ READ_BYTES = 256 << 10
 STEP_RECORDS = 1_000
 """Maximum records that are parsed without yielding to the event loop."""
 BACKGROUND_STEP_RECORDS = 200
-"""STEP_RECORDS for a large batch. It is lower, because a client's request waits for one step in each of the many
-turns of the event loop that it takes.
+"""Replaces STEP_RECORDS within a large batch. It is lower because these steps run back to back: a client's request
+needs many iterations of the event loop, and waits for one step in each.
 """
 RETRY_MS = 5_000
 
@@ -68,7 +72,7 @@ class TenantScans:
         self.by_subscription: dict[str, TenantScan] = {}
 
     def poll(self) -> None:
-        """Follow the subscriptions' rules, and read any new records."""
+        """Start and stop scans to match the subscriptions' `fair_by`, and read any new records."""
         scans = self.by_subscription
         for name in [name for name, scan in scans.items() if not scan.serves(self._state.shared.get(name))]:
             scans.pop(name).stop()
@@ -146,7 +150,8 @@ class TenantScan:
 
     def read_proposed(self, end: int) -> None:
         """Read the uncommitted records below `end`, so that a lease need not wait for their commit."""
-        is_caught_up = self._state.next_offset <= self._index.end < end and not self._is_running
+        only_uncommitted_left = self._state.next_offset <= self._index.end < end
+        is_caught_up = only_uncommitted_left and not self._is_running
         if is_caught_up and self._backlogs.rotations and not self._reached_limit():
             self._read_from_memory(end)
 
@@ -156,7 +161,7 @@ class TenantScan:
 
     def _reached_limit(self) -> str:
         runs = len(self._index.runs)
-        if runs < TIGHT_MEMORY_RUNS_MAX:
+        if runs < TIGHT_MEMORY_RUNS_MAX:  # below the lowest of the limits
             return ""
         if self._backlogs.tenant_count >= TENANTS_MAX:
             return f"{TENANTS_MAX:,} tenants have messages waiting"
@@ -171,7 +176,7 @@ class TenantScan:
         return min(self._state.next_offset, self._shared.window.filtered_until)
 
     def _must_read(self) -> bool:
-        """Pass over the records that are settled or archived, and return whether others follow."""
+        """Advance the index over settled and archived records, and return whether it can read more now."""
         index = self._index
         if index.end >= self._end():
             return False
@@ -231,7 +236,7 @@ class TenantScan:
         end = self._end()
         try:
             entries = await self._log.read_from_offset(first, READ_BYTES)
-        except PlaitError:  # the delivery of these records reports it
+        except PlaitError:  # consumers get the error when these records are delivered
             await self._context.clock.sleep_ms(RETRY_MS)
             return
         pacer = ScanPacer(self._context.tasks)

@@ -48,11 +48,13 @@ PENDING_COPIES_MAX = 20_000
 SENDS_MAX = 32
 """Maximum batches that one partition builds and sends at a time."""
 PART_ATTEMPTS = 3
-"""Sends in a row to one target: the whole batch, the part that fits, and a part that it already has."""
+"""Maximum sends in a row to one target. After the whole batch is refused, a second send may carry the part that
+fits, and a third the part that the target has from an earlier attempt.
+"""
 FULL_RETRY_MS = 10
 """The first delay before a target at its length limit is tried again. It doubles up to MOVE_RETRY_MS."""
 ROUTING = -1
-"""The key of the routing task among the tasks that send to a Raft group."""
+"""Sending tasks are keyed by their target's Raft group. The routing task has this key, which is no group."""
 
 
 class _Choice(Struct):
@@ -117,7 +119,9 @@ class ExchangeMover:
             return False
         if key != ROUTING:
             return key in outbox.routed.pending
-        if outbox.former:  # the previous dead-letter queue must first answer for the batch that it was sent
+        # If the exchange has replaced a dead-letter queue, that queue may have the next batch already. It must
+        # first store or refuse it.
+        if outbox.former:
             return False
         has_room = outbox.routed.copies < PENDING_COPIES_MAX
         return outbox.has_head and outbox.target.queue == VIA_EXCHANGE and has_room
@@ -136,7 +140,7 @@ class ExchangeMover:
                     target = self._router.queue_name(key)
                     self._tasks[key] = f"{target}: {error.message}" if target else error.message
                     warning.log(target, str(error))
-                    is_full = isinstance(error, Overloaded) and error.fits is not None
+                    is_full = isinstance(error, Overloaded) and error.fits is not None  # set by a length limit
                     delay_ms = full_ms if is_full else MOVE_RETRY_MS
                     full_ms = min(2 * full_ms, MOVE_RETRY_MS)
                     await clock.sleep_ms(delay_ms)
@@ -151,6 +155,7 @@ class ExchangeMover:
         route = await self._router.current_route(self._origin.queue)
         choices = await self._choose(route, entries)
         if term == self._term:
+            # The command also forgets the sequence numbers of targets that have been deleted.
             deleted = sorted(filter(self._context.is_deleted, self._state.outbox.routed.sequences))
             rows = [[choice.first, choice.last, choice.targets, choice.is_cycle] for choice in choices]
             await self._submit(dead_letters.route(list(route), rows, deleted)).wait()
@@ -206,7 +211,7 @@ class ExchangeMover:
         batch = routed.pending[target][0]
         sequence = routed.sequences.get(target, 0)
         if self._context.is_deleted(target):
-            command = dead_letters.routed(target, batch.number, "")
+            command = dead_letters.routed(target, batch.number, "")  # no name means that it was deleted
         else:
             entries = batch.entries_for(target)
             name = await self._router.find_queue(target)
@@ -251,6 +256,7 @@ class ExchangeMover:
                 await self._context.send_dead_letters(to, group, builder.build()).wait()
 
     async def _pack(self, builder: BatchBuilder, route: Route, entry: OutboxEntry) -> None:
+        """Append an entry's records to `builder`, with headers that record this dead-lettering."""
         origin = self._origin
         reason = REASONS[entry.reason]
         offset = entry.first
@@ -270,7 +276,8 @@ class ExchangeMover:
 def _acceptable_records(error: PlaitError, sequence: int) -> int:
     """Return how many records of a refused batch to send instead, or 0.
 
-    A target that is ahead has a part from an earlier attempt. That part may not be committed, so it is sent again.
+    A target that expects a later sequence number has the batch's first records from an earlier attempt. They may
+    not be committed there yet, so exactly those are sent again, and the target answers as for a retry.
     """
     if isinstance(error, SequenceOutOfOrder) and error.expected is not None:
         return (error.expected - sequence) % SEQUENCES

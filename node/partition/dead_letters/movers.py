@@ -64,7 +64,7 @@ class Movers:
         self._log = log
         self._term = 0
         self._backfills = 0
-        """Counts the starts and ends of size backfills, so that only the newest one continues."""
+        """The number of the current size backfill. Raising it stops the running one."""
         self._limits_bytes = False
         self._post = post
         self._traffic = traffic
@@ -160,7 +160,9 @@ class Movers:
         outbox = self._state.outbox
         if not outbox.records:
             return
-        if outbox.former and self._dead_letters is None:  # an exchange has replaced the dead-letter queue
+        # A dead-letter queue that was replaced may have the next batch already, and must still store or refuse it.
+        # Its mover takes that queue's name from the outbox.
+        if outbox.former and self._dead_letters is None:
             self._start_dead_letters("")
         if self._exchange is not None:
             self._exchange.poll()

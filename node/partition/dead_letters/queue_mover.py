@@ -84,9 +84,10 @@ class DeadLetterMover:
         pin: Callable[[str], Promise[Any]],
         dropped: Callable[[Range], Promise[Any]] | None = None,
     ) -> None:
-        """`moved` and `dropped` write to the log that an offset range reached `target` or was discarded.
+        """Create a mover. Three of the callbacks each write a command to the log.
 
-        `pin` writes a call of `Outbox.pin` to the log.
+        `moved` records that an offset range has reached its target, `dropped` that it was discarded to end a
+        cycle, and `pin` that the next batch goes to the given queue.
         """
         self._origin = origin
         self.target = target
@@ -118,6 +119,7 @@ class DeadLetterMover:
 
     @property
     def _current_target(self) -> str:
+        """The queue for the next batch. In order of precedence: former, replicated, pinned, default."""
         outbox = self._state.outbox
         target = outbox.former or outbox.target
         replicated = target.queue or outbox.pinned
@@ -147,6 +149,7 @@ class DeadLetterMover:
             if former is None or isinstance(error, OutcomeUnknown) or not is_final(error):
                 raise
             if term == self._term and former == self._state.outbox.former:
+                # Pinning the new target makes the outbox forget the former one.
                 await self._pin(self._state.outbox.target.queue).wait()
             return False
         return True
@@ -175,11 +178,9 @@ class DeadLetterMover:
                         is_stored = await self._store(target, batch, term)
                         if not is_stored:
                             continue
-                    # The target has stored the batch. Record that only if the term has not changed.
+                    # The target has stored the batch, or the batch is empty because its records are in a cycle.
                     if term == self._term:
-                        commit = (
-                            self._moved if batch else self._dropped
-                        )  # there is no batch for records in a cycle
+                        commit = self._moved if batch else self._dropped
                         await commit(moved).wait()
                     self.problem = ""
                 except PlaitError as error:

@@ -4,6 +4,11 @@ The mover alternates between two steps. It reads some records and commits the ta
 one outbox per target. Then it sends a batch from each outbox, and commits that the batch has moved.
 
 A target is named "queue/partition/Raft group", or "topic/#subscription id/Raft group" for a shared subscription.
+
+Rule: a redrive removes a record only after its target has taken it. A record without a valid target stays.
+
+A redrive with `spec.id_header` is an SQS move task, which gives each message a new id and timestamp. One with
+`spec.keeps_schedule` moves ordinary messages, such as restored ones, with their delays and TTLs.
 """
 
 from __future__ import annotations
@@ -49,9 +54,11 @@ _logger = structlog.get_logger("plait.partition")
 WAITING_RECORDS_MAX = 4 * MOVE_RECORDS
 """Number of selected but not yet moved records at which a redrive stops selecting more."""
 SELECT_RANGES_MAX = 64
-"""Maximum record ranges that one redrive step selects, counted separately for each target."""
+"""Maximum offset ranges that one redrive step selects, summed over its targets."""
 REDELIVER_RECORDS = 64
-"""Records that one command returns to a subscription. A retry must name the same ones, so this cannot change."""
+"""Maximum records that one command returns to a subscription. A retry, even by a leader of another release, must
+name the same records, so this value must never change.
+"""
 NOT_A_DEAD_LETTER = "no dead letter"
 NO_QUEUE = "its queue is gone"
 FROM_TOPIC = "it comes from a topic"
@@ -96,7 +103,7 @@ class RedriveMover:
         self._submit = submit
         self._term = 0
         self._running = False
-        self._is_source: dict[str, bool] = {}  # by queue; cached for one step
+        self._is_source: dict[str, bool] = {}  # by queue, whether it dead-letters to this one; kept for one step
         self._bucket: TokenBucket | None = None  # not replicated: a new leader starts with a full one
 
     def set_term(self, term: int) -> None:
@@ -158,7 +165,7 @@ class RedriveMover:
         if not redrive.must_pass_on:
             return
         groups = topic.groups if topic is not None else ()
-        if self._origin.group in groups[:-1]:
+        if self._origin.group in groups[:-1]:  # this is not the last partition
             following = groups[groups.index(self._origin.group) + 1]
             spec = redrive.spec._replace(limit=redrive.remaining)
             command = redrive_commands.redrive(QUEUE_SUBSCRIPTION, spec.to_list())
@@ -262,9 +269,10 @@ class RedriveMover:
         return spec.keeps_schedule and not is_dead_letter(headers, producer_id, is_restored=is_restored)
 
     def _source_subscription(self, letter: _DeadLetter) -> tuple[str, str]:
-        """Like `_route`, for a message whose headers name a topic.
+        """Like `_route`, for a message whose headers say that a topic's subscription dead-lettered it.
 
-        Its producer id, which clients cannot use, gives the partition and shows that the headers are not forged.
+        A client could forge those headers, but not the batch's producer id, which is from a range reserved for the
+        broker. That id encodes the subscription and the partition's Raft group.
         """
         topic = self._context.topic(letter.origins[0])
         subscription_id, group = subscription_of(letter.producer_id)
@@ -284,8 +292,9 @@ class RedriveMover:
     def _choose_target(self, spec: RedriveSpec, origins: Sequence[str]) -> tuple[Topic | None, str]:
         """Return a message's target queue, or None and the reason to skip it.
 
-        `origins` lists the queues that dead-lettered the message, newest first. If this queue is among them, the
-        preceding queue is a candidate too. Raises NotFound if an explicit target has been deleted.
+        `origins` lists the queues that dead-lettered the message, newest first, and the newest is tried first. If
+        the message has been in this queue before, the queue that it came from then is tried next. Raises NotFound
+        if an explicit target has been deleted.
         """
         if spec.target_group and self._context.is_deleted(spec.target_group):
             return None, TARGET_DELETED
@@ -295,8 +304,8 @@ class RedriveMover:
                 raise NotFound(f"the redrive target {spec.target} no longer exists")
             return target, ""
         first_reason = ""
-        before = [former for later, former in pairwise(origins) if later == self._origin.queue]
-        for origin in (*origins[:1], *before):
+        earlier_sources = [former for later, former in pairwise(origins) if later == self._origin.queue]
+        for origin in (*origins[:1], *earlier_sources):
             queue, reason = self._source_queue(spec, origin)
             if queue is not None:
                 return queue, ""
@@ -330,7 +339,7 @@ class RedriveMover:
         number = redrive.number
         group = self._origin.group
         name, part, target_group = target.rsplit("/", 2)
-        if self._context.is_deleted(int(target_group)):
+        if self._context.is_deleted(int(target_group)):  # its records stay in this queue
             if term == self._term:
                 await self._submit(redrive_commands.redrive_back(QUEUE_SUBSCRIPTION, number, target)).wait()
             return
@@ -366,7 +375,7 @@ class RedriveMover:
         number = self._state.redrive.number
         outbox = self._state.redrive.outboxes[target]
         head = outbox.head()
-        step = [number, outbox.moved]
+        step = [number, outbox.moved]  # by this, the subscription recognizes a retry
         first = head.first
         last = min(head.last, head.first + REDELIVER_RECORDS - 1)
         offsets = [letter.original_offset for letter in await _read(source, [(first, last)])]

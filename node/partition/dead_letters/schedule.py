@@ -25,15 +25,16 @@ def is_dead_letter(headers: Headers, producer_id: int, *, is_restored: bool) -> 
         return False
     if is_outbox_of_queue(producer_id) or SUBSCRIPTION in names:
         return True
-    # An earlier redrive stored it. In a restored queue, that redrive had returned it for processing, so it is an
-    # ordinary message again. Elsewhere, it only moved from one dead-letter queue to another.
+    # The remaining producer ids belong to redrives, so an earlier redrive put this former dead letter here. A
+    # restored queue is taken to be the queue that it was returned to, where it is an ordinary message again. Any
+    # other queue that is redriven is taken to be a dead-letter queue.
     return not is_restored
 
 
 def scheduled_headers(record: Record, window: InflightWindow, *, target_has_delay: bool) -> Headers:
-    """Return the headers for a record that a redrive has locked.
+    """Return the headers with which a redrive sends a record, including the ends of its delay and TTL.
 
-    They lack its deduplication id, because the target may still remember that from the original.
+    The deduplication id is left out, because the target may still remember it from the original publish.
     """
     headers = list(kept_headers(record))
     state = window.states.get(record.offset)

@@ -21,8 +21,9 @@ from replication.runtime.promise import Promise
 async def seal(queue: Topic, submit: Callable[[int, list[Any]], Promise[Any]]) -> None:
     """Make each partition refuse publishes and consumers, dead-letter what has expired, and discard the rest.
 
-    The first partition goes first, and its leader completes the deletion if the caller fails. Safe to repeat.
-    Needs LEVEL_8, because an older leader of another partition would delete the queue at once. Raises PlaitError.
+    Partition 0 is sealed first, since its leader completes the deletion if the caller fails. Safe to repeat. The
+    cluster must be at LEVEL_8: in older releases, any partition that expires deletes the whole queue at once.
+    Raises PlaitError.
     """
     for group in queue.groups:
         is_expired = await submit(group, usage.unused(0, 0)).wait()  # an idle limit of 0 expires it at once

@@ -305,9 +305,9 @@ class FetchHandler:
     def _is_removed(self, entry: Entry, uncommitted: bool) -> bool:
         """Return whether a batch was aborted or completely compacted away.
 
-        Both are checked because compacting an aborted batch also removes it from the aborted set. Neither has
-        offsets below the start offset, which may lie inside the batch.
+        An aborted batch that compaction has removed is no longer listed as aborted, so it needs the second check.
         """
+        # Retention may have trimmed the front of the batch, so look up its first retained offset.
         first = max(entry.base_offset, self._state.start_offset)
         compacted = self._state.compaction
         if not uncommitted and first in self._state.transactions.aborted:

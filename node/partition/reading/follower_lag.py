@@ -15,7 +15,9 @@ from replication.runtime.promise import Promise
 
 CHECK_NS = 1_000 * NS_PER_MS
 IDLE_CHECK_NS = 30_000 * NS_PER_MS
-"""The follower of an idle group has the whole log, so it asks only to remind the leader of its readers."""
+"""Replaces CHECK_NS while the Raft group is idle. The follower then has the whole log, and asks only so that the
+leader remembers that it has readers.
+"""
 READERS_NS = 3 * IDLE_CHECK_NS
 """How long a follower counts as having readers after it has asked."""
 UNANSWERED_NS = 2_000 * NS_PER_MS

@@ -49,8 +49,8 @@ class TimestampSearch:
 
     async def first_stored_at(self, log_time_ms: int, end: int) -> Match | None:
         """Find the first batch that was stored at or after a log time, whatever its timestamps."""
-        # Skip the records that were at least 1 ms old at that time.
-        offset = self._state.time_index.trim_point(log_time_ms, 1, None)
+        # Skip records that were stored earlier: those that a retention of 1 ms would have trimmed at that time.
+        offset = self._state.time_index.trim_point(log_time_ms, retention_ms=1, retention_bytes=None)
         while entries := await self._read(offset, end, lambda span: span.stored_ms >= log_time_ms):
             for entry in entries:
                 if not entry.payload:  # compacted away
@@ -68,8 +68,9 @@ class TimestampSearch:
             return best
         # The record with the index's highest timestamp has been removed, so scan the whole log.
         offset = 0
-        # An archived span that has lost no records gives a lower bound, below which other spans are skipped. The
-        # first span may have been trimmed, and any span may have been compacted.
+        # Each archived span knows its highest timestamp. If the span still has all its records, the result is at
+        # least that high, so spans with lower timestamps need no download. The first span may have lost records to
+        # retention, and any span to compaction.
         whole = () if self._state.compaction else self._state.tier.spans[1:]
         floor_ms = max((span.timestamp_ms for span in whole if span.end <= end), default=-1)
         while entries := await self._read(offset, end, lambda span: span.timestamp_ms >= floor_ms):
@@ -95,9 +96,11 @@ class TimestampSearch:
         return [entry for entry in entries if entry.base_offset + entry.record_count <= end]
 
     async def _matches(self, entry: Entry, timestamp_ms: int) -> list[Match]:
-        """Return the entry's first and latest remaining records at or after a timestamp, or an empty list.
+        """Search an entry's retained records for those at or after a timestamp.
 
-        The maximum timestamp in a compressed batch's header is not validated, so it may promise too much.
+        Returns the first of them and, if that is another record, the one with the highest timestamp. There may be
+        none even if the header says so, because a compressed batch's maximum timestamp may not have been
+        validated.
         """
         if not entry.payload:  # compacted away
             return []

@@ -2,6 +2,8 @@
 
 Reads of one group are pipelined. Each chooses the entries after those of the read that is still in flight, and the
 state machine refuses a read whose starting point turns out to be wrong.
+
+A `request` is (incarnation, number): the process of the node that sent it, and that node's request counter.
 """
 
 from __future__ import annotations
@@ -39,7 +41,7 @@ def limit_error(status: int, **details: Any) -> LimitReached:
 CLAIM_POLL_MS_MIN = 100
 """The shortest time after which a blocked read looks for idle entries again, if none is pending now."""
 _FIRST = resolved(None)
-"""The turn of a read that need not wait for another."""
+"""What `_Pipeline.enter` returns if no other read is ahead: a promise that is already resolved."""
 
 
 class GroupRead(NamedTuple):
@@ -51,7 +53,9 @@ class GroupRead(NamedTuple):
 
 
 class Wakeup(NamedTuple):
-    """When an empty read is worth repeating: once one of the first two fields is outdated, or after `after_ms`."""
+    """Tells a blocked read when to try again: once the stream's `end_offset` or `version` has changed, or after
+    `after_ms`.
+    """
 
     end_offset: int
     version: int
@@ -111,10 +115,11 @@ class StreamGroupReads:
         """Propose an operation on the group `name`. `request` identifies it, so that a retry is applied once."""
         context = self._context
         has_room = context.features() >= LEVEL_7 and context.pressure.memory_percent < 100
-        limits = list(LIMITS) if has_room else []
+        limits = list(LIMITS) if has_room else []  # without limits, the lower defaults apply
         # Older nodes do not accept the optional arguments.
         if context.features() >= LEVEL_9:
-            command = stream_groups.apply(request, operation, name, arguments, limits, True)
+            keeps_order = True
+            command = stream_groups.apply(request, operation, name, arguments, limits, keeps_order)
         elif limits:
             command = stream_groups.apply(request, operation, name, arguments, limits)
         else:
@@ -135,13 +140,14 @@ class StreamGroupReads:
     ) -> tuple[list[Any], list[StreamEntry], Wakeup]:
         """Return the result of READ, the entries that were loaded for it, and when to repeat an empty read.
 
-        Only a read that proposes nothing needs ReadIndex. A commit in the same term confirms the others.
+        A read that finds nothing confirms the leadership with ReadIndex, and looks once more. For any other read,
+        the commit of its command confirms it.
         """
         pipeline = self._pipelines.get(name)
         if pipeline is None:
             pipeline = self._pipelines.setdefault(name, _Pipeline())
         replica = self._stream.replica
-        is_pipelined = read.min_idle_ms is None
+        is_pipelined = read.min_idle_ms is None  # a read that claims must see the result of earlier reads
         is_confirmed = False
         leader = replica.leader
         while True:
@@ -159,7 +165,8 @@ class StreamGroupReads:
                         raise replica.refusal()
                     if read.min_idle_ms is not None:
                         wakeup = wakeup._replace(after_ms=self._claimable_in_ms(group, read.min_idle_ms))
-                    if entries or wakeup.after_ms == 0 or self._needs_command(request, group, read.consumer):
+                    can_claim_now = wakeup.after_ms == 0
+                    if entries or can_claim_now or self._needs_command(request, group, read.consumer):
                         arguments = [*read, after_id, [[entry.id, entry.offset] for entry in entries]]
                         proposed = self.propose(request, Operation.READ, name, arguments)
                         pipeline.last = proposed
@@ -202,6 +209,9 @@ class StreamGroupReads:
         return await self._stream.read(after_id + 1, ID_MAX, limit)
 
     def _claimable_in_ms(self, group: StreamGroup, min_idle_ms: int) -> int:
+        """Return the time until the longest idle pending entry can be claimed. A nacked one, which has no
+        consumer, can be claimed at once.
+        """
         now_ms = self.now_ms()
         entry_id = next(claimable(self._state, group, now_ms), None)
         if entry_id is None:

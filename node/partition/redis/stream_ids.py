@@ -1,8 +1,8 @@
 """The leader's assignment of stream IDs. It runs when a batch gets its offsets, so both rise together.
 
 A Redis stream ID, "milliseconds-sequence", is held as one integer. A batch stores its records' IDs in a `Stamp`.
-Until a Redis client writes to the topic, batches have no stamp, and IDs are implicit: derived from time and
-offset.
+Until a Redis client writes to the topic, batches have no stamp, and IDs are "implicit": derived from the log time
+and the offset. An "append" is one XADD.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ class IdAssigner:
         self._state = state
         self._proposed: list[_ProposedBatch] = []
         self.proposed_id: tuple[int, int] | None = None
-        """(end, ID) of a STREAM_SET_ID command in flight."""
+        """For an XSETID in flight: (the `end` at which it was proposed, the last ID that it sets)."""
 
     @property
     def is_active(self) -> bool:
@@ -95,7 +95,7 @@ class IdAssigner:
         return stamp
 
     def is_next(self, pipelined: AppendRequest) -> bool:
-        """Return whether the node's latest request that is stored or proposed is the one that `after` names."""
+        """Return whether `pipelined.after` is its sender's latest stored or proposed request."""
         incarnation, _ = pipelined.request
         stamps = [*self._state.stream.recent_requests(incarnation), *(batch.stamp for batch in self._proposed)]
         latest = 0
@@ -120,16 +120,16 @@ class IdAssigner:
             for producer, token, entry_id in batch.stamp.tokens:
                 recent[producer, token] = entry_id
         for position, append in enumerate(request.appends):
-            first_id = self._find_repeated(append, recent, log_time_ms) if append.producer else None
-            if first_id:
-                skipped.append((position, first_id))
+            original_id = self._find_repeated(append, recent, log_time_ms) if append.producer else None
+            if original_id:
+                skipped.append((position, original_id))
                 continue
             entry_id = _choose_id(append, last_id, now_id)
-            if entry_id < 0:
+            if entry_id < 0:  # an error code
                 skipped.append((position, entry_id))
                 continue
             if runs and entry_id == last_id + 1:
-                runs[-1][1] += 1  # the count of the current run
+                runs[-1][1] += 1  # raise the count of the last [first ID, count]
             else:
                 runs.append([entry_id, 1])
             last_id = entry_id

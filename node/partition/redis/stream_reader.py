@@ -123,7 +123,7 @@ class StreamReader:
 
     async def wait(self, offset: int, wait_ms: float) -> None:
         """Wait until a record at or after `offset` is readable, or for `wait_ms`. Raises if leadership ends."""
-        await move_to_task()
+        await move_to_task()  # Redis commands start outside a trio task, and the timeout below needs one
         replica = self.replica
         ready = trio.Event()
 

@@ -4,8 +4,10 @@ IDs rise with offsets and every batch holds its own, so the log is the index: a 
 batches. A bounded table of positions seen earlier narrows it, and serves a reader that resumes. The entries that
 were read stay in the node's cache.
 
-An offset is "live" unless its entry was deleted, trimmed or aborted. A log `Entry` holds a batch of
-`StreamEntry`s.
+An offset is "live" unless its entry was deleted, trimmed or aborted. An `Entry` is a Raft log entry. It holds a
+batch of records, each of which is one `StreamEntry`. A "block" is a cached list of consecutive stream entries.
+
+Redis commands start outside a trio task, for speed. So `move_to_task` precedes every wait for a disk or thread.
 """
 
 from __future__ import annotations
@@ -65,7 +67,7 @@ class Positions:
             pairs.insert(index, _Position(entry_id, offset))
 
     def narrow(self, target: int, low: int, high: int, stream: StreamState) -> tuple[int, int]:
-        """Narrow the offsets between which a search for the ID `target` ends."""
+        """Return tighter bounds (low, high) for the offset of the first entry whose ID is at least `target`."""
         del self._pairs[: bisect_left(self._pairs, low, key=attrgetter("offset"))]
         for pair in self._live_neighbours(target, stream):
             if pair.entry_id == target - 1:
@@ -126,7 +128,7 @@ class StreamScan:
         high = state.last_stable_offset
         if target > stream.last_id:
             return high
-        if target <= 1:
+        if target <= 1:  # 0-1 is the lowest possible ID
             return low
         low, high = self._positions.narrow(target, low, high, stream)
         if low < state.tier.end and target > int.from_bytes(state.tier.spans[-1].last_id):
@@ -142,11 +144,11 @@ class StreamScan:
                 entry = await self._batch(probe, read_from=low, read_bytes=READ_BYTES)
             else:
                 entry = await self._batch(probe, read_from=probe, read_bytes=1)
-            if entry is None:
+            if entry is None:  # the probed entry was removed during the read
                 continue
             ids = BatchIds(entry)
             batch_end = entry.base_offset + entry.record_count
-            boundary = ids.seek(target)
+            boundary = ids.seek(target)  # the batch's first offset with an ID of at least `target`, or its end
             # With both sides of the boundary known, the next search for `target` reads nothing.
             for offset in (probe, boundary - 1, boundary):
                 if entry.base_offset <= offset < batch_end:
@@ -176,7 +178,7 @@ class StreamScan:
                 entries = await self._log.read_from_offset(offset, 1)
             if (entry := _containing(entries, offset)) is not None:
                 return BatchIds(entry).between(offset, offset)[0] - 1
-            if offset == state.last_stable_offset:
+            if offset == state.last_stable_offset:  # if the transaction ended during the read, try again
                 raise StorageDamaged(f"the record at offset {offset} is missing from disk; nothing was read")
         return self._stream.last_id
 
@@ -214,7 +216,10 @@ class StreamScan:
         return page
 
     async def _load(self, low: int, high: int, wanted: int, reverse: bool) -> list[StreamEntry]:
-        """Decode and cache entries from one end of the live offsets low..high. Return [] if some were removed."""
+        """Decode and cache about `wanted` of the live entries low..high, from `high` down if `reverse` is set.
+
+        Returns [] if some of them were removed during the read.
+        """
         before, after = neighbours(self._blocks, high if reverse else low)
         # Stay between the cached blocks.
         if before:
@@ -240,7 +245,10 @@ class StreamScan:
         return entries
 
     async def _decode_range(self, low: int, high: int, reverse: bool) -> list[StreamEntry]:
-        """Decode the batch at one end of low..high, and the whole batches next to it that are in memory."""
+        """Decode the batch that has `low`, or `high` if `reverse` is set.
+
+        Then continue through low..high for as long as whole batches are in memory and cheap to decode.
+        """
         mean_bytes = max(1, self._state.mean_record_bytes())
         start = high if reverse else low
         span = min(high + 1 - low, READ_BYTES // mean_bytes + 1)

@@ -109,6 +109,7 @@ class OffsetMap:
             number = crc32(digest) % len(buckets)
             bucket = buckets[number]
             offset = record.offset.to_bytes(OFFSET_BYTES)
+            # Replace the offset after the digest. For a new key, `head` is the whole bucket, so this appends.
             head, existing_digest, rest = bucket.partition(digest)
             if not existing_digest:
                 if not self._room:
@@ -173,10 +174,13 @@ def _records(chunk: Chunk, before: int) -> Iterator[tuple[Record, bytes]]:
 
 
 def _readable_records(batch: Buffer, header: BatchHeader) -> Iterator[Record]:
-    """Yield a batch's records. An undecodable section is kept, and its error left to the consumer."""
+    """Yield a batch's records, up to the first section that cannot be decoded.
+
+    Compaction then keeps the rest, and leaves the error to the consumer.
+    """
     with suppress(BatchInvalid):
         for body, section in sections(batch, header):
-            yield from list(checked_records(body, section))
+            yield from list(checked_records(body, section))  # `list` checks the whole section first
 
 
 class LogCleaner:
@@ -195,7 +199,7 @@ class LogCleaner:
         """`post` sends to the partition's mailbox. `done` is called after each pass, which may change `due_ms`."""
         self._name = name
         self._settings = TopicSettings()
-        self._rules: SegmentRules | None = None
+        self._rules: SegmentRules | None = None  # set if the topic emulates Kafka's segments
         self._state = state
         self._log = log
         self._tasks = context.tasks
@@ -256,7 +260,10 @@ class LogCleaner:
 
     @property
     def _can_lift_limit(self) -> bool:
-        """Whether GAPS_MAX is obsolete but still applies, after stream deletes or an upgrade."""
+        """Whether the cluster no longer needs GAPS_MAX, but this partition has gaps and has yet to log that.
+
+        Such gaps come from before an upgrade, or from deleted Redis stream entries.
+        """
         compacted = self._state.compaction
         return compacted.end > 0 and not compacted.is_unlimited and self._features() >= LEVEL_7
 
@@ -294,10 +301,10 @@ class LogCleaner:
         lag_ms = self._settings.compact_lag_ms
         end = segments.cleanable_end(log_time_ms, lag_ms)
         due_ms = segments.compaction_due_ms(first, end)
-        if lag_ms and end < segments.cleanable_end(log_time_ms, 0):
+        if lag_ms and end < segments.cleanable_end(log_time_ms, 0):  # only the lag holds some records back
             again_ms = log_time_ms + max(lag_ms // 8, PASS_INTERVAL_MS)
             due_ms = again_ms if due_ms is None else min(due_ms, again_ms)
-        idle_ms = segments.idle_close_ms()
+        idle_ms = segments.idle_close_ms()  # when the last segment closes without further publishes
         if idle_ms is not None and idle_ms > log_time_ms and first < self._state.last_stable_offset:
             due_ms = idle_ms if due_ms is None else min(due_ms, idle_ms)
         return None if due_ms is None else max(due_ms, log_time_ms, self._not_before_ms)
@@ -330,6 +337,7 @@ class LogCleaner:
         state = self._state
         pass_settings = self._settings
         expired_before_ms = log_time_ms - pass_settings.tombstone_ms
+        # Tombstones below this offset were seen by a pass at least `tombstone_ms` ago.
         expired_before = state.compaction.compacted_by(expired_before_ms)
         # Always keep the last record, so that readers can reach the end of the log.
         last = state.last_stable_offset - 1
@@ -346,6 +354,8 @@ class LogCleaner:
             removable = self._within_gap_limit(obsolete, chunk.kept)
             skipped += len(obsolete) - len(removable)
             if removable:
+                _, highest = removable[-1]
+                assert highest < until, "a pass must not remove a record beyond its offset map"
                 if self._features() >= LEVEL_7:
                     command = retention.compact(pack_ranges(removable), True)  # also lifts the gap limit
                 else:
@@ -368,7 +378,7 @@ class LogCleaner:
         rules = self._rules
         if rules is None or limit_bytes is None or pass_settings.cleanup == "compact":
             return
-        limit_bytes += rules.segment_bytes
+        limit_bytes += rules.segment_bytes  # Kafka removes only whole segments, so it may keep one more
         if state.time_index.live_bytes <= limit_bytes:
             return
         offset = state.start_offset
@@ -377,6 +387,7 @@ class LogCleaner:
         while (chunk := await self._read(term, offset, until)) is not None:
             offset = chunk.end
             sizes.append((offset, await self._run_throttled(_kept_bytes, chunk.entries, chunk.kept)))
+        # Trim the oldest chunks for as long as what remains still reaches the limit.
         rest_bytes = sum(size for _, size in sizes) + state.time_index.bytes_between(offset, state.next_offset)
         for end, size_bytes in sizes:
             rest_bytes -= size_bytes

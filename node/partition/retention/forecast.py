@@ -27,7 +27,7 @@ async def forecast(
         evicted = 0
         too_old = retention_point(state, settings, log_time_ms, factor=1) - first
     else:
-        first = state.shared[QUEUE_SUBSCRIPTION].window.floor
+        first = state.shared[QUEUE_SUBSCRIPTION].window.floor  # the oldest unsettled offset
         too_old = state.time_index.trim_point(log_time_ms, settings.max_age_ms, None) - first
         evicted, estimated = await _evicted(state, source, clock, settings)
     # `too_old` is a difference of offsets, so it also counts any messages among them that are already gone.
@@ -66,7 +66,10 @@ async def _evicted(
 
 
 async def _fitting(ranges: list[Range], limit_bytes: int, source: RecordCache, clock: Clock) -> tuple[int, bool]:
-    """Count backwards how many records' bodies fit into `limit_bytes`. Also return whether that is an estimate."""
+    """Count how many of the last records of `ranges` fit into `limit_bytes`, since eviction takes the first.
+
+    Also returns whether the count is an estimate.
+    """
     until_ns = clock.monotonic_ns() + MEASURE_MS * NS_PER_MS
     kept = 0
     used_bytes = 0
@@ -79,7 +82,7 @@ async def _fitting(ranges: list[Range], limit_bytes: int, source: RecordCache, c
                 records = high - low + 1  # each has `size_bytes`
                 fitting = (limit_bytes - used_bytes) // size_bytes
                 if fitting < records:
-                    kept_in_step = end - high  # the records after this run
+                    kept_in_step = end - high  # this step's records after `high`, which all fit
                     return kept + kept_in_step + fitting, False
                 used_bytes += records * size_bytes
             kept += end - start + 1

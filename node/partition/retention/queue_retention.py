@@ -1,7 +1,9 @@
 """Queue retention: the leader discards messages that are older than the queue's `max_age_ms`.
 
 Ages come from the partition's time index, so retention costs nothing per message and follows a changed setting.
-The index is sparse: a message may be discarded late, but never early.
+
+Rule: a message may be discarded late, because the index is sparse, but never early. Leased messages are discarded
+too. Pending dead letters and messages that a transaction has locked (HELD) are not.
 """
 
 from __future__ import annotations
@@ -56,12 +58,15 @@ class QueueRetention:
         return settings.max_age_ms if isinstance(settings, QueueSettings) else None
 
     def _first_unlocked(self, before: int) -> int:
-        """Skip pending dead letters and records in transactions. A purge spares them, and would repeat forever."""
+        """Return the first unsettled offset that a purge can remove, or one at or after `before` if there is none.
+
+        Otherwise, old records that a purge spares would start a useless purge at every check.
+        """
         window = self._state.shared[QUEUE_SUBSCRIPTION].window
         for first, _, state in window.states:
             if first >= before or state.kind not in (DEAD_LETTER_PENDING, HELD):
                 return first
-        return window.end
+        return window.end  # from here on, records were never delivered, so none is locked
 
     def _purge(self, first: int, before: int) -> None:
         max_age_ms = self._max_age_ms()
@@ -74,4 +79,6 @@ class QueueRetention:
                     self._purge(resume_at, before)
 
         self._is_purging = True
-        self._proposals.add(queues.purge_step(QUEUE_SUBSCRIPTION, first, before, True, RETENTION), on_step)
+        includes_leased = True
+        step = queues.purge_step(QUEUE_SUBSCRIPTION, first, before, includes_leased, RETENTION)
+        self._proposals.add(step, on_step)

@@ -80,6 +80,7 @@ class Retention:
         """Let storage reclaim the log entries that the state no longer refers to."""
         self.postpone_release(now_ns)
         self.release_pending = False
+        # When storage rewrites a file, this function strips the removed records from each batch.
         self._log.compact_entry = shrink_entry
         group.release()
 
@@ -94,6 +95,7 @@ def trim_commands(topic: Topic, state: PartitionState, log_time_ms: int) -> list
     if not steps:
         return []
     assert steps[-1] <= start_offset, "a trim must stop at the retention point"
+    assert steps[-1] <= state.last_stable_offset, "a trim must not reach into an open transaction"
     commands: list[list[Any]] = [retention.trim(offset) for offset in steps]
     lost_before = retention_point(state, topic.settings, log_time_ms, DEAD_LETTER_RETENTION_FACTOR)
     for name, subscribed in state.topic_subscriptions.items():
@@ -102,6 +104,7 @@ def trim_commands(topic: Topic, state: PartitionState, log_time_ms: int) -> list
             _logger.warning(
                 "dead letters lost, nobody takes them", topic=topic.name, subscription=name, first=first
             )
+            # A plain trim stops at pending dead letters. This one first drops those of every subscription.
             commands[0] = retention.trim_dead_letters(steps[0], lost_before)
             break
     return commands

@@ -1,6 +1,8 @@
 """Command handlers for a queue's dead-letter outbox.
 
 The outbox lists the dead letters that have yet to reach their target. Its "head" is the batch to be sent next.
+If the target changes while the head may be in flight, the old queue becomes the "former" target until it has
+stored or refused that batch.
 
 Rule: a dead letter is discarded only if it has nowhere to go: no target is set, no existing queue matches its
 route, or it is in a dead-letter cycle. Each discard is counted in `dropped_now`.
@@ -32,7 +34,7 @@ def set_target(
     """Set the dead-letter queue. With an empty name, each call discards a chunk of the pending dead letters.
 
     With `requeue` (level 6), those that reached `max_deliveries` become deliverable again instead. `version` is
-    the catalogue's, and also covers an accompanying CONFIGURE.
+    the catalogue version from which the leader took this target and the queue's delivery rules.
     """
     state.outbox.set_target(queue, version)
     shared = state.shared.get(QUEUE_SUBSCRIPTION)
@@ -63,10 +65,10 @@ def pin_target(state: State, _: int, log_time_ms: int, subscription: str, queue:
 
 @command(312, since=8)
 def fence_outbox(state: State, _: int, log_time_ms: int, producer_id: int, epoch: int, sequence: int, /) -> None:
-    """Fence an outbox's producer in a queue that is no longer its target, unless its last batch is stored here.
+    """Make this queue, a former target of another partition's outbox, refuse that outbox's batch at `sequence`.
 
-    Delayed copies of that batch, which begins at `sequence`, are then refused. A copy that was proposed before
-    this command applied is still stored, and a retry finds it.
+    Does nothing if the batch is already stored here. A copy that this queue's leader proposed before the command
+    was applied is still stored, and the sender's retry then finds it.
     """
     known = state.producers.get(producer_id)
     if known is not None:
@@ -110,9 +112,10 @@ def drop_cycle(state: State, _: int, log_time_ms: int, subscription: str, first:
 def route(
     state: State, _: int, log_time_ms: int, settings: list[Any], choices: list[list[Any]], deleted: list[int], /
 ) -> None:
-    """Record the targets that the leader chose for the head of the outbox, and discard what has none.
+    """Record where an exchange routes the head of the outbox, and discard the records that go nowhere.
 
-    `settings` is a `Route`, and each choice is [first, last, target Raft groups, is a cycle].
+    `settings` is a `Route`, and each choice is [first, last, target Raft groups, is a cycle]. `deleted` lists the
+    targets that no longer exist, whose sequence numbers can be forgotten.
     """
     outbox = state.outbox
     ranges = []

@@ -6,6 +6,8 @@ added later, and is only passed once the cluster has its feature level.
 
 The decorator replaces the handler's name with a builder. So `leases.ack(subscription, items)` applies nothing: it
 returns `[2, subscription, items]` for the leader to propose.
+
+The lease id is unique to the command's place in the log. Only handlers that create a lease use it.
 """
 
 from __future__ import annotations
@@ -36,7 +38,9 @@ class Declaration(Struct, frozen=True):
     settles: bool = False
     """Whether its arguments begin (subscription, items), and it can be split by items with the same effect."""
     step: int | None = None
-    """If the work is unbounded, the number of the command that does one step. That takes a budget as well."""
+    """If the work is unbounded, the number of a command that does one bounded step of it. The leader proposes that
+    one instead, repeatedly, with the same arguments followed by a budget.
+    """
 
 
 class Builder(Protocol[P]):

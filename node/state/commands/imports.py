@@ -55,7 +55,7 @@ class Importable(State, Protocol):
 
 
 class SnapshotDecoder:
-    """Decodes an imported snapshot once. A task runs it ahead, and IMPORT_FINISH runs whatever is left."""
+    """Decodes an imported snapshot once. A background task starts early, and `finish` does whatever is left."""
 
     def __init__(self, work: Steps[Importable]) -> None:
         self._work = work
@@ -105,54 +105,60 @@ def set_origin(state: Importable, _: int, log_time_ms: int, fields: list[Any], /
 
 @command(261, since=6)
 def add_chunk(state: Importable, _: int, log_time_ms: int, chunk: bytes, /) -> None:
+    """Append the next part of the exported snapshot."""
     state.imported.chunks.append(chunk)
 
 
 @command(262, since=6)
 def finish(state: Importable, _: int, log_time_ms: int) -> None:
-    """Replace the state with the imported one, except for what follows this cluster's catalogue."""
-    imported = run_steps(decoder_of(state).steps())
-    if isinstance(imported, Exception):  # the leader could decode it, so this replica must stop
-        raise imported
-    tier = imported.tier
-    retained = imported.retained_entries() if tier.spans else ()
-    # If batches that are still needed were not imported, the partition keeps reading them from the archive.
+    """Replace the state with the imported one, but keep this cluster's settings, subscription ids and counters."""
+    incoming = run_steps(decoder_of(state).steps())
+    if isinstance(incoming, Exception):  # the leader could decode it, so this replica must stop
+        raise incoming
+    tier = incoming.tier
+    retained = incoming.retained_entries() if tier.spans else ()
+    # `tier` lists the records that the source had moved to the archive. If the import left out batches that are
+    # still needed, the partition keeps reading them from there.
     lacks_batches = any(state.imported.dropped.count_within(first, last) for first, last in retained)
-    imported.tier = replace(tier, restored_end=tier.end) if lacks_batches else NO_TIER
-    imported.imported = state.imported.finished(imported.next_offset)
-    imported.log_time_ms = max(imported.log_time_ms, log_time_ms)
-    imported.rewound = None
-    imported.barrier_version = state.barrier_version
-    imported.usage = state.usage
-    imported.discards = state.discards
-    imported.outbox.target = state.outbox.target
-    _match_subscriptions(imported, state)
-    for name, shared in imported.shared.items():
+    incoming.tier = replace(tier, restored_end=tier.end) if lacks_batches else NO_TIER
+    incoming.imported = state.imported.finished(incoming.next_offset)
+    incoming.log_time_ms = max(incoming.log_time_ms, log_time_ms)
+    incoming.rewound = None
+    incoming.barrier_version = state.barrier_version
+    incoming.usage = state.usage
+    incoming.discards = state.discards
+    incoming.outbox.target = state.outbox.target
+    _match_subscriptions(incoming, state)
+    for name, shared in incoming.shared.items():
         rules = state.shared[name].rules if name in state.shared else Rules()
         # Fairness by SQS group comes from the messages and not from a setting, so it must be carried over.
         if name == QUEUE_SUBSCRIPTION and shared.rules.fair_by == BY_SQS_GROUP:
             rules = rules._replace(fair_by=rules.fair_by or BY_SQS_GROUP)
         shared.set_rules(rules)
-    state.adopt(imported)
+    state.adopt(incoming)
 
 
-def _match_subscriptions(imported: Importable, state: Importable) -> None:
-    """Keep the subscriptions that exist here, under their ids. One without imported state gets every record."""
-    exported = imported.topic_subscriptions
-    imported.topic_subscriptions = {}
+def _match_subscriptions(incoming: Importable, state: Importable) -> None:
+    """Give `incoming` exactly the subscriptions that `state` has, with their ids in this cluster.
+
+    A subscription keeps its imported progress, unless it has none or has gained or lost a filter. It then starts
+    at the oldest record.
+    """
+    exported = incoming.topic_subscriptions
+    incoming.topic_subscriptions = {}
     for name in exported:
-        del imported.shared[name]
+        del incoming.shared[name]
     for name, own in state.topic_subscriptions.items():
         subscribed = exported.get(name)
         has_filter = own.filtered_until != NO_FILTER
         if subscribed is None or has_filter != (subscribed.filtered_until != NO_FILTER):
-            start = imported.start_offset
+            start = incoming.start_offset
             subscribed = TopicSubscription(0, SharedSubscription(start), start if has_filter else NO_FILTER)
         subscribed.subscription_id = own.subscription_id
         subscribed.outbox.target = own.outbox.target
-        imported.topic_subscriptions[name] = subscribed
-        imported.shared[name] = subscribed.shared
-        imported.transactions.reset_subscription(name)
+        incoming.topic_subscriptions[name] = subscribed
+        incoming.shared[name] = subscribed.shared
+        incoming.transactions.reset_subscription(name)
 
 
 def _decode(restored: Callable[[bytes], Steps[Importable]], snapshot: bytes, end: int) -> Steps[Importable]:
@@ -183,6 +189,7 @@ def _end_transactions(state: Importable) -> Steps[None]:
     """Abort the open transactions, unless their commit had begun, and forget all producer fences."""
     exported = state.transactions
     for producer_id, transaction in sorted(exported.open.items()):
+        # `end` does one step, and returns whether more remain. It keeps an outcome that is already decided.
         while exported.end(
             state.log_time_ms, producer_id, transaction.epoch, committed=False, until_ms=0, budget=STEP_ITEMS
         ):
@@ -220,6 +227,7 @@ def _release(shared: SharedSubscription, outbox: Outbox, log_time_ms: int) -> St
         window.leave(first, last, record)
         window.enter(first, last, returned(record._replace(excused=record.excused + 1), log_time_ms))
         yield
+    # Records that a redrive is moving have the same state as dead letters, but are not in this outbox.
     in_redrive = subtract(normalize(moving), normalize(outbox.ranges()))
     for first, last in in_redrive:
         unlock_from_redrive(shared, first, last)

@@ -1,6 +1,8 @@
 """Command handlers that requeue records after a deadline, a consumer disconnect or a node restart.
 
-The `_step` variants do a bounded amount of work and return True if more may remain.
+The `_step` variants do a bounded amount of work and return True if more may remain. `step=` gives a variant's
+number, and the leader proposes it in place of the unbounded command. An "incarnation" identifies one run of a
+node's process, and rises with each restart.
 
 Each handler takes (state, lease id, log time, *arguments), and `since` is its feature level; see declaration.py.
 """
@@ -34,7 +36,10 @@ def due_step(state: State, _: int, log_time_ms: int, *step: Any) -> bool:
 
 @command(311, since=8, cost=ranges_cost)
 def expire_early(state: State, _: int, log_time_ms: int, subscription: str, ranges: Ranges, /) -> None:
-    """Expire the ready records in the ranges that are in the last millisecond of their TTL."""
+    """Expire the ready records in the ranges that are in the last millisecond of their TTL.
+
+    AMQP's TTL of 0 is stored as 1 ms, and this ends it without waiting for that millisecond.
+    """
     for first, last in ranges:
         state.shared[subscription].expire_early(log_time_ms + 1, first, last)
 
@@ -76,7 +81,7 @@ def node_restarted_step(
         for consumer in shared.window.leases.connected():
             if _is_stale(consumer, node, incarnation):
                 budget -= shared.requeue_consumer(log_time_ms, consumer, budget, loss)
-    if budget > 0:
+    if budget > 0:  # all their records are requeued
         for consumer in [name for name in state.usage.consumers if _is_stale(name, node, incarnation)]:
             state.usage.detach(log_time_ms, consumer)
     return budget <= 0

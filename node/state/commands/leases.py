@@ -43,7 +43,7 @@ def lease(
     shared = state.shared.get(subscription)
     if shared is None:
         return lease_id, []
-    if is_sqs_owner(consumer):
+    if is_sqs_owner(consumer):  # SQS applies the delivery limit on the next receive, not on the requeue
         visibility.dead_letter_exhausted(shared, ranges)
     grant = shared.lease_groups if whole_groups else shared.lease
     runs = grant(log_time_ms, lease_id, consumer, ranges, lease_ms, large=large)
@@ -88,7 +88,7 @@ def make_durable(
     leased_ms: int,
     /,
 ) -> None:
-    """Replicate a soft lease, which only the leader knew."""
+    """Replicate a soft lease: one that existed only in the leader's memory until now."""
     state.shared[subscription].make_durable(leased_ms, lease_id, consumer, ranges, lease_ms)
 
 
@@ -105,7 +105,10 @@ def ack(state: State, _: int, log_time_ms: int, subscription: str, items: Sequen
 def ack_delivered(
     state: State, _: int, log_time_ms: int, subscription: str, items: Sequence[LeaseItem], /
 ) -> Settled:
-    """Acknowledge records whatever became of their leases. Those that are being moved or are locked stay."""
+    """Acknowledge records that have been delivered, even if their leases have ended or another consumer has them.
+
+    Records that are being moved to another queue, or that a transaction has locked, are left alone.
+    """
     shared = state.shared.get(subscription)
     if shared is None:
         return _all_lost(items)
@@ -191,7 +194,7 @@ def drop_undecodable(
 
 
 def without_trimmed(state: State, subscription: str, settled: Settled) -> Settled:
-    """Report no lost lease for records that have left a topic's log, because they are not delivered again."""
+    """Remove from `settled.lost` the records that retention has deleted, since those will not be redelivered."""
     is_topic = subscription != ""  # a queue's subscription has no name
     if not is_topic or not state.start_offset:
         return settled

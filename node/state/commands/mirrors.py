@@ -3,8 +3,7 @@
 Offsets that the source lacks become compaction gaps, which every reader skips. A gap never covers a stored record,
 and never lies beyond the end of the log.
 
-A mirror is a client that copies a partition from another broker, or back to it. Each new mirror has a higher
-epoch.
+A mirror is a client that copies a partition from another broker, or back to it. A newer one has a higher epoch.
 
 Each handler takes (state, lease id, log time, *arguments), and `since` is its feature level; see declaration.py.
 """
@@ -23,7 +22,11 @@ from plait.mirror_protocol.plans import extended
 
 @command(340, since=9)
 def claim(state: State, _: int, log_time_ms: int, epoch: int, locks: bool, /) -> None:
-    """Make `epoch` the partition's mirror. One that copies into the partition `locks` it against publishes."""
+    """Make `epoch` the partition's mirror.
+
+    A mirror that copies into the partition sets `locks`, which refuses publishes and drops any plan for copying in
+    the other direction.
+    """
     plan = None if locks else state.mirror.plan
     state.mirror = MirrorState(epoch, is_locked=locks, copied_end=state.mirror.copied_end, plan=plan)
     if locks:

@@ -23,7 +23,8 @@ def set_priorities(state: State, _: int, log_time_ms: int, runs: Ranges, /) -> N
     window.fill_to(highest + 1)
     window.end = max(window.end, highest + 1)
     attributes = window.own_attributes()
-    # Take the whole span out of the ready set, and put it back afterwards. The runs lie close, so this is cheap.
+    # The ready set is ordered by priority, so take lowest..highest out of it, and let `offer` put it back. That is
+    # cheap, because the runs lie close together.
     old_levels = {level for _, _, level in attributes.priority_runs(lowest, highest)}
     for level in old_levels:
         window.ready.remove_at_priority(level, lowest, highest)

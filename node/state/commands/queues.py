@@ -28,7 +28,7 @@ def configure(state: State, _: int, log_time_ms: int, subscription: str, rules: 
     """Set a queue's delivery rules."""
     if subscription in state.shared:
         state.shared[subscription].set_rules(Rules(*rules))
-        state.may_be_fair = True
+        state.may_be_fair = True  # makes the leader check whether the new rules have `fair_by`
 
 
 @command(73, since=5)
@@ -43,7 +43,7 @@ def count_discards(state: State, _: int, log_time_ms: int, incarnation: int, tot
 
     `total` is the count since the node started as `incarnation`, so a repeated or late report adds nothing.
     """
-    node = incarnation >> NODE_BITS
+    node = incarnation >> NODE_BITS  # an incarnation packs the node's id and its start count
     known_incarnation, known_total = state.discards.node_totals.get(node, (0, 0))
     if (incarnation, total) > (known_incarnation, known_total):
         state.discards.node_totals[node] = incarnation, total
@@ -73,9 +73,11 @@ def purge_step(
     before = min(before, state.next_offset)
     dropped, until = purge.purge(shared, log_time_ms, first, before, leased)
     shared.dropped_now[reason] += dropped
+    # A quorum queue counts its selected records, to give low priorities a turn. As in RabbitMQ, a purge resets
+    # that count.
     if shared.selected and reason == PURGED:
-        shared.selected = 0  # as in RabbitMQ, the priorities start their turns again
-    if shared.garbage:
+        shared.selected = 0
+    if shared.garbage:  # the purged records' indexes, which are freed a chunk per step
         free_chunk(shared.garbage)
     return dropped, until, until >= before and not shared.garbage
 
@@ -102,8 +104,8 @@ def drop(
 ) -> None:
     """Drop the oldest unleased records below `before` until the queue is within `limits`.
 
-    Entries from before level 5 have no limits. They drop `records` records, which may include records with
-    attributes past `before`.
+    Log entries from before level 5 have no `limits`, and drop a fixed number, `records`. For them, `before` does
+    not protect the records with a delay, TTL, priority or group.
     """
     shared = state.shared[subscription]
     surplus, before = _surplus(state, subscription, records, before, limits)

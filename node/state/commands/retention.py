@@ -33,9 +33,9 @@ def trim_dead_letters(state: State, _: int, log_time_ms: int, offset: int, lost:
 
 @command(264, since=8)
 def tier(state: State, _: int, log_time_ms: int, encoded: bytes, /) -> None:
-    """Record that the archive has the spans of an `Offer`, so that every replica may drop its copy of them.
+    """Record that the archive, an object store, has some offset ranges ("spans"), so replicas may drop them.
 
-    An offer names the version that it extends, so a repeated or outdated one is ignored.
+    The `Offer` names the version of `state.tier` that it extends, so a repeated or outdated one is ignored.
     """
     offer = msgpack.decode(encoded, type=Offer)
     if state.is_queue or offer.version != state.tier.version:
@@ -47,7 +47,10 @@ def tier(state: State, _: int, log_time_ms: int, encoded: bytes, /) -> None:
 
 @command(55, since=5)
 def compact(state: State, _: int, log_time_ms: int, ranges: bytes, lift_limit: bool = False, /) -> None:
-    """Record the packed ranges that compaction removed. `lift_limit` (level 7) ends the limit on gaps."""
+    """Record the packed ranges that compaction removed, as gaps in the log.
+
+    `lift_limit` (level 7) ends the limit on the number of gaps, which only older nodes need.
+    """
     if lift_limit:
         state.compaction.is_unlimited = True
     start = state.start_offset
@@ -58,8 +61,8 @@ def compact(state: State, _: int, log_time_ms: int, ranges: bytes, lift_limit: b
 
 @command(56, since=5)
 def compacted(state: State, _: int, log_time_ms: int, until: int, tombstones: int, before_ms: int, /) -> None:
-    """Finish a compaction pass that left unique keys and `tombstones` tombstones below `until`.
+    """Record a finished compaction pass: below offset `until`, keys are unique and `tombstones` tombstones remain.
 
-    Passes older than `before_ms` may be forgotten.
+    Earlier passes are remembered to tell the age of tombstones. Those before `before_ms` may be forgotten.
     """
     state.compaction.finish_pass(until, log_time_ms, tombstones, before_ms)

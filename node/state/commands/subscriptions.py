@@ -49,7 +49,7 @@ def create(
     shared = SharedSubscription(start)
     state.shared[name] = shared
     shared.rules = Rules(*rules)
-    state.may_be_fair = True
+    state.may_be_fair = True  # makes the leader check whether the rules have `fair_by`
     filtered_until = start if has_filter else NO_FILTER
     state.topic_subscriptions[name] = TopicSubscription(subscription_id, shared, filtered_until)
     state.transactions.reset_subscription(name)
@@ -79,9 +79,9 @@ def configure(
     shared = subscription.shared
     outbox = subscription.outbox
     budget = DISCARD_RUNS_MAX
-    if version > outbox.target.version:
+    if version > outbox.target.version:  # that field has the version of all the current settings
         shared.rules = Rules(*rules)
-        state.may_be_fair = True
+        state.may_be_fair = True  # makes the leader check whether the rules have `fair_by`
         outbox.set_subscription_target(queue, version)
     while outbox and not outbox.target.queue and budget > 0:
         dropped = outbox.pop()
@@ -133,7 +133,7 @@ def apply_filter(
     if subscription is None or subscription.filtered_until != first:
         return False  # a seek or trim happened after the leader scanned these records
     for low, high in unmatched:
-        # They may be leased, by a selection made for an earlier subscription of the same name.
+        # Drop leased ones too: a lease meant for a deleted subscription of this name may have taken them.
         subscription.shared.drop(log_time_ms, first=low, last=high, leased=True)
     subscription.shared.window.advance_filter(end)
     return True
@@ -158,7 +158,8 @@ def dead_lettered(
     subscription = _find(state, name, subscription_id)
     if subscription is None:
         return False
-    # A batch for an earlier dead-letter queue used none of the current epoch's sequence numbers.
+    # A change of the dead-letter queue starts a new epoch. `sent` advances the current epoch's sequence number,
+    # which a batch from an earlier epoch must not do.
     is_current_epoch = epoch is None or epoch == subscription.outbox.epoch
     if not subscription.outbox.complete(first, last, sent=is_current_epoch):
         return False

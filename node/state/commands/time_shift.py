@@ -50,8 +50,9 @@ def undo_rewind(state: Shiftable, _: int, log_time_ms: int) -> None:
 
 
 def _shift(state: Shiftable, shift: TimeShift) -> None:
-    # The first record that was stored at a wrong time. Earlier records keep their delays and TTLs.
-    first_offset = state.time_index.trim_point(shift.since_ms - 1, 0, None)
+    # Find the first record stored at or after `since_ms`, which is where a retention of 0 would have trimmed just
+    # before that time. Earlier records were stored at a correct time, and keep their delays and TTLs.
+    first_offset = state.time_index.trim_point(shift.since_ms - 1, retention_ms=0, retention_bytes=None)
     state.log_time_ms = shift.of(state.log_time_ms)
     state.time_index.shift_times(shift.of)
     state.dedup.shift_times(shift.of)
@@ -59,7 +60,7 @@ def _shift(state: Shiftable, shift: TimeShift) -> None:
     state.compaction.passes = [(until, shift.of(at_ms)) for until, at_ms in state.compaction.passes]
     for shared in state.shared.values():
         _shift_subscription(shared, shift, first_offset)
-        shared.history = History()
+        shared.history = History()  # the events for message tracing are dropped, not shifted
         shared.history.since_ms = state.log_time_ms
         shared.history.now_ms = state.log_time_ms
     for transaction in state.transactions.open.values():

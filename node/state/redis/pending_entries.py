@@ -27,7 +27,7 @@ class PendingEntry(NamedTuple):
     sequence: int = 0
     """Breaks ties between entries with equal `delivered_ms`. It is 0 below feature level 9, where the ID does."""
     shifts: int = 0
-    """The number of its list's time shifts that `delivered_ms` includes. Snapshots leave it out."""
+    """How many of the list's time shifts are already applied to `delivered_ms`. Snapshots leave this out."""
 
 
 class PendingEntries:

@@ -2,6 +2,11 @@
 
 The entries are the records that a reader of committed data sees. A delete leaves a compaction gap and a trim moves
 the start offset, so every protocol sees both. IDs stay on disk (node/records/redis/stream_ids.py).
+
+A batch's "stamp" has its records' IDs, and names the request in which a node sent those XADDs, as (incarnation,
+number). An incarnation packs the node's id, above NODE_BITS, with its start count.
+
+Rule: a delete or trim never removes a record at or after the last stable offset.
 """
 
 from __future__ import annotations
@@ -21,7 +26,7 @@ from node.structures.ranges import Range, subtract
 from replication.storage.ranges import count_within
 
 BLOCK_ENTRIES = 100
-"""An approximate trim stops at a multiple of this offset, like Redis with its default node size."""
+"""An approximate trim stops at an offset that is a multiple of this, like Redis with its default node size."""
 REQUESTS_KEPT = 16
 """The append requests per node whose outcomes a stream remembers. Replicas must agree on it."""
 _NO_TOKENS = Idempotence().dump()
@@ -34,7 +39,7 @@ class StreamMarks(Struct):
     """None while all IDs are implicit: derived from their records' log times and offsets."""
     max_deleted_id: int = 0
     added_surplus: int = 0
-    """The number of entries ever added, as set by a client, minus the next offset."""
+    """`entries_added` minus the next offset. It is 0 unless XSETID has set that counter."""
     requests: dict[int, list[Stamp]] = field(default_factory=dict)
     """By node, the outcomes of the stored requests that it may still retry, oldest first."""
     _idempotence: Idempotence | None = None
@@ -187,7 +192,10 @@ class StreamState:
         return max(self._log.start_offset, min(before, end))
 
     def set_id(self, next_offset: int, last_id: int, entries_added: int | None, max_deleted_id: int) -> None:
-        """Set the counters as of `next_offset`. Batches stored since then already continue from `last_id`."""
+        """Apply an XSETID that the leader accepted when the log ended at `next_offset`.
+
+        If batches have been stored since, their IDs already follow `last_id`, so the last ID is left as it is.
+        """
         marks = self._log.stream_marks
         if next_offset == self._log.next_offset:
             marks.last_id = last_id

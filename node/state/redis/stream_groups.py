@@ -142,7 +142,11 @@ def _encode(version: int, results: list[Any], groups: Sequence[_FrozenGroup]) ->
 
 
 def advance(stream: StreamState, group: StreamGroup, entry_id: int, is_first: bool) -> None:
-    """Move the cursor to the next live entry. `is_first` says whether that is the stream's oldest."""
+    """Move a group's cursor to `entry_id`, the next entry. `is_first` says whether that is the stream's oldest.
+
+    As in Redis, `entries_read` also counts removed entries. So it can simply be incremented only if no trimmed or
+    deleted entry may lie between the cursor and this one.
+    """
     if group.entries_read is not None and not is_first and not _has_deletions_from(stream, group.last_id):
         group.entries_read += 1
     else:
@@ -152,10 +156,13 @@ def advance(stream: StreamState, group: StreamGroup, entry_id: int, is_first: bo
 
 
 def lag(stream: StreamState, group: StreamGroup, first_id: int) -> int | None:
-    """Count the entries that the group has not read. `first_id` is the ID of the stream's oldest entry."""
+    """Count the entries that the group has not read. `first_id` is the ID of the stream's oldest entry.
+
+    Returns None if deleted entries make the count unknown, as Redis does.
+    """
     if not stream.length:
         return 0
-    if max(group.last_id, stream.max_deleted_id) < first_id:
+    if max(group.last_id, stream.max_deleted_id) < first_id:  # the cursor and all deletions precede every entry
         return stream.length
     position = group.entries_read
     if position is None or _has_deletions_from(stream, group.last_id):
@@ -169,7 +176,10 @@ def _has_deletions_from(stream: StreamState, entry_id: int) -> bool:
 
 
 def _position(stream: StreamState, entry_id: int, first_id: int) -> int | None:
-    """Count the entries ever added up to an ID. That is possible only at either end of the stream."""
+    """Count the entries ever added, up to and including `entry_id`, or return None if that is unknown.
+
+    It is known for the last ID, and for the oldest entry, `first_id`, if no later entry was deleted.
+    """
     if entry_id == stream.last_id:
         return stream.entries_added
     if entry_id == first_id and first_id > stream.max_deleted_id:

@@ -101,6 +101,7 @@ class _Call(Struct):
             raise _Refused(Status.TOO_MANY_PENDING)
 
     def next_sequence(self) -> int:
+        """Return the next number for ordering pending entries with equal delivery times, or 0 to order by ID."""
         if not self.keeps_order:
             return 0
         self.group.sequence += 1
@@ -136,9 +137,9 @@ def apply(
     if operation not in _OPERATIONS:
         raise NewerVersion(f"this version does not know the stream group operation {operation}; upgrade this node")
     results = state.stream_groups.results
-    incarnation, number = request[:2]  # of the node that sent it; a retry gets the first result
+    incarnation, number = request[:2]  # the sending node's process, and its request counter
     request_id = incarnation, number
-    if results.may_be_applied(request_id):
+    if results.may_be_applied(request_id):  # a retry gets the first result
         return results.result(request_id) or [Status.FORGOTTEN, None]
     call = _Call(state, name, now_ms, GroupLimits(*limits), keeps_order)
     try:
@@ -150,7 +151,7 @@ def apply(
 
 
 def create(call: _Call, last_id: int | None, entries_read: int | None) -> bool:
-    """Create a group as `set_id` positions it. Return False if it exists."""
+    """Create a group, with its cursor set as in `set_id`. Return False if the group exists."""
     groups = call.state.stream_groups.groups
     if call.name in groups:
         return False
@@ -195,7 +196,10 @@ def delete_consumer(call: _Call, consumer: bytes) -> list[int]:
 
 
 def claimable(state: State, group: StreamGroup, until_ms: int) -> Iterator[int]:
-    """Iterate over the pending entries that still exist and were delivered by `until_ms`, longest idle first."""
+    """Iterate over the pending entries that still exist and were delivered by `until_ms`, longest idle first.
+
+    A nacked entry has no consumer, and is always included.
+    """
     for entry_id in group.pending.longest_idle():
         entry = group.pending[entry_id]
         if entry.consumer is not None and entry.delivered_ms > until_ms:
@@ -237,7 +241,7 @@ def read(
     if new:
         _, first_offset = new[0]
         is_first = not state.stream.count(state.start_offset, first_offset)
-    sequence = call.next_sequence()  # one is enough, because these are in ID order
+    sequence = call.next_sequence()  # the new entries can share one, since ties are broken by ID
     for entry_id, offset in new:
         advance(state.stream, group, entry_id, is_first)
         is_first = False
@@ -284,7 +288,11 @@ def claim(
     last_id: int,
     forced: Pairs,
 ) -> Pairs:
-    """Give idle pending entries to a consumer, and the `forced` ones even if they are not pending."""
+    """Give idle pending entries to a consumer, and the `forced` ones even if they are not pending.
+
+    This is XCLAIM. `idle_ms`, `delivered_ms`, `deliveries` and `last_id` are its IDLE, TIME, RETRYCOUNT and
+    LASTID.
+    """
     group = call.group
     now_ms = call.now_ms
     offsets = _offsets_by_id(forced)

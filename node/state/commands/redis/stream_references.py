@@ -1,6 +1,11 @@
 """Deletes and trims that take account of a stream's consumer groups.
 
 A group references the entries that it has not read yet, and those that it has pending.
+
+Rule: with ACKED, no referenced entry is removed. A trim spares pending entries itself, and relies on the leader to
+end it before the first unread one. It stops if a group has since moved back, or been created, before that point.
+
+Each handler takes (state, lease id, log time, *arguments), and `since` is its feature level; see declaration.py.
 """
 
 from __future__ import annotations
@@ -8,7 +13,7 @@ from __future__ import annotations
 import heapq
 from collections.abc import Sequence
 from enum import IntEnum
-from itertools import filterfalse, groupby, islice
+from itertools import groupby, islice
 from typing import Any, NamedTuple
 
 from node.records.redis.stream_ids import Trim
@@ -60,7 +65,9 @@ def delete(
 
     Return an Outcome for each, or None for a retry whose result is no longer remembered.
     """
-    results, request_id = state.stream_groups.results, (request[0], request[1])
+    results = state.stream_groups.results
+    incarnation, number = request[:2]  # the sending node's process, and its request counter
+    request_id = incarnation, number
     if results.may_be_applied(request_id):
         remembered: list[int] | None = results.result(request_id)
         return remembered
@@ -69,7 +76,9 @@ def delete(
     if Outcome.DELETED in outcomes:  # frees the disk space of a stream that is consumed like a queue
         end = min(state.last_stable_offset, state.start_offset + HEAD_OFFSETS)
         live = state.stream.live(state.start_offset, end)
-        state.trim(live[0][0] if live else end)
+        if live:
+            end, _ = live[0]  # stop at the oldest entry that remains
+        state.trim(end)
     return outcomes
 
 
@@ -81,26 +90,39 @@ def _delete_one(state: State, ref: int, group: bytes | None, entry_id: int, offs
         return Outcome.REFERENCED
     if ref == References.DELETE:
         groups.drop_references(entry_id)
-    existed = offset is not None and state.stream.delete([(offset, entry_id)])[0]
-    return Outcome.DELETED if existed or group is not None else Outcome.NOT_FOUND
+    existed = False
+    if offset is not None:
+        (existed,) = state.stream.delete([(offset, entry_id)])
+    was_acked = group is not None
+    return Outcome.DELETED if existed or was_acked else Outcome.NOT_FOUND
 
 
 def plan_trim(state: State, trim: Trim, position: TrimPosition, end: int) -> TrimStep:
     """Choose what one step of a trim removes below the offset `end`, without changing anything."""
-    stream, groups = state.stream, state.stream_groups.groups.values()
+    stream = state.stream
+    groups = state.stream_groups.groups.values()
+    # The number of entries that may still be removed.
     budget = stream.length if trim.max_length is None else stream.length - trim.max_length
-    budget = min(budget, trim.limit or budget)
+    if trim.limit:
+        budget = min(budget, trim.limit)
     if budget <= 0:
         return TrimStep([], {}, None)
+    # Take the lowest IDs that any group has pending. `groupby` drops the repeats.
     merged = heapq.merge(*(group.pending.ids(position.first_id) for group in groups))
     ids = [entry_id for entry_id, _ in islice(groupby(merged), STEP_ENTRIES)]
-    pending = {group.pending[each].offset: each for group in groups for each in ids if each in group.pending}
+    pending: dict[int, int] = {}  # those IDs, by offset
+    for group in groups:
+        for entry_id in ids:
+            if entry_id in group.pending:
+                pending[group.pending[entry_id].offset] = entry_id
     following = None
+    # If there may be more pending entries before `end`, this step ends after the last one that it has seen.
     if len(ids) == STEP_ENTRIES and max(pending) + 1 < end:
         end = max(position.offset, max(pending) + 1)
         following = TrimPosition(ids[-1] + 1, end)
     kept = [(offset, offset) for offset in sorted(pending)] if trim.ref == References.ACKED else []
     ranges: list[Range] = []
+    # Every range has at least one entry, so this many ranges are enough to use up the budget.
     live = list(islice(stream.live(position.offset, end), budget + len(kept)))
     for first, last in subtract(live, kept):
         ranges.append((first, min(last, first + budget - 1)))
@@ -118,20 +140,30 @@ def trim(
 
     Return the number of removed entries, and where the next step begins.
     """
-    rule, groups, stream = Trim(*fields), state.stream_groups, state.stream
+    rule = Trim(*fields)
+    groups = state.stream_groups
+    stream = state.stream
     if any(group.last_id < read_id for group in groups.groups.values()):
         return 0, None
     ranges, pending, following = plan_trim(state, rule, TrimPosition(*position), end)
     if not ranges:
         return 0, following
-    length, stop = stream.length, ranges[-1][1] + 1
+    length = stream.length
+    _, highest = ranges[-1]
+    stop = highest + 1
     survivors = subtract(stream.live(0, stop), ranges)
     referenced = list(filter(stream.is_live, pending)) if rule.ref == References.DELETE else []
-    state.trim(survivors[0][0] if survivors else stop)
-    inner = [each for each in ranges if each[0] >= state.start_offset]
-    if inner and not state.compaction.is_full:
+    # Move the start offset up to the first entry that stays. The ranges after it become gaps in the log.
+    if survivors:
+        stop, _ = survivors[0]
+    state.trim(stop)
+    inner = [(first, last) for first, last in ranges if first >= state.start_offset]
+    if inner and not state.compaction.is_full:  # before feature level 7, the number of gaps is limited
         state.compaction.add_gaps(inner)
-    for offset in filterfalse(stream.is_live, referenced):
-        groups.drop_references(pending[offset])
+    for offset in referenced:
+        if not stream.is_live(offset):  # this step has removed it
+            groups.drop_references(pending[offset])
     removed = length - stream.length
-    return removed, following if removed == count(ranges) else None
+    if removed != count(ranges):  # some could not be removed, so the trim ends here
+        return removed, None
+    return removed, following

@@ -14,7 +14,7 @@ MUTANTS = (
         "A claim takes messages from consumers that were given them just now.",
         (
             edit(claim._idle_runs, ("state.leased_ms <= since_ms", "True")),
-            edit(claim._held_since, ("run[2].leased_ms > since_ms", "False")),
+            edit(claim._held_since, ("state.leased_ms > since_ms", "False")),
         ),
         Layer.QUEUES,
         workload="delivery options",

@@ -26,7 +26,7 @@ MUTANTS = (
         "a soft lease can acknowledge any record",
         (),
         "The leader does not check that the lease holds the acknowledged records.",
-        (edit(SoftLeases._covers, ("first <= last <= lease.grant.ranges[at][1]", "True")),),
+        (edit(SoftLeases._covers, ("first <= last <= range_last", "True")),),
     ),
     Mutant(
         "soft leases are granted while other commands are in flight",
