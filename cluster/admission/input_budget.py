@@ -1,6 +1,6 @@
 """Bounds the requests that a node's connections hold together, as a share of its memory limit.
 
-Each connection also has a limit of its own, but many of them can outgrow a small node within a second.
+Each connection also has a limit of its own, but many connections can fill a small node's memory within a second.
 """
 
 from __future__ import annotations
@@ -47,7 +47,10 @@ class HeldInput:
         self.size_bytes_max = size_bytes_max
 
     def update(self, size_bytes: int) -> bool:
-        """Record what the connection holds now, and return whether it must stop reading. Close it with 0."""
+        """Record what the connection holds now, and return whether it must stop reading.
+
+        A connection that closes must call this with 0.
+        """
         budget = self._budget
         budget.held_bytes += size_bytes - self._size_bytes
         self._size_bytes = size_bytes

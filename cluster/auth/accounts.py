@@ -9,6 +9,9 @@ These rules hold:
 A *pair* is the SCRAM-SHA-256 and the SCRAM-SHA-512 hash of one password, in one string. The second may be missing.
 A *salting* is a hash's salt and iteration count. The commands that this module builds for the user table are not
 logged, so their last field, the log time, is 0.
+
+`MECHANISM` is SCRAM-SHA-256. A *verifier* is a hash in SCRAM's format, and an *imported* hash is one in
+RabbitMQ's. A user's *epoch* is a number that is changed to end the user's logins. A `host` is a virtual host.
 """
 
 from __future__ import annotations
@@ -120,7 +123,10 @@ class Accounts:
         return [password_hash for password_hash in (self.password_hash(name, mechanism), kept) if password_hash]
 
     def saltings(self, name: str) -> dict[str, Salting]:
-        """Return how a rotation must hash the new password, by mechanism. Raises NotFound."""
+        """Return how a rotation must hash the new password, by mechanism. Raises NotFound.
+
+        The old and the new password must share a salt, because a SCRAM challenge can tell the client only one.
+        """
         user = self._find(name)
         if is_scram(user.password):
             sha256 = parse_hash(user.password).salting
@@ -147,15 +153,18 @@ class Accounts:
         return Principal(name, user.namespace if user is not None else "")
 
     def upgrade_salt(self, imported_hash: str) -> bytes:
-        """Return the salt of the verifier that replaces a hash from RabbitMQ, so that all nodes make the same."""
+        """Return the salt of the verifier that replaces an imported hash. Every node derives the same salt."""
         return derived_salt(self.decoy_key, imported_hash)
 
     def has_hash(self, name: str, given: str) -> bool:
-        """Return whether a user has this hash, or the verifier that has replaced it."""
+        """Return whether a user has this hash, or the verifier that has replaced it.
+
+        That verifier is recognized by its salt, which is derived from the imported hash.
+        """
         stored = self.password_hash(name)
         if not (is_imported(given) and is_scram(stored)):
             return stored == given
-        if name in self.old_passwords:  # a rotation keeps the salt
+        if name in self.old_passwords:  # a rotation changed the password but kept the salt, so it proves nothing
             return False
         return parse_hash(stored).salt == self.upgrade_salt(given)
 
@@ -204,7 +213,11 @@ class Accounts:
                 return self.keys.delete(self._find(user).name, key_id)
 
     def _upgrade_password(self, name: str, old_hash: str, new_hash: str) -> bool:
-        """Replace a hash with one of the same password that more clients can use, if the user still has it."""
+        """Replace `old_hash`, if the user still has it.
+
+        The new hash is of the same password, in a form with which more clients can log in.
+        """
+        # A hash with two spellings accepts the password both with and without SASLprep.
         is_better = is_imported(old_hash) or has_two_spellings(new_hash)
         if not is_better or self.password_hash(name) != old_hash:
             return False
@@ -267,7 +280,7 @@ class Accounts:
             gained_sha512 = self._pair_with(user.name, sha512)
             if valid_old is None or valid_old.kept_ms == command.keep_old_ms:
                 return gained_sha512
-            hashes = valid_old.hashes
+            old_hashes = valid_old.hashes
         elif valid_old is not None and not valid_old.matches(sha256, sha512):
             remaining_s = (valid_old.until_ms - now_ms) // 1_000
             raise InUse(
@@ -275,15 +288,16 @@ class Accounts:
                 "nothing was done: wait, or end the older one by setting the current one with --keep-old 0s"
             )
         else:
-            hashes = {  # a hash that stays current must not expire
+            old_hashes = {  # a hash that stays current must not expire
                 MECHANISM: "" if user.password == sha256 else user.password,
                 SHA_512: "" if user.password_sha512 == sha512 else user.password_sha512,
             }
+            # A valid old password here means that the user returns to it, so its SHA-512 hash applies again.
             restored = valid_old.hashes[SHA_512] if valid_old else ""
             self._users.store(
                 replace(user, password=sha256, password_sha512=sha512 or restored, is_paired=bool(sha512))
             )
-        self.old_passwords[user.name] = OldPassword(hashes, command.keep_old_ms, now_ms + command.keep_old_ms)
+        self.old_passwords[user.name] = OldPassword(old_hashes, command.keep_old_ms, now_ms + command.keep_old_ms)
         return True
 
     def _change_administrator(self, user: User, administrator: bool) -> bool:
@@ -350,6 +364,7 @@ class Accounts:
         return self._users.store(replace(user, password=password_hash))
 
     def _set_separate_sha512(self, user: User, sha512: str) -> bool:
+        """Set only the SHA-512 hash, as Kafka's API does. The two hashes may then be of different passwords."""
         if sha512 == user.password_sha512:
             return False
         old = self.old_passwords.get(user.name)
@@ -373,7 +388,7 @@ class Accounts:
         return changed
 
     def _pair_with(self, name: str, sha512: str) -> bool:
-        """Store the second hash of the user's password, if there is one."""
+        """Store `sha512`, unless it is empty, as a hash of the user's password. Return whether it is new."""
         user = self._find(name)
         if sha512 in ("", user.password_sha512):
             return False
@@ -405,7 +420,7 @@ class Accounts:
 
 
 def _is_new_password(user: User, sha256: str, sha512: str) -> bool:
-    """Return whether the hashes replace the user's password. Only adding its SHA-512 hash does not."""
+    """Return whether the hashes replace the user's password. Adding a missing SHA-512 hash does not."""
     if sha512 and user.password_sha512 and sha512 != user.password_sha512:
         return True
     return sha256 != user.password

@@ -72,7 +72,7 @@ class StoredAcl(NamedTuple):
         return f"{'' if self.allows else DENY}{self.resource} {self.operation} {self.glob}"
 
     def operations(self) -> tuple[str, ...]:
-        """Return the operations that it decides. A deny rule implies no other operation."""
+        """Return the operations that this ACL allows or denies. A deny rule implies no other operation."""
         if self.operation == "all":
             return OPERATIONS
         if self.allows and self.operation in _IMPLIED:
@@ -127,13 +127,16 @@ def normalize_acl(typed: str) -> str:
 
 
 def fits_level_7(acls: list[str]) -> bool:
-    """Return whether nodes of feature level 7 enforce all of them. Raises BadRequest."""
+    """Return whether nodes of feature level 7 can enforce all these ACLs. Raises BadRequest."""
     parsed = list(map(parse_acl, acls))
     return all(acl.allows and (acl.resource, acl.operation) in ACL_RIGHTS for acl in parsed)
 
 
 def rules_from_acls(acls: list[str], right: str) -> list[str]:
-    """Return the globs of the allow rules that give a right. A deny rule matches no key of ACL_RIGHTS."""
+    """Return the globs of the allow rules that give a right.
+
+    Deny rules are left out too: their first word, "deny", is not a resource in ACL_RIGHTS.
+    """
     globs = []
     for acl in acls:
         words = acl.split(" ", 2)

@@ -51,7 +51,8 @@ def fallthrough_users(old: Issuer, new: Issuer) -> list[str]:
         if old_mappings[value] != user:  # an earlier mapping of the same value used to hide this one
             reached.add(user)
         elif new.user_claim not in SINGLE_VALUED and user not in reached:
-            # A token with several values changes its user if a mapping to another one used to come first.
+            # A token with several values changes its user if a mapping to another user used to come first.
+            # `unmatched` is in the old order, so `rival` is the earliest of its values that selects another user.
             rival = next((other for other, selected in unmatched.items() if selected != user), None)
             if rival is not None and old_ranks[rival] < old_ranks[value]:
                 reached.add(user)
@@ -59,7 +60,7 @@ def fallthrough_users(old: Issuer, new: Issuer) -> list[str]:
 
 
 def overtaken_users(old: Issuer, new: Issuer) -> list[str]:
-    """Return the users whose tokens may select another, because a new mapping comes before theirs."""
+    """Return the users whose tokens may now select another user, because a new mapping comes before theirs."""
     if new.user_claim in SINGLE_VALUED:
         return []
     old_mappings = old.mappings()
@@ -83,7 +84,11 @@ def check_no_fallthrough(old: Issuer, new: Issuer) -> None:
 
 
 def successors(issuer: Issuer, issuers: Iterable[Issuer]) -> list[str]:
-    """Name the issuers that would judge a token with several audiences if `issuer` were removed."""
+    """Name the issuers that could take over tokens of `issuer` if it were removed.
+
+    A token with several audiences belongs to the first issuer that matches, so these are the later issuers with
+    the same URL.
+    """
     same_provider = [other.name for other in issuers if other.issues(issuer.url)]
     return same_provider[same_provider.index(issuer.name) + 1 :]
 

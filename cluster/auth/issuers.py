@@ -31,7 +31,9 @@ class Issuer(Struct, frozen=True, forbid_unknown_fields=True):
     audience: Text
     user_claim: Text = "sub"
     users: list[tuple[Text, Text]] = field(default_factory=list)
-    """(value of the claim, user). The first that matches counts. Without any, the value is the user's name."""
+    """The mappings, as (value of `user_claim`, user). The first that matches counts. Without any mappings, the
+    value itself is the user's name.
+    """
     close_on_expiry: bool = True
     fetches_keys: bool = True
     keys: list[Key] = field(default_factory=list)
@@ -64,7 +66,7 @@ class Issuer(Struct, frozen=True, forbid_unknown_fields=True):
         return next((user for value, user in self.users if value in values), "")
 
     def mappings(self) -> dict[str, str]:
-        """Return the user of each value, in order. A repeated value never matches, so it is left out."""
+        """Return the user of each value, in order. Only the first mapping of a value counts."""
         users: dict[str, str] = {}
         for value, user in self.users:
             users.setdefault(value, user)

@@ -1,7 +1,7 @@
 """Parsing and validation of stored password hashes, which plait/wire/passwords.py creates.
 
 A stored hash is a SCRAM verifier, `MECHANISM$iterations:salt$StoredKey:ServerKey`, or was *imported* from
-RabbitMQ. An empty hash matches no password.
+RabbitMQ. An empty hash matches no password. The constant `MECHANISM` is SCRAM-SHA-256.
 
 - A *spelling* is the bytes that a client hashes: the password as it is, or after SASLprep. If the two differ, a
   verifier has keys for both.
@@ -166,15 +166,17 @@ def matches_imported(password: str, password_hash: str) -> bool:
 def derived_salt(key: bytes, source: str) -> bytes:
     """Return a salt that reveals nothing about `source`.
 
-    No UTF-8 text begins with the byte 0xFF, so the result differs from the salt of every `decoy`.
+    `decoy` hashes user names with the same key. No UTF-8 text begins with the byte 0xFF, so this prefix keeps the
+    two kinds of salt apart.
     """
     return hmac.digest(key, b"\xff" + source.encode(), "sha256")[:SALT_BYTES]
 
 
 def check_new_hash(pair: str, current: Mapping[str, Salting] | None = None) -> str:
-    """Require the parameters that decoys have, so that no challenge reveals a real user. Raises BadRequest.
+    """Validate and return a new pair of hashes. Raises BadRequest.
 
-    The user's `current` saltings pass too, although Kafka's tools may have chosen them.
+    They must have the iteration count and salt size of a decoy, or a SCRAM challenge would reveal that the user
+    exists. The user's `current` salt and count are accepted too, since Kafka's tools may have chosen other ones.
     """
     for mechanism, verifier in parse_pair(pair).items():
         is_like_decoy = verifier.iterations == ITERATIONS and len(verifier.salt) == SALT_BYTES

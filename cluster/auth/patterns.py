@@ -19,7 +19,7 @@ REGEX_PREFIX = "re:"
 NO_NAME = "re:^$"
 """A rule that makes its user a member of a namespace without a right on any name."""
 _SEARCH = "re:.*(?:{}).*"
-"""The rule for an expression of RabbitMQ, which is searched for in a name."""
+"""The template of the rule for a RabbitMQ expression, which may match anywhere in a name."""
 _EVERYTHING = (".*", "^.*", "^.*$")
 EVERY_NAME = (
     "*",
@@ -33,7 +33,7 @@ EVERY_NAME = (
 """The usual ways to write a rule that matches every name."""
 _ANY_CHARACTER = "\0"
 _ANY_TEXT = _ANY_CHARACTER * 256
-"""Stands for a "*" in a sample name. Only another "*" matches it."""
+"""Stands for a "*" in a sample name. A glob needs a "*" of its own to match this long run of NULs."""
 _GLOB_PART = re.compile(r"\[([^!])\]|(.)", re.DOTALL)
 """Matches one character of a glob. The first group has it if it is escaped, as in "[*]", and else the second."""
 
@@ -64,7 +64,7 @@ def compile_rules(pattern: str) -> list[Rule]:
     """
     compiled = []
     for rule in split_rules(pattern):
-        if _searched(rule) == "^$":
+        if _rabbitmq_expression(rule) == "^$":
             continue
         with suppress(BadRequest):
             compiled.append(Rule(rule, _compile(rule)))
@@ -116,11 +116,11 @@ def rules_of(expression: str, as_given: bool) -> list[str]:
 
 
 def expression_of(rules: Sequence[str]) -> str:
-    """Return one expression for RabbitMQ's API that is found in the names that `rules` match."""
-    return "|".join(_searched(rule) or f"^(?:{_regex_of(rule)})$" for rule in rules if rule != NO_NAME)
+    """Convert rules to one RabbitMQ permission expression that covers the same names."""
+    return "|".join(_rabbitmq_expression(rule) or f"^(?:{_regex_of(rule)})$" for rule in rules if rule != NO_NAME)
 
 
-def _searched(rule: str) -> str:
+def _rabbitmq_expression(rule: str) -> str:
     """Return the RabbitMQ expression from which `rules_of` makes this rule, or "" if there is none."""
     before, _, after = _SEARCH.partition("{}")
     if rule.startswith(before) and rule.endswith(after):
@@ -147,7 +147,7 @@ def _compile(rule: str) -> Callable[[str], bool | None]:
     except ValueError as error:
         problem = f"{_regex_of(rule)!r:.100} is not a valid regular expression: {error}"
         raise BadRequest(f"{problem}; nothing was changed") from None
-    if expression := _searched(rule):
+    if expression := _rabbitmq_expression(rule):
         with suppress(ValueError):
             search = compile_pattern(expression, is_python=True)
             # A search is faster. It gives the same result unless there is a line break, which ".*" cannot cross.

@@ -1,7 +1,7 @@
 """Rate limits on failed logins.
 
-No limit is per user alone or global, so a client cannot lock out users on other hosts. On its own host, it can
-lock out neither another user who has logged in from there before, nor any open connection.
+Every limit is per source address, so a client cannot lock out users at other addresses. At its own address, its
+failures do not count against other users who have logged in from there before. Open connections are not affected.
 """
 
 from __future__ import annotations

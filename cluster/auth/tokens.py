@@ -31,7 +31,7 @@ ALGORITHMS = {
     "ES512": "EC",
     "EdDSA": "OKP",
 }
-"""The key type of each algorithm. Symmetric ones are refused, or anyone could sign with a public key."""
+"""The key type of each algorithm. Symmetric algorithms are refused, or anyone could sign with a public key."""
 KEYS_MAX = 32
 KEY_FIELD_CHARACTERS_MAX = 1_400
 """Fits an RSA key of 8,192 bits."""
@@ -79,7 +79,10 @@ class Token:
         return issuer.user_of(issuer.claim_in(self.claims))
 
     def user_under(self, issuers: Iterable[Issuer]) -> str:
-        """Return the user that a login would get with other issuers, or "". This ignores the expiry."""
+        """Return the user that this token would log in as if `issuers` were the trusted ones, or "".
+
+        This ignores the expiry.
+        """
         try:
             issuer = self._issuer_among(issuers)
         except AuthenticationFailed:

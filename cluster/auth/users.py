@@ -1,5 +1,6 @@
 """Storage of users and their permissions per virtual host. node/broker/access enforces them.
 
+Permissions are stored only for an existing user or for EVERYONE, and are deleted with their user or virtual host.
 Password hashes are secrets and never appear in errors or reprs.
 """
 
@@ -132,6 +133,7 @@ class Users:
 
     def store(self, user: User) -> bool:
         """Store a user that the caller has validated."""
+        assert user.name != EVERYONE, "this user's ACLs would apply to everyone"
         existing = self._users.get(user.name)
         self._users[user.name] = user
         return user != existing
@@ -183,7 +185,7 @@ class Users:
     def clear_permissions(self, command: ClearPermissions) -> bool:
         """Remove a user's permissions in a virtual host. Raises NotFound."""
         if (command.user, command.host) not in self._permissions:
-            self._find(command.user)
+            self._find(command.user)  # raises NotFound
         return self._permissions.pop((command.user, command.host), None) is not None
 
     def drop_host(self, host: str) -> None:

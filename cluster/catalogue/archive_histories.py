@@ -10,7 +10,9 @@ An archiver claims a random id, stores the checkpoint with that id, and confirms
 2. Of the claims with one parent, only one is confirmed. So two copies of an archive cannot both continue.
 3. The nodes' URL keeps leading to the same archive, unless the operator takes it over.
 
-Archives are identified by their ids. A URL can get a claim refused, but a matching URL never gets one accepted.
+An archive is identified by its id, never by its URL, because the archiver and the nodes may reach one place by
+different URLs. Every claim has both: the archiver's `url` and the nodes' `node_url`. Its `serves_nodes` says
+whether the two lead to the same place.
 """
 
 from __future__ import annotations
@@ -44,16 +46,17 @@ class ArchiveHistories(Struct, array_like=True):
     histories: dict[str, ArchiveHistory] = {}
     """By archive id. The one that was written longest ago is first."""
     claims: dict[str, Claim] = {}
-    """The unconfirmed ones by checkpoint id, the oldest first."""
+    """The unconfirmed claims by checkpoint id, the oldest first."""
     nodes_archive_id: str = ""
 
     def claim(self, claim: Claim) -> None:
         if self._is_last(claim.archive_id, claim.checkpoint_id):
             return
-        if claim.parent_id in self.claims:  # its archiver stopped between storing and confirming it
+        if claim.parent_id in self.claims:  # the archiver stored the parent, but stopped before confirming it
             self.confirm(claim.archive_id, claim.parent_id, self.damaged_objects(claim.url))
         self._check_parent(claim)
         self._check_place(claim)
+        # A claim may reuse the uploads of an earlier attempt only while that attempt's claim is still open.
         if claim.earlier_claim and claim.earlier_claim not in self.claims:
             raise InUse(f"the cluster no longer knows the checkpoint that was begun in {claim.url}; start again")
         self.claims.pop(claim.checkpoint_id, None)
@@ -102,19 +105,19 @@ class ArchiveHistories(Struct, array_like=True):
             return
         if parent_number < history.last_number:
             raise InUse(lacks_checkpoint(claim.url, history.last_number))
-        # A damaged parent has no id, and the archiver reuses nothing of it.
+        # `parent_id` is empty if the parent is damaged. That is safe, because the archiver reuses nothing of it.
         if parent_number > history.last_number or claim.parent_id not in (history.last_id, ""):
             raise InUse(written_by_another(claim.url, parent_number))
 
     def _check_place(self, claim: Claim) -> None:
-        """Enforce rule 3: the nodes' URL and the nodes' archive must stay together."""
+        """Enforce rule 3, by comparing the claim with the archive that was last written at the nodes' URL."""
         if claim.takes_over:
             return
         for history in self._used_by_nodes_as(claim.node_url):
             is_same_archive = history.archive_id == claim.archive_id
-            if claim.serves_nodes and not is_same_archive:
+            if claim.serves_nodes and not is_same_archive:  # another archive is now at the nodes' URL
                 raise InUse(lacks_checkpoint(claim.url, history.last_number))
-            if is_same_archive and not claim.serves_nodes:
+            if is_same_archive and not claim.serves_nodes:  # this is a copy of their archive in another place
                 raise InUse(
                     f"{claim.url} holds the nodes' archive, but they do not see what is written there; if it is a "
                     f"copy of {claim.node_url}, pass --take-over once to continue it as a separate archive"
@@ -126,7 +129,7 @@ class ArchiveHistories(Struct, array_like=True):
         return [history for history in self.histories.values() if history.node_url == node_url]
 
     def _drop_a_claim(self) -> None:
-        """Drop the oldest claim of the archiver that fails most, so that it cannot displace another's."""
+        """Drop the oldest claim of the archiver that fails most, so that other archivers keep theirs."""
         claims_by_url = Counter(claim.url for claim in self.claims.values())
         url = max(claims_by_url, key=lambda url: claims_by_url[url])
         oldest = next(key for key, claim in self.claims.items() if claim.url == url)

@@ -1,7 +1,8 @@
 """What the catalogue knows about archives: their histories, and what archivers and standbys last reported.
 
 An archive is a continuous backup, to which an archiver adds checkpoints. A standby is a cluster that keeps
-restoring them.
+restoring them. An archive's history is the id of its last checkpoint (archive_histories.py). A report's `role` is
+"archive" or "standby" for its sender, or "forgotten" to delete the reports of a URL.
 """
 
 from __future__ import annotations
@@ -57,7 +58,7 @@ class Archives:
             self._reports[key] = replace(self._reports[key], interval_ms=0, error=f"it has moved to {new_url}")
 
     def _record(self, report: RecordArchive) -> None:
-        """Store a report. One without a checkpoint or an interval keeps those of the previous report."""
+        """Store a report. If it lacks a checkpoint or an interval, the previous report's value is kept."""
         before = self._reports.pop((report.url, report.role), None)
         if before is None:  # until the first checkpoint, the age counts from this first attempt
             before = replace(report, time_ms=report.log_time_ms)

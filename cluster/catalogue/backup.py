@@ -114,7 +114,7 @@ def entries_of(catalogue: Catalogue, *, with_loading: bool) -> Iterator[Entry]:
 
 
 def unavailable_partitions(catalogue: Catalogue, down: list[int]) -> list[tuple[str, int, list[str]]]:
-    """Return (name, partition, its nodes that are down) for each partition that has no majority without `down`."""
+    """Return (name, partition, its nodes that are down) for each partition that has lost its majority."""
     if not down:
         return []
     labels = {node.node_id: f"node {node.node_id} ({node.native or node.name})" for node in catalogue.nodes()}
@@ -122,7 +122,7 @@ def unavailable_partitions(catalogue: Catalogue, down: list[int]) -> list[tuple[
     for topic in catalogue.topics():
         for number, group in enumerate(topic.groups):
             assignment = catalogue.assignment(group)
-            if assignment is None or not assignment.settled:  # only the group knows its current voters
+            if assignment is None or not assignment.settled:  # during a move, only the group knows its voters
                 continue
             missing = [labels[node] for node in assignment.voters.values() if node in down]
             if 2 * len(missing) >= len(assignment.voters):
@@ -139,6 +139,7 @@ def _topic_entry(topic: Topic, owner: str) -> TopicEntry:
     settings = without_newest_defaults(settings_to_mapping(topic.declared))
     entry = kind(topic.name, settings, topic.topic_id, owner or UNSET)
     names = ("dead_letter", "dead_letter_exchange", "dead_letter_routing_key")
+    # `overlay.sources` names the settings that a policy has set. The declared settings lack those values.
     if isinstance(entry, QueueEntry) and topic.overlay and topic.overlay.sources.keys() & names:
         entry.policy_dead_letter = {name: getattr(topic.settings, name) for name in names}
     return entry
@@ -168,7 +169,7 @@ def _routing_entries(catalogue: Catalogue, queues: set[str]) -> Iterator[Entry]:
     exchanges = catalogue.definitions.exchanges
     bindings = [binding for binding in exchanges.bindings if _is_backed_up(binding, catalogue, queues)]
     auto_delete = {(exchange.host, exchange.name) for exchange in exchanges.declared() if exchange.auto_delete}
-    auto_delete &= _sources_of(exchanges.bindings)
+    auto_delete &= _sources_of(exchanges.bindings)  # one that was never bound stays
     dropped: set[tuple[str, str]] = set()
     # An auto-delete exchange goes with its last binding, and so do the bindings to it.
     while True:
@@ -221,7 +222,7 @@ def _sources_of(bindings: Iterable[Binding]) -> set[tuple[str, str]]:
 
 
 def restore_commands(entry: Entry, catalogue: Catalogue, now_ms: int, avoid: list[int]) -> list[Command]:
-    """Return the commands for an entry, which are safe to repeat. Keys and offsets have none.
+    """Return the commands that restore an entry. They are safe to repeat. Redis keys and offsets get none here.
 
     A user that exists keeps its password and role, so a restore cannot lock out the administrator who runs it.
     `avoid` lists the nodes that are down.
@@ -231,6 +232,7 @@ def restore_commands(entry: Entry, catalogue: Catalogue, now_ms: int, avoid: lis
             return [ChangeClusterSettings({name: value}, [], now_ms)]
         case NamespaceEntry(name, host, dict(fields)):
             put = PutVirtualHost(str(fields.get("given_name", host)), name, fields, now_ms)
+            # A host that PutVirtualHost creates always gets a `given_name`, so one without it is created first.
             return [put] if "given_name" in fields else [CreateVirtualHost(host, name, now_ms), put]
         case NamespaceEntry(name, host):
             return [CreateVirtualHost(host, name, now_ms)]
@@ -238,7 +240,7 @@ def restore_commands(entry: Entry, catalogue: Catalogue, now_ms: int, avoid: lis
             commands: list[Command] = [PutUser(name, password_hash, False, tags, now_ms)]
             if entry.namespace:
                 commands.append(SetDefaultNamespace(name, check_namespace(entry.namespace), now_ms))
-            if entry.is_paired is True:
+            if entry.is_paired is True:  # both hashes are of one password, so they are set together
                 commands.append(
                     PutAccount(name, join_pair(password_hash, entry.password_sha512), False, tags, now_ms)
                 )

@@ -1,4 +1,7 @@
-"""The feature level that a catalogue command needs when it is proposed and when it is applied."""
+"""The feature level that a catalogue command needs when it is proposed and when it is applied.
+
+A feature level is a version of the stored formats. The cluster uses a level only once all its nodes support it.
+"""
 
 from __future__ import annotations
 

@@ -17,7 +17,7 @@ class DeadLetterIndex:
     def move(self, sources: list[int], target: str | None) -> None:
         """Give all `sources` a new dead-letter queue, or none.
 
-        They must all have the same one now, or all none.
+        Before the call, all `sources` must share one dead-letter queue, or none may have one.
         """
         if old := self._targets.get(sources[0]):
             for source in sources:

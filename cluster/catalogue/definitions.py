@@ -1,6 +1,8 @@
 """The catalogue's virtual hosts, exchanges, bindings, policies, quotas, users and permissions.
 
 This module enforces referential integrity: a binding needs an existing destination, and deletions cascade.
+
+A `host` is a virtual host. Its queues and topics are those whose names begin with its *namespace* and a dot.
 """
 
 from __future__ import annotations
@@ -56,18 +58,17 @@ class Definitions:
         self.hosts = topics.hosts
         policies = topics.policies
         self.policies = policies
-        """Stored in a snapshot section of their own."""
+        """Like `group_configs`, `quotas` and `owners`, this is not in `to_snapshot`: the catalogue stores it."""
         self._has_dropped_policies = False
-        """Whether a deleted host's topics may still have its policies, until the next change of any policy."""
+        """Whether topics may still have settings from a deleted host's policies. If so, the next change of any
+        policy recomputes all topics.
+        """
         self.exchanges = Exchanges()
         self.exchanges.policy_of = lambda host, name: policies.of_exchange(host, name).definition
         self.users = Users()
         self.group_configs = GroupConfigs()
-        """Stored in a snapshot section of their own."""
         self.quotas = Quotas(topics, self.hosts)
-        """Stored in a snapshot section of their own."""
         self.owners = Owners()
-        """Stored in a snapshot section of their own."""
 
     def apply(self, command: Definition, features: int) -> bool:
         """Apply a command at the active feature level, and return whether the state changed.
@@ -97,7 +98,7 @@ class Definitions:
             case DeleteExchange():
                 return self.exchanges.delete(command)
             case Bind():
-                self.exchanges.find(command.host, command.source)
+                self.exchanges.find(command.host, command.source)  # raises NotFound
                 if command.to == "queue":
                     self._check_destination(command.host, command.destination)
                 return self.exchanges.bind(command)
@@ -162,7 +163,7 @@ class Definitions:
             return False
         if changed_host.state == "deleted":
             self._empty_host(changed_host)
-        if command.namespace:
+        if command.namespace:  # only then can the command have created a host
             self._namespaces_changed()
         return True
 

@@ -3,11 +3,14 @@
 A rejected command returns an error and changes nothing. Ids are never reused, so recreating a deleted name gives
 it new ids.
 
-Nodes delete data on the catalogue's word, so only an id that was allocated and then removed counts as deleted. An
-unknown id does not, because this replica may lag.
+Nodes remove the data of whatever the catalogue calls deleted. So only an id that was allocated and then removed
+counts as deleted. An unknown id does not, because this replica may lag.
 
 A *host* is a server, which runs one node or several as its *shards*. Each partition is a Raft *group*. Its *home*
 is the host near its clients, which should lead it.
+
+A node's *incarnation* counts its starts. `features` are feature levels: versions of the stored formats. `Steps` is
+a generator that yields wherever the event loop may run other work.
 """
 
 from __future__ import annotations
@@ -263,7 +266,7 @@ class Catalogue:
         """Return whether a new AMQP queue should have the declaring host as its home."""
         if self.features < LEVEL_9 or self.settings.leader_locality_s is None:
             return False
-        if len(self.hosts()) == 1:  # hosts that join later get their share
+        if len(self.hosts()) == 1:  # a home would keep the leaders from spreading to hosts that join later
             return False
         return is_client_local(declared, self._topics.policies.overlay(name, declared))
 
@@ -292,7 +295,8 @@ class Catalogue:
     def features(self) -> int:
         """The highest feature level (version of the log formats) that the cluster may write.
 
-        All nodes support this level. From LEVEL_5 on, older nodes are also barred from joining.
+        A level below 5 may be written as soon as all nodes support it. A higher one must be activated first, which
+        also bars older nodes from joining.
         """
         used = self.features_used
         return used if used >= LEVEL_5 else min(self.features_supported, LEVEL_5 - 1)
@@ -336,7 +340,10 @@ class Catalogue:
     def is_removable(self, node: Node) -> bool:
         """Return whether a node is leaving and has no replicas. A host's first shard is the last to go."""
         is_empty = node.state == "leaving" and not self._assignments.replicas_on(node.node_id)
-        return is_empty and len(self.shards_of(node.node_id)) <= 1
+        if not is_empty:
+            return False
+        has_further_shards = len(self.shards_of(node.node_id)) > 1  # a host's id is that of its first shard
+        return not has_further_shards
 
     def check_dispensable(self, shard: Node) -> None:
         """Raise AlreadyExists if a shard whose data directory is gone had data that no other node has."""
@@ -447,7 +454,8 @@ class Catalogue:
                 return None
             case RecordArchive() | RecordClaim() | RecordCheckpoint():
                 check_features(feature_to_apply(command), self.features)
-                self.archives.apply(command)  # the version stays, or every checkpoint would copy the definitions
+                # The version is not raised. Otherwise every checkpoint would back up the definitions again.
+                self.archives.apply(command)
                 return None
             case ChangeMirrors():
                 self._change_mirrors(command)
@@ -608,7 +616,7 @@ class Catalogue:
         needed = feature_to_apply(command)
         check_features(needed, self.features_supported)
         wanted = self._topics.check_create(command)
-        if isinstance(wanted, Topic):
+        if isinstance(wanted, Topic):  # it exists already
             return wanted
         quotas = self.definitions.quotas
         owner = command.owner if isinstance(command, CreateOwnedTopic) else ""
@@ -648,7 +656,7 @@ class Catalogue:
                 continue
             if topic.is_loading and not command.resumes_expiry:
                 self._bump_version(command.log_time_ms)
-                self._topics.mark(topic, topic.restore._replace(source=""))
+                self._topics.mark(topic, topic.restore._replace(source=""))  # no source means that it is loaded
             elif not topic.is_loading and command.resumes_expiry:
                 self._bump_version(command.log_time_ms)
                 self._topics.mark(topic, None)
@@ -698,7 +706,7 @@ class Catalogue:
 
     def _add(self, kind: Kind, name: str, settings: Settings, created_ms: int, command: _AddsGroups) -> Topic:
         groups = self._new_groups((), settings, command)
-        self.keys.remove(name)
+        self.keys.remove(name)  # a topic replaces a Redis string of the same name
         return self._topics.add(kind, name, settings, groups, created_ms)
 
     def _new_groups(self, existing: Sequence[int], settings: Settings, command: _AddsGroups) -> tuple[int, ...]:
@@ -889,7 +897,8 @@ class Catalogue:
     def fork(self, cluster_id: str, survivor: Node, min_version: int, skipped_groups: int) -> None:
         """Become the catalogue of a new cluster in which `survivor` has the only replica of every group.
 
-        This replica may have lagged, so partitions can refer to later versions and groups. Those are skipped.
+        This replica may have lagged, so partitions can refer to versions and group ids that it has not reached.
+        `min_version` and `skipped_groups` move the counters past them, so that none is used twice.
         """
         self.cluster_id = cluster_id
         self.version = max(self.version, min_version) + 1

@@ -1,9 +1,10 @@
-"""Which queues and topics `plait mirror` copies, and how far it is.
+"""Which queues and topics `plait mirror` copies, and the progress of each.
 
 A name has one mirror at a time. Its direction changes only after it is finished, so messages cannot loop.
 
 A *run* is one execution of `plait mirror`. It claims each name that it copies, and its reports are its heartbeats.
-A *route* is the direction, protocol and URL of the copying. A name is in the stage "following" while it is copied.
+A *route* is the direction, protocol and URL of the copying. A name is in the stage "following" while it is copied,
+"opening" once the cutover is decided, and then "finished". Its *epoch* grows with each run that claims it.
 """
 
 from __future__ import annotations

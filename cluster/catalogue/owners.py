@@ -22,7 +22,7 @@ ITEMS_MAX = 500_000
 OWNER_CHARACTERS_MAX = 100
 ID_BYTES = 8
 PASSWORD_FILES = "(password files)"
-"""Owns the passwords that files have set (gateways/definitions/password_files.py)."""
+"""A reserved owner, whose items are the passwords that files have set (gateways/definitions/password_files.py)."""
 
 
 def item_id(place: Sequence[str]) -> bytes:

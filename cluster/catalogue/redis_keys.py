@@ -3,8 +3,9 @@
 From feature level 7 on, the strings move to a Raft group of their own. Strings share their names with topics and
 queues. Creating a topic or queue replaces a string of the same name.
 
-A request is identified by (node, incarnation, number). Recent outcomes are kept, so that a retry is applied only
-once. A command with a `topic_id` is for that topic, and one without is for strings.
+A request is identified by (node, incarnation, number), where the incarnation counts the node's starts. Recent
+outcomes are kept, so that a retry is applied only once. A command with a `topic_id` is for that topic, and one
+without is for strings. A deadline of `inf` means that a key never expires.
 """
 
 from __future__ import annotations
@@ -41,10 +42,11 @@ class Keys:
 
     def __init__(self, topics: Topics) -> None:
         self._topics = topics
-        self.restore(b"")
+        self.restore(b"")  # defines the other attributes
 
     def __bool__(self) -> bool:
-        return bool(self._outcomes or self.deadlines)  # if there are strings, there is at least one outcome
+        # `strings` needs no test: setting one stores an outcome, and the newest outcome is never dropped.
+        return bool(self._outcomes or self.deadlines)
 
     def is_expired(self, name: str, now_ms: int) -> bool:
         return self.deadlines.get(name, inf) <= now_ms
@@ -62,7 +64,7 @@ class Keys:
         node, *position = request  # [incarnation, number] orders one node's requests
         if request in self._outcomes:
             return False
-        if position <= self._forgotten.get(node, []):
+        if position <= self._forgotten.get(node, []):  # its outcome may have been dropped already
             raise OutcomeUnknown("the request took too long and may have been applied", forgotten=True)
         if not command.topic_id and self._topics.get(STRINGS_TOPIC):
             raise StaleGeneration("the strings have left the catalogue; nothing was changed")
@@ -102,7 +104,8 @@ class Keys:
     def follow_namespace(self, namespace: str, is_registered: bool) -> None:
         """Rename the strings that a namespace's registration or deletion would hide.
 
-        All strings are in the default namespace, where names with a registered prefix are escaped.
+        All strings are in the default namespace. While the namespace `shop` is registered, the name `shop.a`
+        belongs to it, so a string of that name is stored with the prefix ESCAPE.
         """
         names = [name for name in self.strings if name.lstrip(ESCAPE).startswith(f"{namespace}.")]
         moved = [(name, self.strings[name], self.deadlines.get(name, inf)) for name in names]

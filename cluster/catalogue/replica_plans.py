@@ -1,4 +1,8 @@
-"""Applies the rebalancing rules to the catalogue's Raft groups, given the nodes that are up."""
+"""Applies the rebalancing rules to the catalogue's Raft groups, given the nodes that are up.
+
+A host is a server, and its shards are the nodes that it runs. A group's *factor* is its replication factor. Its
+assignment is *settled* unless a move is in progress.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +38,7 @@ class ReplicaPlans:
         self.cluster = rebalance.ClusterLoad(nodes, loads, up, catalogue.settings.default_replicas)
         self.down = sorted({node.host_id for node in nodes if node.node_id not in self.cluster.up})
         """The hosts that are down, or have a shard that is."""
-        self._size = self.cluster.size
+        self._host_count = self.cluster.size
         self._deferred: dict[tuple[tuple[Replica, ...], int | None], bool] = {}
         """Caches `is_deferred`, by (target replicas, replication factor)."""
         self._spreads: dict[int, TopicSpread] = {}  # by topic id
@@ -53,7 +57,8 @@ class ReplicaPlans:
         is_pinned = self.cluster.is_healthy(pinned_node(topic.settings))  # an exclusive queue on its owner's node
         if is_pinned or self._stays(assignment):
             return None
-        if self._catalogue.features >= LEVEL_9:  # an older controller would undo these moves
+        # Balance by topic and by load only from level 9 on, because an older controller would undo such moves.
+        if self._catalogue.features >= LEVEL_9:
             self.cluster.balance = replace(self.cluster.balance, group=group, topic=self._spread_of(topic))
         return rebalance.plan_move(assignment, self._factor(group), self.cluster, topic.groups[0], partition)
 
@@ -76,7 +81,7 @@ class ReplicaPlans:
                 raise BadRequest(
                     f"node {node} is unknown, dead or draining; choose from {sorted(cluster.healthy)}"
                 )
-        # Two named nodes get a third, preferably one that already has a replica.
+        # If only two nodes are named, add a third (see `_requested_factor`), preferably one that has a replica.
         others = [cluster.loads[node] for node in sorted(cluster.healthy) if host_of(node) not in hosts]
         held = [load for load in others if load.node in assignment.nodes]
         free = [load for load in others if load.node in cluster.up]
@@ -87,8 +92,8 @@ class ReplicaPlans:
     def wanted_replicas(self, group: int) -> int:
         """Return how many replicas of a group should be in sync."""
         if group == METADATA_GROUP:
-            return metadata_voters(self._size)
-        return sum(self.cluster.replica_counts(self._factor(group), self._size))
+            return metadata_voters(self._host_count)
+        return sum(self.cluster.replica_counts(self._factor(group), self._host_count))
 
     def is_deferred(self, group: int, assignment: Assignment) -> bool:
         """Return whether a change of a group's replicas waits for one of the nodes in `down`."""
@@ -122,7 +127,7 @@ class ReplicaPlans:
 
         Two becomes three, because a Raft group of two cannot survive the loss of a node.
         """
-        return 3 if replicas == 2 and self._size >= 3 else replicas
+        return 3 if replicas == 2 and self._host_count >= 3 else replicas
 
     def _factor(self, group: int) -> int | None:
         """Return a group's replication factor, or None for the cluster's default."""
@@ -133,7 +138,7 @@ class ReplicaPlans:
         if topic_partition is None:
             return None
         topic, _ = topic_partition
-        return self._catalogue.replication_factor(topic.settings, self._size)
+        return self._catalogue.replication_factor(topic.settings, self._host_count)
 
 
 def describe_down(nodes: Sequence[int]) -> str:

@@ -1,5 +1,7 @@
 """The catalogue's table of shared subscriptions and their settings.
 
+A shared subscription delivers a topic's records to competing consumers, like a queue.
+
 An ephemeral (non-durable) subscription is deleted with its last consumer. Its consumers are registered here, not
 on partition leaders, so that the list survives leader changes. An unreachable consumer still counts until its node
 restarts or is declared dead.
@@ -37,7 +39,7 @@ from plait.wire.errors import LimitReached, NotFound, SettingInvalid, WrongKind
 from replication.machine.interface import Steps
 
 SUBSCRIPTIONS_TOPIC_MAX = 2_000
-"""Maximum shared subscriptions per topic. A partition visits all of them in each turn."""
+"""Maximum shared subscriptions per topic. A partition visits all of them for each batch of requests."""
 LEVEL_6_SUBSCRIPTIONS_TOPIC_MAX = 200
 SUBSCRIPTIONS_MAX = 50_000
 """Maximum shared subscriptions per cluster."""

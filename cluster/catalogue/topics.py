@@ -1,6 +1,7 @@
 """The catalogue's table of topics and queues, with one Raft group per partition.
 
-Topic ids and group ids are never reused, so a recreated topic is distinct from the deleted one.
+Topic ids and group ids are never reused, so a recreated topic is distinct from the deleted one. Internal topics
+are never deleted.
 
 A topic has *declared* settings, which a client gave it. Policies and cluster defaults form an *overlay* on those,
 which gives the settings in effect. A change of policies can affect every topic, so it is *planned* in steps before
@@ -55,10 +56,12 @@ Expected = tuple[int, dict[str, str | int | bool]]
 
 
 class Restore(NamedTuple):
+    """The state of a topic that is restored from a backup. It is loaded first, and later its expiry resumes."""
+
     source: str
     """Identifies what the topic is being loaded from. Empty once it is loaded."""
     deadline_ms: int
-    """When it expires as a Redis key, once its expiry resumes, or 0."""
+    """The topic's deadline as a Redis key, or 0. It takes effect when expiry resumes."""
 
 
 class _Declaration(Struct, frozen=True, gc=False):
@@ -123,7 +126,7 @@ class Topics:
         self.hosts = VirtualHosts()
         self.policies = Policies(self.hosts)
         self.planned: list[list[Topic]] | None = None
-        """The topics that the command now being applied changes, if it was prepared."""
+        """The topics that the command now being applied changes, if they were planned ahead."""
 
     def get(self, name: str) -> Topic | None:
         return self._by_name.get(name)
@@ -183,12 +186,15 @@ class Topics:
         return kind, settings
 
     def check_restore(self, command: RestoreTopic) -> Topic | None:
-        """Return the topic that an earlier command has created from the same source, if any."""
+        """Return the topic that an earlier command has created from the same source, if any.
+
+        A restore of a whole cluster has a marker topic while it runs. The markers must suit the command's `scope`.
+        """
         existing = self._by_name.get(command.name)
         unfinished_restores = len(self.restore_markers)
         if command.scope == "single":  # one topic, into a cluster that is in use
             is_expected = unfinished_restores == 0
-        elif command.scope == "standby":
+        elif command.scope == "standby":  # a cluster that keeps restoring an archive
             is_expected = unfinished_restores == 1
         else:
             is_expected = unfinished_restores > 0
@@ -282,6 +288,7 @@ class Topics:
         return self._recent_declarations[key]
 
     def mark(self, topic: Topic, restore: Restore | None) -> Topic:
+        """Set or clear a topic's restore state."""
         return self._store(replace(topic, restore=restore))
 
     def inherit(self, cluster_settings: Mapping[str, int | None]) -> None:
@@ -354,6 +361,7 @@ class Topics:
         return _with_overlay(topic, self.policies, self._kafka_defaults)
 
     def remove(self, topic: Topic) -> None:
+        assert not topic.internal, f"{topic.name} is internal and must not be deleted"
         self.restore_markers.discard(topic.name)
         del self._topics[topic.topic_id], self._by_name[topic.name], self._encoded[topic.topic_id]
         del self._declarations[topic.topic_id]
@@ -401,8 +409,8 @@ class Topics:
         previous = None
         for row in encoded:
             topic_id, kind, name, stored, groups, created_ms, *restore = cbor2.loads(row)
-            # Validation is slow, so a row with the previous row's settings reuses the result. Attributes cannot
-            # be compared that way, because 1 == True.
+            # Validation is slow, so a row with the previous row's settings reuses `declaration` and
+            # `is_current_format`. Rows with attributes never do, because == cannot tell 1 from True.
             if (kind, stored) != previous or "attributes" in stored:
                 previous = (kind, stored)
                 declaration = self._shared(settings_from(kind, stored))

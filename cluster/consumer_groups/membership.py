@@ -7,6 +7,8 @@ leaves. A partition is never assigned to two members at once.
 A member's generation identifies the last change to its assignment. An offset commit is valid for partitions that
 the member has owned since the commit's generation or earlier.
 
+A *native* member uses Plait's own protocol. Kafka calls a member's generation its *epoch*.
+
 This state has no timers. The leader detects expired sessions and proposes LeaveGroup.
 """
 
@@ -66,7 +68,7 @@ class KafkaProfile(msgspec.Struct, array_like=True):
     is_suspended: bool = False
     """Whether this static member has stopped, so that another may take its place."""
     revoking_since_ms: int = 0
-    """When the member was told to release the partitions that it still owes, or 0."""
+    """When the member was told to release the revoked partitions that it still owns, or 0."""
 
     @property
     def size_bytes(self) -> int:
@@ -175,6 +177,7 @@ class GroupMembership:
             group = Group()
             self._groups[command.group] = group
         if replaces not in ("", command.member):
+            # If a member already has the new id, remove it, so that the replaced member can take that id.
             self.leave(LeaveGroup(command.group, command.member, False, command.log_time_ms))
             group.rename(replaces, command.member)
         topics = tuple(sorted({topic for topic, _ in command.topics}))
@@ -190,7 +193,7 @@ class GroupMembership:
         self._profiles_bytes += _size_bytes(kafka) - _size_bytes(member.kafka)
         member.kafka = kafka
         sizes = {topic: max(count, group.partitions.get(topic, 0)) for topic, count in command.topics}
-        newcomers = [] if member.generation else [command.member]
+        newcomers = [command.member] if member.generation == 0 else []
         affected = self._rebalance(command.group, group, sizes, also=newcomers)
         return self._assigned(group, command.member), affected
 
@@ -233,7 +236,8 @@ class GroupMembership:
         self._advance_time(command.log_time_ms)
         affected: ChangedMembers = []
         for name, group in sorted(self._groups.items()):
-            if group.partitions.get(command.topic_id, command.partitions) < command.partitions:
+            known_count = group.partitions.get(command.topic_id)
+            if known_count is not None and known_count < command.partitions:
                 self.before_change(name)
                 affected += self._rebalance(name, group, {command.topic_id: command.partitions})
         return affected
@@ -279,9 +283,11 @@ class GroupMembership:
     def check_epoch(self, group: str, member: str, epoch: int, partitions: Iterable[TopicPartition]) -> None:
         """Check a Kafka member's commit. Raises StaleGeneration with a `reason` detail.
 
-        The current generation may commit any partition, and an earlier one those that it has owned since. It may
-        also commit topics that the group does not read, such as a recreated one: a deletion starts a generation,
-        and a closing librdkafka sends no heartbeat to learn it, but retries for a whole session timeout.
+        With its current epoch, the member may commit any partition. With an earlier epoch, it may commit the
+        partitions that it has owned since then, and topics that the group does not read, such as a recreated one.
+
+        The second case is for librdkafka. Deleting a topic raises the epoch, but a closing client sends no
+        heartbeat that would tell it so. It would retry a refused commit for a whole session timeout.
         """
         group_state = self._groups.get(group)
         state = group_state.members.get(member) if group_state is not None else None
@@ -406,7 +412,11 @@ class GroupMembership:
     def _rebalance(
         self, name: str, group: Group, sizes: dict[int, int], also: Iterable[str] = ()
     ) -> ChangedMembers:
-        """Recompute the assignment and hand out unowned partitions. Members in `also` get a new generation."""
+        """Recompute the assignment and hand out unowned partitions.
+
+        `sizes` has new partition counts, by topic. Members in `also` get a new generation even if nothing changes
+        for them.
+        """
         subscribed = sorted({topic for member in group.members.values() for topic in member.topics})
         self._partitions -= sum(group.partitions.values())
         known = group.partitions | sizes

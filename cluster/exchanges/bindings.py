@@ -14,7 +14,7 @@ from plait.wire.errors import LimitReached
 from replication.machine.interface import Steps
 
 BINDINGS_MAX = 50_000
-"""Maximum bindings per cluster, across all virtual hosts."""
+"""Maximum bindings per cluster, across all virtual hosts, before the `scale` of `Bindings.add`."""
 
 
 class Bindings:
@@ -45,7 +45,7 @@ class Bindings:
         return (host, exchange) in self._by_source
 
     def matcher(self, host: str, exchange: str, matching: str) -> Matcher:
-        """Return the matcher for the bindings of an exchange whose matching type is `matching`."""
+        """Return the index that routes by an exchange's bindings. `matching` is its type, such as "topic"."""
         source = host, exchange
         matcher = self._matchers.get(source)
         if matcher is None:

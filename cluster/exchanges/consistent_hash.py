@@ -56,8 +56,9 @@ class HashMatcher:
     def __init__(self) -> None:
         self._bindings: dict[bytes, Binding] = {}
         self._owners: list[Binding] = []
+        """The first binding of each destination."""
         self._ends: list[int] = []
-        """For each owner, the number after its last bucket. Empty until the next message after a change."""
+        """The running total of the weights of `_owners`. A change empties it, and the next `pick` rebuilds it."""
 
     def add(self, key: bytes, binding: Binding) -> None:
         self._bindings[key] = binding

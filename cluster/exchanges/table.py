@@ -2,6 +2,9 @@
 
 Follows AMQP 0-9-1 (1.2, class exchange) with RabbitMQ's extensions: exchange-to-exchange bindings, internal
 exchanges and alternate exchanges. The PREDECLARED exchanges cannot be changed or deleted.
+
+A `host` is a virtual host. SNS topics and subscriptions are stored as fanout exchanges and *plain* bindings, which
+have no routing key or arguments. Their *attributes* hold SNS's settings, such as tags and filter policies.
 """
 
 from __future__ import annotations
@@ -50,10 +53,12 @@ class Exchange(Struct, frozen=True):
     internal: bool = False
     arguments: Arguments = field(default_factory=dict)
     policy_alternate: str = ""
+    """The alternate exchange that a policy sets. `Exchanges.get` fills it in."""
 
     @property
     def alternate(self) -> str:
         """The exchange that receives unroutable messages, or an empty string if there is none."""
+        # An earlier version stored the value of an imported RabbitMQ policy as this argument.
         imported = self.arguments.get(POLICY_ALTERNATE_EXCHANGE, "")
         return self.declared_alternate or self.policy_alternate or str(imported)
 
@@ -223,12 +228,12 @@ class Exchanges:
 
     def drop_queue(self, name: str) -> None:
         """Remove the bindings to a deleted queue or topic, except SNS subscriptions: those with attributes."""
-        bindings = self.bindings.keyed_to(name)
-        plain = {key: binding for key, binding in bindings.items() if binding.is_plain}
+        to_remove = self.bindings.keyed_to(name)
+        plain = {key: binding for key, binding in to_remove.items() if binding.is_plain}
         for key, binding in plain.items():
             if self.attributes.get((binding.host, binding.source, name)):
-                del bindings[key]
-        self._remove_cascading(self._remove_bindings(bindings))
+                del to_remove[key]
+        self._remove_cascading(self._remove_bindings(to_remove))
 
     def drop_host(self, host: str) -> None:
         """Remove the exchanges and bindings of a deleted virtual host."""
@@ -321,7 +326,7 @@ def _exchange_from(command: DeclareExchange) -> Exchange:
         raise BadRequest(
             f"exchange {command.name!r} has the unknown type {command.type!r:.60}: use one of {', '.join(TYPES)}"
         )
-    encode_arguments(command.arguments)
+    encode_arguments(command.arguments)  # raises if they are invalid
     if command.type == DELAYED_TYPE and command.arguments.get(DELAYED_MATCHING) not in tuple(MATCHERS):
         raise BadRequest(
             f"exchange {command.name!r} needs the argument {DELAYED_MATCHING}: use one of {', '.join(MATCHERS)}"
@@ -360,7 +365,7 @@ def _check_same(existing: Exchange, requested: Exchange) -> None:
 
 
 def _binding(command: Bind | Unbind) -> Binding:
-    encode_arguments(command.arguments)
+    encode_arguments(command.arguments)  # raises if they are invalid
     return Binding(
         command.host,
         command.source,

@@ -41,8 +41,10 @@ class VirtualHost(Struct, frozen=True, forbid_unknown_fields=True):
     unlimited: dict[str, int] = {}
     """RabbitMQ's limits that were set to a negative number, by name. Real limits are stored as quotas."""
     state: Literal["open", "closed", "deleted"] = "open"
-    """A closed host is being deleted. A deleted one keeps its namespace registered, because queues of the default
-    host whose names begin with that namespace are stored under escaped names, which must keep their meaning.
+    """A "closed" host is being deleted. A "deleted" one stays in the table only to keep its namespace registered.
+
+    While `shop` is registered, a queue of the default host named `shop.x` is stored under an escaped name. Clients
+    would no longer find that queue if the registration ended.
     """
 
     @property
@@ -67,7 +69,7 @@ class VirtualHost(Struct, frozen=True, forbid_unknown_fields=True):
             raise NameInvalid(f"the name of a virtual host has 1 to {VHOST_BYTES_MAX:,} bytes")
         if len(",".join([host.description, *host.tags])) > FIELDS_CHARACTERS_MAX:
             raise SettingInvalid(f"a description and tags have at most {FIELDS_CHARACTERS_MAX:,} characters")
-        if host.state == "deleted":  # a placeholder frees its name for a new host
+        if host.state == "deleted":  # rename it to a placeholder, so that a new host can take its name
             return replace(host, given_name=f"\0{host.name}")
         return host
 
@@ -102,7 +104,7 @@ class VirtualHosts:
         return None
 
     def name_of(self, namespace: str) -> str:
-        """Return the virtual host of a namespace's exchanges. An unregistered namespace has exchanges too."""
+        """Return the host name under which a namespace's exchanges are stored, even if it is not registered."""
         host = self._by_namespace.get(namespace)
         return namespace if host is None else host.name
 

@@ -1,6 +1,8 @@
 """Catalogue commands that turn authentication on and manage user accounts.
 
 From feature level 9, a command that sets a user's password takes a pair of hashes (see plait/wire/passwords.py).
+
+`@command` takes the number under which a command is logged, and in `since` the feature level that it needs.
 """
 
 from __future__ import annotations
@@ -97,7 +99,10 @@ class PutAccount(SecretCommand, frozen=True):
 
 @command(CATALOGUE, 321, since=7)
 class UpgradePassword(SecretCommand, frozen=True):
-    """Replace a hash with one of the same password that more clients can use, if the user still has that hash."""
+    """Replace `imported_hash`, if the user still has it.
+
+    The new hash is of the same password, in a form with which more clients can log in.
+    """
 
     name: str
     imported_hash: str

@@ -11,9 +11,11 @@ UNLIMITED = 2**53
 
 ATTRIBUTE_PREFIX = "kafka."
 CREATED = "kafka.created"
-"""The id of the Kafka request that created the topic, or False on another topic that has Kafka configs."""
+"""The attribute with the id of the Kafka request that created the topic. It is False on a topic that was created
+in another way and has Kafka configs.
+"""
 SEGMENT_CONFIGS = ("segment.ms", "segment.bytes", "internal.segment.bytes", "max.compaction.lag.ms")
-"""Setting one of these gives any topic Kafka's segments."""
+"""A topic with one of these configs gets `SegmentRules`, even if no Kafka client created it."""
 
 SEGMENT_MS_DEFAULT = 7 * 24 * 3_600_000
 SEGMENT_BYTES_DEFAULT = 1 << 30
@@ -30,7 +32,7 @@ class SegmentRules(Struct, frozen=True):
     dirty_ratio: float
     max_lag_ms: int | None
     ahead_ms: int
-    """A timestamp that is further ahead of its log time counts as only this far ahead."""
+    """A record's timestamp counts as at most this far ahead of the time when the broker stored the record."""
 
 
 def created_by_kafka(attributes: Attributes) -> bool:

@@ -8,7 +8,7 @@ from cluster.model.commands import Reassign
 
 @command(CATALOGUE, 360, since=7)
 class RequestMove(Reassign, frozen=True):
-    """A reassignment that rebalancing leaves in place, and that can be cancelled until it completes."""
+    """An administrator's reassignment. Rebalancing does not undo it. It can be cancelled until it completes."""
 
     replicas: int
     """The number of replicas that the administrator named, or 0 to cancel the move in progress."""

@@ -55,6 +55,7 @@ class Node(Struct, frozen=True):
     host: int = 0
     """The id of the host's first shard, or 0 for that shard itself."""
     shard: int = 0
+    """The node's number within its host. The first shard has 0."""
     shards: int = 1
     """How many shards the host should have."""
     shared_native: str = ""
@@ -65,7 +66,7 @@ class Node(Struct, frozen=True):
         return self.host or self.node_id
 
     def to_row(self) -> list[Any]:
-        """Return the field values, without those of shards if they are unused, so that older nodes can read it."""
+        """Return the field values. A host without shards omits the shard fields, which older nodes cannot read."""
         row = list(astuple(self))
         if self.shard or self.shards > 1:
             return row
@@ -79,7 +80,7 @@ class Nodes:
         self._nodes: dict[int, Node] = {}
         self._removed: dict[int, None] = {}
         self._next = 1
-        self._hosts: dict[int, int] | None = None
+        self._hosts: dict[int, int] | None = None  # caches `hosts_by_node`
 
     def __len__(self) -> int:
         return len(self._nodes)

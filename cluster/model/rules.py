@@ -4,6 +4,8 @@ A gateway stores the declaration in the setting `attributes`. The broker reads o
 
 A gateway is the server of one protocol, such as AMQP. A priority *level* is the rank by which a queue delivers a
 message, the highest first.
+
+*Strict* priorities are the 32 priorities of RabbitMQ 4.3's quorum queues, which `strict_priorities` turns on.
 """
 
 from __future__ import annotations
@@ -56,7 +58,9 @@ class Rules(Struct, frozen=True, kw_only=True):
     by_amqp: bool = False
     by_kafka: bool = False
     by_redis: bool = False
-    """Allows FLUSHALL to delete a stream, SET to replace it, and XADD to use up its IDs."""
+    """These three say which protocol's client created the queue or topic. `by_redis` allows FLUSHALL to delete a
+    stream, SET to replace it, and XADD to use up its IDs.
+    """
     declared_in: str | None = None
     """The namespace in which an AMQP client declared it, if its stored name does not show that."""
     is_classic: bool = False
@@ -73,7 +77,8 @@ class Rules(Struct, frozen=True, kw_only=True):
     """Whether the overflow policy is `reject-publish-dlx`."""
     dead_letters_at_least_once: bool = False
     dead_letters_at_most_once: bool = False
-    """Neither is set for another protocol's queue, or for one whose strategy Plait 0.1 may not have recorded."""
+    """Both flags are false if AMQP did not declare the queue, or if Plait 0.1 may not have recorded its strategy.
+    """
     keeps_unmoved: bool = False
     """Whether messages at `max_deliveries` stay in the queue if its dead-letter queue is gone or unset."""
     segments: SegmentRules | None = None
@@ -86,7 +91,7 @@ class Rules(Struct, frozen=True, kw_only=True):
         """Return a message's level in a queue with the setting `max_priority`."""
         if self.is_quorum:
             return min(QUORUM_HIGH_PRIORITY, max_priority) if amqp_priority >= QUORUM_HIGH_PRIORITY else 0
-        if max_priority == PRIORITY_MAX:  # the setting stops here, but `x-max-priority` may be higher
+        if max_priority == PRIORITY_MAX:  # the setting cannot be higher, but AMQP's `x-max-priority` can
             return min(amqp_priority, self.highest_priority)
         return min(amqp_priority, max_priority)
 

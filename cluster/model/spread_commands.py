@@ -32,7 +32,7 @@ def spread(given: Command) -> Command:
     match given:
         case RestoreTopic():
             return RestoreSpreadTopic(*astuple(given))
-        case CreateTopic():
+        case CreateTopic():  # its spreading variant is CreateLocalTopic without a `home` host
             return CreateLocalTopic(*astuple(given))
         case ResizeTopic():
             return ResizeSpreadTopic(*astuple(given))

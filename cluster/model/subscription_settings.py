@@ -1,4 +1,4 @@
-"""Settings of shared subscriptions.
+"""Settings of shared subscriptions, which deliver a topic's records to competing consumers.
 
 Only the settings in `CHANGEABLE` can change. Subscribing again with different values fails, except that the start
 position is ignored.

@@ -9,11 +9,14 @@ from __future__ import annotations
 from typing import NamedTuple
 
 KEY_WINDOW_MS = 3_600_000
-"""A Redis key's deadline moves with the log time if it is this close to it."""
+"""A Redis key's deadline moves with the log time if the two are at most this far apart."""
 
 
 class TimeShift(NamedTuple):
-    """Moves the times from `since_ms` on by `by_ms`, but not before `since_ms`."""
+    """Adds `by_ms`, which is negative in a rewind, to each time at or after `since_ms`.
+
+    A result that would be earlier than `since_ms` becomes `since_ms`.
+    """
 
     since_ms: int
     by_ms: int

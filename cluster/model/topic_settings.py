@@ -196,7 +196,7 @@ def _limit(default: int | None, low: int, high: int, unit: str, since: int = FIR
 class _WithRules:
     __slots__ = ("rules",)
     rules: Rules
-    """Derived from `attributes`. It is no field, so it is neither stored nor compared."""
+    """Derived from `attributes`. It is not a dataclass field, so it is neither stored nor compared."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -397,7 +397,10 @@ def may_end_by_itself(settings: Settings) -> bool:
 
 
 def ends_with_node(settings: Settings, node: int) -> bool:
-    """Return whether a crash of `node` deletes the queue, and no message of it lives on as a dead letter."""
+    """Return whether the queue is exclusive to a connection of `node`, and has no dead-letter target.
+
+    A crash of that node then deletes all its messages.
+    """
     owner = settings.exclusive if isinstance(settings, QueueSettings) else None
     return owner is not None and owner.startswith(f"{node}.") and not has_dead_letter_target(settings)
 

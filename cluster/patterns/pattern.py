@@ -3,6 +3,8 @@
 The `regex` library backtracks, which can take exponential time. A `Pattern` therefore computes the longest name
 that is safe for the library, and matches longer ones with matchers that count their steps. structure.py explains
 atoms and the other parts of a pattern.
+
+The work is estimated as the pattern's size times its *ways*: the alternatives that backtracking may have to try.
 """
 
 from __future__ import annotations
@@ -82,7 +84,7 @@ class Pattern:
         for part in first_branch.parts:
             is_literal = part.kind == "atom" and _LITERAL.fullmatch(part.text)
             if is_literal and not part.text.endswith("\0"):
-                runs[-1] += part.text[-1]
+                runs[-1] += part.text[-1]  # without the backslash of an escape
             else:
                 runs.append("")
         return max(runs, key=len)

@@ -103,7 +103,10 @@ class Positions:
         return reached
 
     def _width(self, part: Part) -> float:
-        """Return how many characters a part takes in this name. If that varies, return NaN, which sums keep."""
+        """Return how many characters a part takes in this name, or NaN if that varies.
+
+        NaN propagates through the sums and products of the enclosing parts.
+        """
         self._steps += 1
         if part.kind == "atom" or part.text in LOOKAROUNDS:
             return self._occurrences(part).width

@@ -84,7 +84,10 @@ class Part(Struct, eq=False):
 
     @property
     def size(self) -> int:
-        """The number of atoms and groups as the library compiles them: it writes `a{2}` or `a{2,}` three times."""
+        """The number of atoms and groups after the library has unrolled the repeats.
+
+        It compiles `low + 1` copies of a repeated part, so `a{2}` and `a{2,}` both have size 3.
+        """
         inner = sum(part.size for part in self.parts)
         if self.kind == "repeat":
             return (self.low + 1) * inner
@@ -102,7 +105,7 @@ class Part(Struct, eq=False):
         ways_per_round = inner[0]
         most_rounds = int(min(self.high, length))
         round_counts = min(self.high - self.low, length) + 1
-        # This is a power. A product overflows to infinity, where `**` would raise an error.
+        # The product is `ways_per_round ** most_rounds`, but it overflows to infinity instead of raising an error.
         return round_counts * math.prod([ways_per_round] * most_rounds)
 
 

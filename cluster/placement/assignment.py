@@ -50,12 +50,13 @@ class Assignment(Struct, frozen=True, gc=False):
     leaving: tuple[Replica, ...]
     """Replicas being removed. Their data stays until the reassignment completes."""
     next_replica: int
+    """The id for the next new replica."""
     epoch: int = 1
     """Starts at 1 and increases with each reassignment."""
     settled: bool = True
     """False while a reassignment is in progress."""
     requested: int = 0
-    """The number of replicas that an administrator placed, or 0. Only repairs move those."""
+    """The number of replicas that an administrator placed, or 0. If set, the group moves only for a repair."""
     origin: Origin | None = None
     """Set while a move that an administrator requested is in progress."""
     home: int = 0

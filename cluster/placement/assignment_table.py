@@ -79,7 +79,7 @@ class Assignments:
     def set_home(self, group: int, host: int) -> bool:
         """Set the host near a group's clients, and return whether it changed.
 
-        A group that an administrator placed gets none.
+        The call is ignored for a group that an administrator placed.
         """
         assignment = self._by_group.get(group)
         if assignment is None or assignment.requested or assignment.home == host:
@@ -103,7 +103,7 @@ class Assignments:
         held = {*target, *(replica.node for replica in assignment.leaving)} if assignment.leaving else target
         for node in held:
             self._held[node] = self._held.get(node, 0) + delta
-        if group:  # the metadata group has no preferred leader
+        if group != 0:  # group 0, which replicates the catalogue, has no preferred leader
             preferred = assignment.preferred
             self._preferred[preferred] = self._preferred.get(preferred, 0) + delta
 

@@ -67,7 +67,7 @@ class TopicSpread:
 
 
 class Balance(Struct, frozen=True):
-    """The goals for one partition."""
+    """Judges the moves of one partition, the Raft group `group`."""
 
     nodes: Mapping[int, Node]
     survey: Survey
@@ -125,22 +125,22 @@ class Balance(Struct, frozen=True):
         return _of_counts(_TOTALS_GOAL, on_donor, on_recipient, gap, Reason.COUNTS)
 
     def _with_topic(
-        self, otherwise: Gain | None, counts: TopicCounts, donor: int, recipient: int, gap: int
+        self, totals_gain: Gain | None, counts: TopicCounts, donor: int, recipient: int, gap: int
     ) -> Gain | None:
         """Judge a move by goals 2 and 3.
 
-        Return None if it harms one, its gain if it serves one, and `otherwise` if it does neither.
+        Return None if it harms one, its gain if it serves one, and `totals_gain` if it does neither.
         """
         compared = [(_TOPIC_ON_NODES_GOAL, counts.on_node(donor), counts.on_node(recipient))]
         shards = self.nodes[donor].shards
         if shards > 1 and shards == self.nodes[recipient].shards:
             compared.append((_TOPIC_ON_HOSTS_GOAL, counts.on_host(donor), counts.on_host(recipient)))
         for goal, on_donor, on_recipient in compared:
-            if on_donor <= on_recipient:
+            if on_donor <= on_recipient:  # the move would widen the gap
                 return None
             if gain := _of_counts(goal, on_donor, on_recipient, gap, Reason.TOPIC):
                 return gain
-        return otherwise
+        return totals_gain
 
 
 def _of_counts(goal: int, on_donor: int, on_recipient: int, gap: int, reason: Reason) -> Gain | None:

@@ -2,6 +2,8 @@
 
 Every replica of the catalogue computes this itself, also when it replays an old log. So the result for a released
 command must never change.
+
+A host is a server, and its shards are the nodes that it runs.
 """
 
 from __future__ import annotations
@@ -44,9 +46,9 @@ def place_new_groups(new: NewGroups) -> Steps[list[Assignment]]:
         return []
     candidates = _candidates(new)
     host_of = {node.node_id: node.host_id for node in new.nodes}
-    choices = len(candidates[new.groups[0]])
-    voters, learners = replica_counts(new.replicas, choices, new.default_replicas)
-    has_choice = choices > voters + learners
+    host_count = len(candidates[new.groups[0]])
+    voters, learners = replica_counts(new.replicas, host_count, new.default_replicas)
+    has_choice = host_count > voters + learners
     if new.is_spread and has_choice:
         all_candidates: set[int] = set()
         for nodes in set(candidates.values()):

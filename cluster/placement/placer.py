@@ -40,9 +40,9 @@ class NodeLoad(Struct):
     """Whether the group being placed would give the disk more than its share."""
     topic_on_node: int = 0
     topic_on_host: int = 0
-    """Both count the replicas of the topic being placed."""
+    """The replicas of the topic being placed that are on this node, and on all nodes of its server."""
     lot: int = 0
-    """Breaks ties, so that a node does not share all its groups with the same two others."""
+    """A pseudo-random tie-breaker, so that a node does not share all its groups with the same two others."""
 
 
 def draw_lot(group: int, node: int) -> int:

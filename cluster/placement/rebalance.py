@@ -69,7 +69,10 @@ class ClusterLoad:
     def for_partition(
         self, assignment: Assignment, first_group: int, partition: int
     ) -> tuple[Assignment, ClusterLoad]:
-        """Return the assignment with its replicas on the right shards, and the cluster with one shard per host."""
+        """Return the assignment with its replicas on the right shards, and the cluster with one shard per host.
+
+        shards.py derives the right shard from `partition` and `first_group`, the topic's first Raft group.
+        """
         if not self.further_shards:
             return assignment, self
         hosts = self._hosts
@@ -116,6 +119,8 @@ def plan_move(
     _update_loads(on_shards, placements, cluster)
     if placements == list(assignment.placements):
         return None
+    had_majority = cluster.has_majority(assignment.placements)
+    assert cluster.has_majority(placements) or not had_majority, "a move would lose the group's live majority"
     return move if on_shards.target == assignment.target else Move(placements, Reason.SHARDS)
 
 
@@ -155,7 +160,7 @@ def _best_placement(assignment: Assignment, replicas: int | None, cluster: Clust
     count = sum(cluster.replica_counts(replicas, cluster.size))
     current = assignment.nodes
     chosen = _choose_nodes(assignment, count, cluster)
-    if not chosen:
+    if not chosen:  # the group stays, and counts as deferred if a node that is down could take it
         return Move(list(assignment.placements), Reason.REPAIR), not cluster.absent
     default_reason = Reason.FACTOR if all(map(cluster.is_healthy, current)) else Reason.REPAIR
     reason: Reason | None = default_reason
@@ -188,7 +193,7 @@ def _is_safe(
 ) -> bool:
     """Return whether a move keeps the module's rule."""
     chosen = {placement.node for placement in placements}
-    # What the group should have also counts on the nodes that are down, since they may return.
+    # The wanted counts include the nodes that are down, since they may return.
     voters, learners = cluster.replica_counts(replicas, len(cluster.absent | chosen))
     live_before = len(cluster.up.intersection(assignment.nodes))
     live_after = len(cluster.up & chosen)
@@ -206,7 +211,7 @@ def _best_metadata_placement(assignment: Assignment, cluster: ClusterLoad) -> tu
     current_voters = set(assignment.voters.values())
     first_shards = [node for node in nodes if node not in cluster.further_shards]  # one vote per host
     candidates = [node for node in first_shards if node in cluster.eligible or node in current_voters]
-    if not candidates:
+    if not candidates:  # the group stays, and counts as deferred if a node is down
         return list(assignment.placements), not cluster.absent
     candidates_if_all_up = cluster.absent.intersection(first_shards).union(candidates)
     wanted = len(_metadata_voters(candidates_if_all_up, current_voters, cluster, avoid=()))
@@ -345,7 +350,10 @@ def _best_swap(chosen: list[int], cluster: ClusterLoad) -> tuple[list[int], Reas
 
 
 def _rack_overlap_delta(recipient: NodeLoad, donor: NodeLoad, rack_counts: Mapping[str, int]) -> int:
-    """Return the change in same-rack replicas if one moves from `donor` to `recipient` (0 if it has no rack)."""
+    """Return the change in same-rack replicas if one moves from `donor` to `recipient`.
+
+    `rack_counts` counts the group's other replicas. A recipient without a rack gives 0.
+    """
     here = rack_counts.get(donor.rack, 0) if donor.rack else 0
     return rack_counts.get(recipient.rack, 0) - here if recipient.rack else 0
 

@@ -21,8 +21,9 @@ _GOLDEN_RATIO = 0x9E3779B9
 def shard_number(first_group: int, partition: int, shards: int) -> int:
     """Return the shard of a partition, given the Raft group of its topic's first partition.
 
-    A topic's partitions take the shards in turn, and so do consecutive queues. Each round of queues starts at
-    another shard, or queues that alternate with their dead-letter queues would use only every second one.
+    A topic's partitions take the shards in turn, and so do queues that are created one after another. A *round* is
+    `shards` consecutive groups, and each round starts at a pseudo-random shard. Otherwise, if each queue were
+    followed by its dead-letter queue, the busy queues would use only every second shard.
     """
     round_number = first_group // shards
     # Fibonacci hashing: scramble the round to a fraction of 2**32, and scale that to a shard.
@@ -64,6 +65,7 @@ class Hosts:
     def _choose(self, first_group: int, partition: int, current: set[int]) -> Iterator[tuple[int, int]]:
         for host, staying in self._staying.items():
             wanted_shard = shard_number(first_group, partition, staying[0].shards)
+            # Usually there is one choice. The partitions of an unusable shard are spread over its substitutes.
             choices = self._choices(host, wanted_shard, current)
             chosen = choices[shard_number(first_group, partition, len(choices))]
             yield host, chosen.node_id

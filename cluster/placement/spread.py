@@ -85,7 +85,7 @@ def spread_topic(
     for nodes, groups in by_candidates.items():
         choices = [loads[node] for node in nodes]
         counts.copy_to(choices)
-        # In the leaders' order, each leader would get the same followers again and again.
+        # Without a shuffle, each leader would get the same followers again and again.
         shuffled = sorted(groups, key=lambda group: draw_lot(group, 0))
         for group in shuffled:
             leader = loads[placed[group][0].node]

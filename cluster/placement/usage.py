@@ -8,9 +8,10 @@ gives up partitions until it is within half that margin, its *limit*. Two rules 
 and forth:
 
 - A move for load leaves its recipient clearly below where the donor was.
-- A move for any other balance takes no recipient noticeably above the mean.
+- A move for another goal, such as equal counts, must not raise its recipient noticeably above the mean.
 
-So no move raises the sum of the squared excesses over the limit, and each move for load lowers it.
+Moves for load therefore come to an end. Take each place's excess over the limit, squared: every move for load
+lowers the sum of these, and no other move raises it.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ class Usage:
         capacities: Mapping[int, float],
         margin: Margin,
     ) -> None:
-        """`amounts` is what each Raft group takes along when it moves. The others are by place."""
+        """`amounts` is how much each Raft group (partition) uses. `used` and `capacities` are by place."""
         self.amounts = amounts
         self.has_refused = False
         """Whether `allows` has prevented a move, which may become possible later."""
@@ -79,7 +80,7 @@ class Usage:
 
     def has_room(self, group: int, place: int) -> bool:
         """Return whether a place could take a group without getting noticeably above the mean."""
-        if group not in self.amounts:  # it weighs nothing yet
+        if group not in self.amounts:  # no use has been measured for it
             return self.level(place) <= self._limit
         return place in self._capacities and self.level_with(group, place) <= self._about_mean
 

@@ -118,7 +118,7 @@ _ANY = _Values("any value", lambda value: True, {})
 _MIRRORING = ("mode", "params", "sync-mode", "sync-batch-size", "promote-on-shutdown", "promote-on-failure")
 _PLUGINS = ("federation-upstream", "federation-upstream-set", "federation-upstream-pattern", "shards-per-node")
 IMPORTED_KEYS = {f"ha-{name}": _Key(_ANY, ("classic",), for_operators=True) for name in _MIRRORING}
-"""Keys of RabbitMQ 3 and of plugins, which only an import accepts. They only restrict what a policy matches."""
+"""Keys of RabbitMQ 3 and of plugins, which only an import accepts. Their only effect is on `Policy.targets`."""
 IMPORTED_KEYS |= {name: _Key(_ANY, _ALL) for name in (*_PLUGINS, "routing-key")}
 
 _OF_QUEUES = {setting.name: setting for setting in fields(QueueSettings) if setting.metadata["policy"]}
@@ -128,7 +128,11 @@ NATIVE = _OF_TOPICS | _OF_QUEUES
 
 
 def _native_key(name: str) -> _Key:
-    """Describe a native setting as a key. Its own validator checks the value, and operators may set limits."""
+    """Describe a native setting as a key.
+
+    It takes any value here, because `check_fields` runs the setting's own validator. Operator policies may set
+    only limits, for which the lower of two values applies.
+    """
     queue_types: tuple[Target, ...] = ()
     if name in _OF_QUEUES:
         queue_types += _QUEUES
@@ -145,9 +149,8 @@ KEYS |= {name: _native_key(name) for name in NATIVE if name not in KEYS}
 def native_settings(definition: dict[str, Any]) -> dict[str, Any]:
     """Return the native settings in a definition."""
     native = {name: value for name, value in definition.items() if name in NATIVE}
-    if (
-        "overflow" in native and native["overflow"] not in OVERFLOWS
-    ):  # RabbitMQ has this key too, with other values
+    # RabbitMQ has the key "overflow" too, so only the value shows whether it is the native setting.
+    if "overflow" in native and native["overflow"] not in OVERFLOWS:
         del native["overflow"]
     return native
 
@@ -236,7 +239,7 @@ def check_policy(policy: Policy) -> None:
 def check_fields(policy: Policy) -> None:
     """Check all but the pattern, whose validity may depend on the version of Plait."""
     check_short_text("policy name", policy.name, 1)
-    encode_arguments(policy.definition)
+    encode_arguments(policy.definition)  # raises if it cannot be stored
     if policy.apply_to not in APPLY_TO:
         raise SettingInvalid(f"apply-to must be one of {', '.join(APPLY_TO)}, not {policy.apply_to!r:.60}")
     if type(policy.priority) is not int or abs(policy.priority) >= 2**63:

@@ -157,26 +157,26 @@ class _Merge:
         """Attributes for RabbitMQ's rules that no setting expresses."""
         self._declared = declared
         self._policies = policies
-        self._given = policies.definition
+        self._definition = policies.definition
         """The policies' keys."""
-        self._own = declared_arguments({"attributes": declared.attributes})
+        self._declared_arguments = declared_arguments({"attributes": declared.attributes})
         """The `x-` arguments with which an AMQP client declared the queue."""
         self._is_amqp = declared.rules.by_amqp
         self._is_quorum = declared.rules.is_quorum
 
     def retention(self) -> None:
         """Apply the limits of a topic. On a stream, the policy wins even over a lower argument."""
-        if "max-age" in self._given:
-            self._set("retention_ms", interval_ms(self._given["max-age"]), "max-age")
-        size_bytes = self._given.get("max-length-bytes")
+        if "max-age" in self._definition:
+            self._set("retention_ms", interval_ms(self._definition["max-age"]), "max-age")
+        size_bytes = self._definition.get("max-length-bytes")
         if size_bytes is not None:
             self._set("retention_bytes", min(max(1, size_bytes), QUANTITY_MAX), "max-length-bytes")
 
     def limits(self) -> None:
         """Apply each of a queue's limits, unless it has declared a lower one."""
         for key, (setting, highest) in _LIMITS.items():
-            if key in self._given:
-                value = min(max(1, self._given[key]), highest)
+            if key in self._definition:
+                value = min(max(1, self._definition[key]), highest)
                 current = getattr(self._declared, setting)
                 if current is None or value <= current:
                     self._set(setting, value, key)
@@ -187,15 +187,19 @@ class _Merge:
         exchange = "dead-letter-exchange"
         routing_key = "dead-letter-routing-key"
         strategy = "dead-letter-strategy"
-        if exchange in self._given and not has_dead_letter_target(declared):
-            self._set("dead_letter_exchange", self._given[exchange], exchange)
+        if exchange in self._definition and not has_dead_letter_target(declared):
+            self._set("dead_letter_exchange", self._definition[exchange], exchange)
             self._set("expired", "dead-letter", exchange)
             if declared.overflow == "drop-oldest":
                 self._set("overflow", "dead-letter", exchange)
-        if routing_key in self._given and self._is_routed() and declared.dead_letter_routing_key is None:
-            self._set("dead_letter_routing_key", self._given[routing_key], routing_key)
-        # A declaration records "at-most-once" also if it names no strategy, so that must not win.
-        if self._is_quorum and self._given.get(strategy) == "at-least-once":
+        if (
+            routing_key in self._definition
+            and self._has_dead_letter_exchange()
+            and declared.dead_letter_routing_key is None
+        ):
+            self._set("dead_letter_routing_key", self._definition[routing_key], routing_key)
+        # The policy wins over a declared "at-most-once", which is also stored if the client named no strategy.
+        if self._is_quorum and self._definition.get(strategy) == "at-least-once":
             self._record(strategy, "at-least-once")
 
     def delivery_limit(self, declared: QueueSettings) -> None:
@@ -203,9 +207,10 @@ class _Merge:
 
         It counts redeliveries, so `max_deliveries` is one higher. A negative limit means none.
         """
-        limit = self._given.get("delivery-limit")
+        limit = self._definition.get("delivery-limit")
         current = declared.max_deliveries
-        has_default = self._is_quorum and "x-delivery-limit" not in self._own
+        # `is_default` says that this is a quorum queue for which no client has chosen a limit.
+        has_default = self._is_quorum and "x-delivery-limit" not in self._declared_arguments
         is_default = has_default and current in (None, DELIVERY_LIMIT_DEFAULT + 1)
         if limit is None:
             if is_default and "dead_letter_exchange" in self.values:  # with a target, RabbitMQ's default applies
@@ -218,23 +223,24 @@ class _Merge:
 
     def delayed_retry(self) -> None:
         for key in RETRY_KEYS:
-            if key in self._given:
-                self._record(key, self._given[key])
+            if key in self._definition:
+                self._record(key, self._definition[key])
 
     def overflow(self, declared: QueueSettings) -> None:
         """Apply RabbitMQ's overflow mode. On a quorum queue, the policy wins even over a declared mode."""
-        if "x-overflow" in self._own:
+        # `is_default` says that no client has chosen a mode. AMQP chooses with `x-overflow`, and has no "block".
+        if "x-overflow" in self._declared_arguments:
             is_default = False
         elif self._is_amqp:
             is_default = declared.overflow != "block"
         else:
             is_default = declared.overflow == "refuse"
-        lengths = [key for key in ("max-length", "max-length-bytes") if key in self._given]
-        given_mode = self._given.get("overflow")
+        lengths = [key for key in ("max-length", "max-length-bytes") if key in self._definition]
+        given_mode = self._definition.get("overflow")
         is_rabbitmq_mode = given_mode is not None and given_mode not in OVERFLOWS
         if is_rabbitmq_mode and (is_default or self._is_quorum):
             key = "overflow"
-            mode = self._given["overflow"]
+            mode = self._definition["overflow"]
             if self._is_amqp:
                 self._record(key, mode)
         elif self._is_amqp and is_default and lengths:  # a length limit brings RabbitMQ's default mode
@@ -243,26 +249,26 @@ class _Merge:
         else:
             return
         evicts = mode == "drop-head" or (self._is_quorum and mode == "reject-publish-dlx")
-        # Without a limit of its own, the cluster's default limit must refuse messages instead of dropping them.
+        # A queue without a limit of its own gets the cluster's default limit, which must never drop messages.
         has_limit = bool(lengths or declared.max_backlog_records or declared.max_backlog_bytes)
         if evicts and has_limit:
-            has_target = self._is_routed() or declared.dead_letter is not None
+            has_target = self._has_dead_letter_exchange() or declared.dead_letter is not None
             self._set("overflow", "dead-letter" if has_target else "drop-oldest", key)
         else:
             self._set("overflow", "refuse", key)
 
     def record_number(self, key: str) -> None:
         """Store the lower of the policy's value and the declared argument, if the policy has the key."""
-        value = self._given.get(key)
+        value = self._definition.get(key)
         if value is not None:
-            own = self._own.get(f"x-{key}")
+            own = self._declared_arguments.get(f"x-{key}")
             self._record(key, lower(value, own) if type(own) is int else value)
 
     def _record(self, key: str, value: str | int) -> None:
         """Store a key as the `x-` argument in effect, which cluster/model/rules.py reads."""
         self.arguments[f"{POLICY_PREFIX}x-{key}"] = value
 
-    def _is_routed(self) -> bool:
+    def _has_dead_letter_exchange(self) -> bool:
         """Return whether the queue has a dead-letter exchange, declared or from the policy."""
         own = getattr(self._declared, "dead_letter_exchange", None)
         return self.values.get("dead_letter_exchange", own) is not None

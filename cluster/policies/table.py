@@ -84,28 +84,29 @@ class _Chooser:
     def alike(self, keys: list[str], names: list[str]) -> Iterable[list[str]]:
         """Group keys by the patterns that match their names.
 
-        A policy's dead-letter queue gets a group of its own, because that setting does not apply to it.
+        A policy's dead-letter queue gets a group of its own, because it cannot be its own dead-letter queue.
         """
-        targets = {policy.definition.get("dead_letter") for policy in self._policies}
+        dead_letter_queues = {policy.definition.get("dead_letter") for policy in self._policies}
         groups: defaultdict[object, list[str]] = defaultdict(list)
         for key, name, matching in zip(keys, names, self._patterns.matching_each(names), strict=True):
-            groups[name if name in targets else matching].append(key)
+            groups[name if name in dead_letter_queues else matching].append(key)
         return groups.values()
 
     def overlay(self, name: str, declared: Settings, key_of: Callable[[str], str]) -> Overlay | None:
         chosen = self.choose(name, target_of(declared))
         if chosen is NO_POLICIES:
             return None
-        target = chosen.definition.get("dead_letter")
-        target = key_of(target) if target and target != name else None  # no queue gets its own dead letters
+        dead_letter = chosen.definition.get("dead_letter")
+        # No queue gets its own dead letters.
+        dead_letter = key_of(dead_letter) if dead_letter and dead_letter != name else None
         attributes = repr(declared.attributes)  # unlike ==, this tells 1 from True
-        key = (chosen.policy, chosen.operator_policy, target, attributes)
+        key = (chosen.policy, chosen.operator_policy, dead_letter, attributes)
         cached = self._overlays.get(key)
         # The identity test is for speed: most queues share one object for their declaration.
         if cached is None or (cached.declared is not declared and cached.declared != declared):
             if len(self._overlays) >= CACHED_MAX:
                 self._overlays.clear()
-            cached = overlay(declared, chosen, target)
+            cached = overlay(declared, chosen, dead_letter)
             self._overlays[key] = cached
         return cached
 

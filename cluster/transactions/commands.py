@@ -3,6 +3,8 @@
 An `epoch` field usually holds a serial, which combines the producer's epoch with the number of its transaction
 (serials.py). It is the bare epoch in the commands that come straight from a Kafka producer's requests:
 InitProducer, ExtendTransaction, CompleteTransaction and StageGroupOffsets.
+
+`name` is the transactional id. To *stage* offsets is to store them until their transaction commits or aborts.
 """
 
 from __future__ import annotations
@@ -32,10 +34,10 @@ class BeginTransaction(Struct, frozen=True):
 
 @command(TRANSACTION_COMMANDS, 180, since=LEVEL_8)
 class BeginAttempt(BeginTransaction, frozen=True):
-    """Begin a transaction, unless a later request of the same client has begun the id's latest one."""
+    """Like BeginTransaction, but refused if a newer request of the same client has overtaken it."""
 
     attempt: int = 0
-    """Identifies the client and numbers its requests, retries included. See ATTEMPT_BITS."""
+    """The low ATTEMPT_BITS number the client's requests, retries included. The bits above identify the client."""
 
 
 @command(TRANSACTION_COMMANDS, 2)

@@ -8,8 +8,12 @@ delayed requests of earlier transactions are rejected everywhere. A partition mu
 it is used. Decisions are final, and each new leader resumes delivering them to the participants.
 
 A Kafka producer starts idle, and begins each transaction by adding a participant. An abort that it did not ask for
-raises the epoch. Otherwise it could continue in a new transaction and commit only the rest of its work. In
-protocol 2 (KIP-890) every commit and abort raises it, so that a client's delayed requests are rejected too.
+raises the epoch. Otherwise the producer could continue in a new transaction and commit only the rest of its work.
+In protocol 2 (KIP-890) every commit and abort raises the epoch, so that delayed requests are rejected too.
+
+A *native* producer uses Plait's own protocol, and gets a new epoch for each transaction. A *serial* packs the
+epoch and the transaction's `number` into one integer. The `epoch` field of JoinTransaction, EndTransaction and
+FinishTransaction holds a serial. A transactional id expires only after its transaction has ended.
 """
 
 from __future__ import annotations
@@ -125,9 +129,13 @@ class Transaction(Struct):
     number: int = 0
     """Counts a Kafka producer's transactions, across epochs. 0 for a native transaction."""
     previous: ProducerEpoch | None = None
-    """The id and epoch that a Kafka producer may exchange for the current ones, until those are first used."""
+    """A Kafka producer's id and epoch from before the epoch was last raised. The producer may not know the new
+    epoch yet, so it can still ask for it with these. Cleared when its next transaction begins.
+    """
     successor: ProducerEpoch | None = None
-    """The id and epoch for the next transaction, after an end in protocol 2. Markers still need the old ones."""
+    """The id and epoch for the next transaction, after a commit or abort in protocol 2. `producer_id` and `epoch`
+    stay until then, because the outcome is sent to the participants under them.
+    """
     attempt: int = 0
     """The `BeginAttempt.attempt` of the request that began a native transaction, or 0."""
 
@@ -234,7 +242,8 @@ class TransactionTable:
             case ExtendTransaction():
                 return self._extend(command)
             case CompleteTransaction():
-                return self._complete(command) if command.next_id < 0 else self._complete_epoch(command)
+                is_protocol_2 = command.next_id >= 0
+                return self._complete_epoch(command) if is_protocol_2 else self._complete(command)
         return None
 
     def _begin(self, command: BeginTransaction) -> ProducerEpoch | None:
@@ -264,7 +273,8 @@ class TransactionTable:
             epoch = previous.epoch + 1
             # After a Kafka producer, the id must change too: a native serial would be lower than its serials.
             was_kafka = previous.number > 0
-            if epoch > EPOCH_MAX or was_kafka or replaces(command.producer_id, producer_id):
+            has_new_user = replaces(command.producer_id, producer_id)  # a producer id includes a hash of its user
+            if epoch > EPOCH_MAX or was_kafka or has_new_user:
                 producer_id = command.producer_id
                 epoch = 0
             created = Transaction(producer_id, epoch, command.timeout_ms, now_ms, now_ms)
@@ -349,6 +359,7 @@ class TransactionTable:
         created.number = number
         created.previous = held
         if known is not None:
+            # Only native transactions, whose `number` is 0, leave an outcome.
             created.outcomes = known.outcomes if known.number else _outcomes_after(known)
         self._ended.pop(name, None)  # `_reindex` adds it again as the least idle
         return given
@@ -399,7 +410,7 @@ class TransactionTable:
         """
         transaction = self._by_name.get(command.name)
         held = ProducerEpoch(command.producer_id, command.epoch)
-        if transaction is None or transaction.previous != held or transaction.state == IDLE:
+        if transaction is None or transaction.previous != held or transaction.state == IDLE:  # not a retry
             transaction = self._of_producer(command)
             if transaction.is_decided:
                 raise finishing_error(command.name)
@@ -411,9 +422,8 @@ class TransactionTable:
             self._decide(transaction, COMMITTING if command.committed else ABORTING, "")
             transaction.previous = held
         elif transaction.decision.committed != command.committed:
-            if (
-                transaction.epoch > command.epoch
-            ):  # Kafka Streams recovers from fencing, but not from a state error
+            # Report the broker's abort as fencing: Kafka Streams recovers from that, but not from a state error.
+            if transaction.epoch > command.epoch:
                 raise _fenced_error(command.name, transaction, command.epoch)
             raise _state_error(command, transaction)
         if transaction.successor is None:
@@ -445,7 +455,8 @@ class TransactionTable:
                 producer_id=command.producer_id,
             )
         is_current = transaction.current == (command.producer_id, command.epoch)
-        if not (is_current and transaction.number and command.epoch <= EPOCH_MAX):
+        is_kafka = transaction.number > 0
+        if not (is_current and is_kafka and command.epoch <= EPOCH_MAX):
             raise _fenced_error(command.name, transaction, command.epoch)
         return transaction
 
@@ -454,7 +465,8 @@ class TransactionTable:
     def _fence(self, transaction: Transaction, reason: str, previous: ProducerEpoch | None) -> None:
         """Abort an ongoing transaction that its producer has not ended."""
         self._decide(transaction, ABORTING, reason)
-        if transaction.number:
+        is_kafka = transaction.number > 0
+        if is_kafka:
             transaction.epoch += 1
             transaction.previous = previous
 
@@ -488,6 +500,7 @@ class TransactionTable:
             if self._by_name[name].last_ms > self.log_time_ms - idle_ms:
                 break
             self._views.before_change(name)
+            assert self._by_name[name].has_ended, f"transaction {name} would expire before it has ended"
             del self._by_name[name], self._ended[name]
         if len(self) >= TRANSACTION_IDS_MAX:
             raise LimitReached(
