@@ -8,7 +8,7 @@
 
 A proof is valid for one message of one connection, so it cannot be reflected, redirected or attached to other
 content. Only the first message can be replayed, so any action that is unsafe to repeat must wait for the third. An
-acceptor sends no proof to an unauthenticated dialer, which denies it material for offline guessing.
+acceptor sends no proof to an unauthenticated dialer, who could use it to guess the secret offline.
 
 During a rotation a node has two keys. Its first message has a proof for each, and the rest of the handshake uses
 one that both sides have.
@@ -51,7 +51,7 @@ _FIX_HINT = (
 
 
 class ClusterKey:
-    """A key derived from the cluster secret. Its repr reveals neither."""
+    """A key derived from the cluster secret. Its repr reveals neither the key nor the secret."""
 
     def __init__(self, secret: bytes, previous: bytes = b"") -> None:
         assert secret, "the cluster secret must not be empty"

@@ -280,30 +280,32 @@ class Channels:
         fields: list[Any] = []
         parts: list[Buffer] = []
         left_bytes = self._settings.bulk_frame_bytes
-        left_heads = FRAME_HEADS_BYTES
-        while self._small and left_bytes > 0 and left_heads > 0:
-            left_bytes, left_heads = self._add_chunk(self._small.popleft(), fields, parts, left_bytes, left_heads)
+        left_head_bytes = FRAME_HEADS_BYTES
+        while self._small and left_bytes > 0 and left_head_bytes > 0:
+            left_bytes, left_head_bytes = self._add_chunk(
+                self._small.popleft(), fields, parts, left_bytes, left_head_bytes
+            )
         left_bytes = max(left_bytes, 1)  # always send at least one chunk of a large payload
         while self._large and left_bytes > 0:
             outgoing = self._large.popleft()
-            left_bytes, left_heads = self._add_chunk(outgoing, fields, parts, left_bytes, left_heads)
+            left_bytes, left_head_bytes = self._add_chunk(outgoing, fields, parts, left_bytes, left_head_bytes)
             if outgoing.left_bytes:
                 self._large.append(outgoing)
         return (fields, parts) if fields else None
 
     def _add_chunk(
-        self, outgoing: _Outgoing, fields: list[Any], parts: list[Buffer], left_bytes: int, left_heads: int
+        self, outgoing: _Outgoing, fields: list[Any], parts: list[Buffer], left_bytes: int, left_head_bytes: int
     ) -> tuple[int, int]:
         """Add one chunk to a frame. Return the room that is left in it for payloads and for headers."""
         if not outgoing.number:  # cancelled
-            return left_bytes, left_heads
+            return left_bytes, left_head_bytes
         before = outgoing.left_bytes
         item = outgoing.next_chunk(self._settings.chunk_bytes, parts)
         fields.append(item)
-        if not outgoing.left_bytes and outgoing.more == MORE_RESPONSE:
+        if not outgoing.left_bytes and outgoing.more == MORE_RESPONSE:  # a response is now fully sent
             self._served_bytes -= self._serving.pop(outgoing.number, 0)
         head_bytes = sum(len(field) for field in item if type(field) is bytes)
-        return left_bytes - (before - outgoing.left_bytes), left_heads - head_bytes - ITEM_BYTES
+        return left_bytes - (before - outgoing.left_bytes), left_head_bytes - head_bytes - ITEM_BYTES
 
     def _queue(self, outgoing: _Outgoing) -> None:
         if outgoing.left_bytes > self._settings.chunk_bytes:
@@ -433,7 +435,7 @@ class Channels:
         self._served_bytes -= self._serving.pop(request_id, 0)
         details = {}
         try:
-            encode_plain(error.details)
+            encode_plain(error.details)  # only tests that they can be encoded
             details = error.details
         except (TypeError, ValueError):
             pass  # the message carries the same information

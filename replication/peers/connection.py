@@ -107,6 +107,8 @@ class Connection:
             self.received_ns = self._clock.monotonic_ns()
             self.bytes_received += len(data)
             self._reader.feed(data)
+            # A very large frame may stall this node, so warn the peers. The first test only keeps small reads
+            # cheap.
             if len(data) > HANDSHAKE_READ_BYTES and self._reader.pending_bytes > LARGE_INPUT_BYTES:
                 self._turn.on_large_input()
             return self._handle_frames(handler, self.received_ns)

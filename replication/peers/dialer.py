@@ -1,5 +1,7 @@
 """Outgoing peer connections, with exponential backoff.
 
+In a handshake, the dialer sends HELLO, the acceptor WELCOME, and the dialer CONFIRM.
+
 Either node dials when it has no connection. These rules leave exactly one connection if both dial at once:
 
 - While its own HELLO is in flight, the node with the lower id refuses the other's ("crossed"). The node with the
@@ -55,7 +57,7 @@ class Link(Protocol):
         """Read and write on `connection` until it closes."""
 
     def address_answered(self) -> None:
-        """Handle a TCP connection to the peer's address, which a paused process also accepts."""
+        """Record that the peer's address accepted a TCP connection. The peer's process may still be paused."""
 
     def address_refused(self) -> None:
         """Handle "connection refused" from the peer's address."""

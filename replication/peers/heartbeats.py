@@ -1,5 +1,7 @@
 """Node heartbeats, which show liveness and detect groups that are quiesced on one side only.
 
+A *quiesced* Raft group is idle, and has stopped its own heartbeats. Groups are divided into *buckets* by their id.
+
 Each heartbeat summarizes the quiesced groups that the sender leads and the receiver follows, as a count and digest
 per bucket. A digest is the order-independent sum of 64-bit hashes of (group, term). Only changed buckets are sent,
 and a node that misses a heartbeat requests all of them.
@@ -34,7 +36,7 @@ def _finalise(z: int) -> int:
 
 
 class NodeHeartbeat(Struct, frozen=True):
-    """The heartbeat that a node sends on each link that is not quiet, every `beat_ms`."""
+    """The heartbeat that a node sends to a peer every `beat_ms`."""
 
     sequence: int
     """Consecutive number, starting at 1 on each connection."""
@@ -43,11 +45,11 @@ class NodeHeartbeat(Struct, frozen=True):
     needs_full: bool
     """Whether the sender missed a heartbeat and needs the complete summary of idle groups again."""
     wake: list[int]
-    """Hash buckets in which the nodes disagree about idle groups. The receiver wakes those it leads in them."""
+    """The buckets on which the nodes disagree. The receiver wakes each group that it leads in these buckets."""
     quiesced: list[int]
     """Summary of the idle Raft groups that the sender leads, as flattened (hash bucket, count, digest) triples."""
     wants_heartbeats: bool = True
-    """Whether the sender wants heartbeats to go on. Once neither side does, they stop, and the link is quiet."""
+    """Whether the sender wants heartbeats to go on. Once neither side does, they stop."""
     doubts: list[int] | None = None
     """The nodes that the sender finds late or down (host_watch.py). With None, neither this nor
     `wants_heartbeats` is sent, because both need feature level 9.

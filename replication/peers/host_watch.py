@@ -3,12 +3,13 @@
 A host is a server, and its shards are the nodes that it runs. A host's id is that of its first shard. To *watch*
 a node is to exchange heartbeats with it, and a link without heartbeats is *quiet*.
 
-Heartbeats always flow between the hosts' first shards, and between a first shard and its host's others. They carry
-*doubts*: the nodes that are late or down. A doubt about a first shard extends to its whole host. Every other idle
-link is quiet, unless there is a doubt about its peer, or about this host's first shard.
+Heartbeats always flow between the hosts' first shards, and between a first shard and the other shards of its
+host. They carry *doubts*: the nodes that are down or whose heartbeats are late. A doubt about a first shard
+extends to its whole host. Every other idle link is quiet, unless there is a doubt about its peer, or about this
+host's first shard.
 
-A doubt only makes a node watch the peer. No node is marked down on another's word, so a first shard that hangs
-or exits takes no other shard with it.
+A doubt only makes a node watch the peer. A node marks a peer down only from its own link, so a first
+shard that hangs or exits does not make the other shards of its host look down.
 """
 
 from __future__ import annotations
@@ -101,7 +102,7 @@ class HostWatch:
     def _select_doubts(self, peer: int) -> list[int]:
         """Return the doubts to send to a peer. Only a first shard sends any.
 
-        It passes all of them on to its own shards, and tells another host which nodes of the two hosts are late.
+        The shards of this host get all doubts. Another host gets only the late nodes of that host and of this one.
         """
         if self._node_id != self.first_shard or not self.always_watches(peer):
             return []
@@ -132,7 +133,9 @@ class HostWatch:
         here = set(self.shards_beside(self._node_id))
         doubts = set(reported) - here
         late_only_for_sender = here.intersection(reported) - self._late
-        if late_only_for_sender:  # such a shard of this host works, so its link to the sender must be broken
+        # If the sender finds a shard of this host late and this node does not, the link between those two is
+        # probably broken. A doubt about the sender makes that shard watch it.
+        if late_only_for_sender:
             doubts.add(sender)
         return doubts
 

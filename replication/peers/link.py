@@ -8,8 +8,9 @@ A peer is down if its control connection is silent for `silence_ms` or its addre
 peer is reported down, then up. A broken connection alone only causes a reconnect: queued Raft messages are kept,
 and groups that recently sent appends are notified that those may be lost.
 
-An idle link between shards can be *quiet*: it has no heartbeats, and silence means nothing. They resume with a
-Raft message, a request that gets no prompt response, a broken connection, or a doubt (host_watch.py).
+If servers run several nodes (shards), an idle link can be *quiet*: it has no heartbeats, and silence means
+nothing. Heartbeats resume with a Raft message, a request that gets no prompt response, a broken connection, or a
+*doubt*, which is a report that the peer may be down (host_watch.py). An *incarnation* is one startup of a node.
 """
 
 from __future__ import annotations
@@ -54,7 +55,8 @@ _logger = structlog.get_logger("plait.peers")
 RECENT_SENDER_HEARTBEATS = 10
 """A Raft group is told of a broken connection for at least this many heartbeats after it last sent entries."""
 PROMPT_HEARTBEATS = 3
-"""A leader that sent nothing while this many heartbeats of its node arrived is silent, not slow."""
+"""If this many of a node's heartbeats arrive while a Raft leader on it sends nothing, the link is not the cause.
+"""
 
 
 class LinkOwner(DialerOwner, Protocol):
@@ -126,7 +128,7 @@ class PeerLink(Actor):
         self._peer_wants_heartbeats = True
         self._watched_until_ns = 0  # the link is not quiet before a heartbeat has arrived after this time
         self._has_sent_messages = False  # since the last heartbeat
-        self._called_ns = 0  # the first request since the last bulk frame arrived, or 0
+        self._called_ns = 0  # the time of the first request sent since the last bulk frame arrived, or 0
 
     # sending
 
@@ -143,7 +145,7 @@ class PeerLink(Actor):
         else:
             self._owner.counters.dropped_full += 1
             if not self._unreachable:
-                self.post(None)
+                self.post(None)  # wakes `handle`, which notifies the groups
             self._unreachable[group] = None
 
     def can_call(self) -> bool:
@@ -188,9 +190,10 @@ class PeerLink(Actor):
         return self.connections[kind] is not None
 
     def is_slow(self, since_ns: int) -> bool:
-        """Return whether the peer is connected, but few of its heartbeats have arrived after a time.
+        """Return whether the peer is connected, but fewer than PROMPT_HEARTBEATS have arrived after `since_ns`.
 
-        They share a connection with Raft messages, so a backlog or a stall on either node delays both alike.
+        Heartbeats share a connection with Raft messages, so a backlog or a stall on either node delays both alike.
+        The call also keeps the link from being quiet for a while, since that would look the same.
         """
         self.watch(self._settings.silence_ms)
         return self.connections[CONTROL] is not None and self._heartbeats_received_ns[0] <= since_ns
@@ -199,7 +202,7 @@ class PeerLink(Actor):
         self._busy_until_ns = self._clock.monotonic_ns() + self._settings.busy_ms * NS_PER_MS
 
     def interrupted_ns(self) -> int:
-        """Return the last time at which the peer may have taken this node to be down, and left it out."""
+        """Return the last time at which the peer may have taken this node to be down."""
         if self.connections[CONTROL] is None:
             return self._clock.monotonic_ns()
         return max(self._interrupted_ns, self.paused_ns())
@@ -259,9 +262,9 @@ class PeerLink(Actor):
     def bytes_now(self) -> tuple[int, int]:
         """Return the bytes (sent, received) on the open connections."""
         active = [connection for connection in self.connections.values() if connection is not None]
-        return sum(connection.bytes_sent for connection in active), sum(
-            connection.bytes_received for connection in active
-        )
+        sent = sum(connection.bytes_sent for connection in active)
+        received = sum(connection.bytes_received for connection in active)
+        return sent, received
 
     def _drop(self, kind: str) -> None:
         """Close the connection of this kind and report that its in-flight messages may be lost."""
@@ -329,7 +332,8 @@ class PeerLink(Actor):
             return None
         owner = self._owner
         if heartbeat and owner.hosts.is_on and not self._peer_wants_heartbeats:
-            batch = []  # a quiet peer must not have to read a large append before it resumes its heartbeats
+            # Send the heartbeat alone. It makes a quiet peer resume its own, which a large append would delay.
+            batch = []
         else:
             batch = self._send_queue.take()
         if batch:
@@ -427,6 +431,7 @@ class PeerLink(Actor):
         if self._has_sent_messages:
             self._has_sent_messages = False
             self._watched_until_ns = max(self._watched_until_ns, now_ns)
+        # Whether this node's last heartbeat asked for no more, and has already been sent.
         has_declined_heartbeats = not self._wants_heartbeats and not self._heartbeats_to_send[CONTROL]
         self._wants_heartbeats = self._owner.hosts.must_watch(self.node) or self._is_in_use()
         self.is_quiet = has_declined_heartbeats and not self._wants_heartbeats and not self._peer_wants_heartbeats

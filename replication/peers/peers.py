@@ -2,6 +2,10 @@
 
 An *incarnation* identifies one startup of a node. A *host* is a server, and its *shards* are the nodes that it
 runs. The `Host` that `Peers` takes is something else: it runs this node's actors.
+
+A connection is used only after a handshake, which proves the cluster secret if there is one. A removed node is
+refused. To *watch* a peer is to exchange heartbeats with it. An idle link between shards can be *quiet*, without
+heartbeats (host_watch.py). A *quiesced* Raft group is idle, and has stopped its own heartbeats.
 """
 
 from __future__ import annotations
@@ -43,9 +47,10 @@ from replication.peers.protocol import (
 )
 from replication.peers.settings import PeerSettings
 from replication.raft.messages import Append, Message, VoteRequest
+from replication.runtime import peer_messages
 from replication.runtime.actor import Host, MailboxFull
 from replication.runtime.environment import NS_PER_MS, Buffer, Environment, Stream, TlsRequired
-from replication.runtime.promise import Promise, rejected, resolved
+from replication.runtime.promise import Promise, rejected
 
 _logger = structlog.get_logger("plait.peers")
 
@@ -56,12 +61,16 @@ ACCEPT_BACKOFF_MS = 100
 SAVE_RETRY_MS = 1_000
 CATALOGUE_GROUP = 0
 EARLY_VOTES_KEPT = 1_024
-"""Pre-vote requests for new groups that this node has yet to open. Losing one costs an election timeout."""
+"""Most pre-vote requests kept for groups that this node has yet to open. Losing one costs an election timeout."""
 PROCESS_BITS = 62
 """Size of the random id that identifies a process."""
 
 Handler = Callable[[int, list[Any], memoryview], Promise[Response]]
 """Request handler: takes (node, header, payload) and returns a promise of (header, payload)."""
+
+
+class Busy(peer_messages.Message):
+    """Announces on BUSY_CHANNEL that the sender handles a large input, and may be silent for `busy_ms`."""
 
 
 class _SharedIdleGroups(NamedTuple):
@@ -208,18 +217,22 @@ class Peers:
         if now_ns >= self._next_busy_ns:
             self._next_busy_ns = now_ns + self.settings.beat_ms * NS_PER_MS
             for node in self.nodes_up():
-                self.call(node, BUSY_CHANNEL, [], timeout_ms=self.settings.silence_ms)
+                self.call(node, BUSY_CHANNEL, Busy().to_head(), timeout_ms=self.settings.silence_ms)
 
     def _on_busy(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
         self._links[node].expect_silence()
-        return resolved(([], ()))
+        return peer_messages.acknowledged()
 
     def interrupted_ns(self, node_id: int) -> int:
-        """Return when this node was last out of touch with a peer, or for its own id, with all of them."""
+        """Return the last time at which a peer may have taken this node to be down.
+
+        For a node without a link, such as this one, return the earliest such time among the always watched peers.
+        """
         if node_id not in self._links:
             watched = [link for node, link in self._links.items() if self.hosts.always_watches(node)]
             return min((link.interrupted_ns() for link in watched), default=0)
-        first_shard = self._links.get(self.hosts.first_shard)  # a quiet link does not notice this node's pauses
+        # A quiet link does not notice this node's pauses. The link to this host's first shard is never quiet.
+        first_shard = self._links.get(self.hosts.first_shard)
         paused_ns = first_shard.paused_ns() if first_shard is not None else 0
         return max(self._links[node_id].interrupted_ns(), paused_ns)
 
@@ -433,7 +446,8 @@ class Peers:
     def backoff_max_ms(self, node: int) -> int:
         """Return the longest delay between two attempts to connect to a node.
 
-        While a whole host is down, its shards other than the first are together dialed only as often as one node.
+        While a whole host is down, only its first shard is dialed at the usual rate. The delay for the others is
+        multiplied by their number, so that they add no more attempts than one node would.
         """
         shards = self.hosts.shards_beside(node)
         if self.hosts.is_first_shard(node) or not self._up.isdisjoint(shards):

@@ -14,7 +14,9 @@ from plait.wire.errors import BadRequest, Overloaded, Unavailable
 from replication.machine.interface import Entry, Range
 from replication.runtime.crc import crc32c
 from replication.runtime.environment import Buffer
+from replication.runtime.peer_messages import parse
 from replication.runtime.promise import Promise
+from replication.snapshots.messages import StateChunk
 
 CHANNEL = "snapshot"
 
@@ -182,7 +184,7 @@ class PartialState(msgspec.Struct):
 
 def parse_state_header(head: list[Any]) -> PartialState:
     """Start an empty download from the response header that describes a snapshot. Raises Unavailable."""
-    match head:
-        case ["state", int(index), int(term), int(size), int(crc), int(offset)] if size >= 0:
-            return PartialState(index, term, size, crc, offset)
-    raise Unavailable("malformed response to a snapshot state request")
+    chunk = parse(head, StateChunk)
+    if chunk is None or chunk.size_bytes < 0:
+        raise Unavailable("malformed response to a snapshot state request")
+    return PartialState(chunk.index, chunk.term, chunk.size_bytes, chunk.crc, chunk.last_offset)

@@ -5,6 +5,9 @@ as they arrive and installed atomically (see `storage.snapshot_install`). A fail
 another leader. The state and each entry are checksummed end to end.
 
 The sender pauses log compaction during a transfer so that the receiver can catch up from the log afterwards.
+
+*Live* entries hold messages that are still needed. The *disk budget* limits how much background work, such as a
+transfer, may delay other writes (storage/throttle.py).
 """
 
 from __future__ import annotations
@@ -56,6 +59,7 @@ class _Round(Struct, frozen=True):
     """A completed transfer."""
 
     entries: int
+    """By how many entries the replica was behind before it."""
     boost: int
     ended_ns: int
 
@@ -155,7 +159,8 @@ class SnapshotTransfers:
     def _boost(self, log: GroupLog, missing_entries: int) -> int:
         """Return the factor by which a transfer enlarges its disk writes.
 
-        It grows if the replica is as far behind as before its last transfer, since it would never catch up.
+        It grows if the replica is about as far behind as before its last transfer. At the same speed, the replica
+        would never catch up.
         """
         expired_ns = self._clock.monotonic_ns() - ROUND_MEMORY_NS
         expired = list(takewhile(lambda group: self._rounds[group].ended_ns < expired_ns, self._rounds))
@@ -207,7 +212,7 @@ class _Download:
     async def _commit(self, install: SnapshotInstall, state: PartialState) -> tuple[int, bytes]:
         data = bytes(state.data)
         on_installed = await self._prepare(state.index, data) if self._prepare is not None else lambda: None
-        await install.commit(data, None, state.last_offset, on_installed)
+        await install.commit(data, live=None, last_offset=state.last_offset, on_installed=on_installed)
         self._partials.pop(self._log, None)
         return state.index, data
 
@@ -292,15 +297,15 @@ class _Download:
             match parse(head, SnapshotMoved, EntriesChunk):
                 case SnapshotMoved(index):
                     return index
-                case EntriesChunk(index, following) if index == install.index:
+                case EntriesChunk(index, next_offset) if index == install.index:
                     pass
                 case _:
                     raise Unavailable("malformed response to a snapshot entries request")
             entries = decode_entries(payload)
-            if entries is None or (following is not None and following <= offset):
+            if entries is None or (next_offset is not None and next_offset <= offset):
                 self._counters.bad_checksums += 1
                 raise Unavailable("the received snapshot entries are corrupt; try again")
-            offset = following
+            offset = next_offset
             pending = None
             if offset is not None:  # prefetch the next chunk while writing this one
                 pending = self._send(self._entries_request(install.index, offset, skip))

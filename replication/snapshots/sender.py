@@ -16,7 +16,17 @@ from msgspec import Struct
 from plait.wire.errors import BadRequest, NotFound, PlaitError, Unavailable
 from replication.machine.interface import Entry, Range
 from replication.runtime.environment import NS_PER_MS, Environment
-from replication.runtime.promise import Promise, rejected, resolved
+from replication.runtime.peer_messages import acknowledged, parse
+from replication.runtime.promise import Promise, rejected
+from replication.snapshots.messages import (
+    EntriesChunk,
+    FetchEntries,
+    FetchState,
+    Hurry,
+    SnapshotMoved,
+    StateChunk,
+    Wait,
+)
 from replication.snapshots.protocol import (
     Response,
     TransferCounters,
@@ -79,19 +89,19 @@ class SnapshotSender:
         self._uploads: dict[tuple[int, int], _Upload] = {}
 
     def serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
-        """Handle a "state", "entries" or "hurry" request from another node."""
-        match head:
-            case ["state", int(group), int(index), int(position), int(size)] if min(position, size) >= 0:
+        """Handle a request from another node."""
+        match parse(head, FetchState, FetchEntries, Hurry):
+            case FetchState(group, index, position, size) if min(position, size) >= 0:
                 size = min(size, self._settings.chunk_bytes)
                 work = partial(self._read_state, index, position, size)
-            case ["entries", int(group), int(index), int(offset), int(size), list(skip)] if size >= 0:
+            case FetchEntries(group, index, offset, size, skip) if size >= 0:
                 size = min(size, self._settings.chunk_bytes)
                 if self._is_throttled(group, node):
                     size = self._rate.chunk_bytes(size)
                 work = partial(self._read_entries, index, offset, size, parse_ranges(skip))
-            case ["hurry"]:
+            case Hurry():
                 self._throttle.hurry()
-                return resolved(([], ()))
+                return acknowledged()
             case _:
                 return rejected(BadRequest("malformed snapshot request"))
         promise: Promise[Response] = Promise()
@@ -132,7 +142,7 @@ class SnapshotSender:
     async def _respond_throttled(
         self, upload: _Upload, size_bytes: int, work: Callable[[_Upload], Any]
     ) -> Response:
-        """Respond once the rate limit allows, or return "wait" if the delay would be too long."""
+        """Respond once the rate limit allows, or return Wait if the delay would be too long."""
         now_ns = self._clock.monotonic_ns()
         if self._rate.wait_ns(now_ns) > self._settings.paced_ms * NS_PER_MS:
             return self._wait_response()
@@ -145,7 +155,7 @@ class SnapshotSender:
 
     def _wait_response(self) -> Response:
         self._counters.waits += 1
-        return ["wait", self._settings.wait_ms], ()
+        return Wait(self._settings.wait_ms).to_response()
 
     def _upload_for(self, key: tuple[int, int], log: GroupLog) -> _Upload:
         """Find or start the transfer for a request. Starting one pauses compaction of the log."""
@@ -191,22 +201,22 @@ class SnapshotSender:
         if snapshot is None:
             raise Unavailable(f"group {log.group} has no snapshot available; try again")
         row, chunk = snapshot
-        head = ["state", row.index, row.term, row.state_bytes, row.state_crc, row.last_offset]
+        response = StateChunk(row.index, row.term, row.state_bytes, row.state_crc, row.last_offset)
         if row.index != index and position:
             chunk = b""  # the snapshot has changed since the previous chunk
         self._counters.state_bytes_sent += len(chunk)
-        return head, (chunk,)
+        return response.to_response(chunk)
 
     async def _read_entries(
         self, index: int, offset: int, size_bytes: int, skip: list[Range], upload: _Upload
     ) -> Response:
-        """Read about `size_bytes` of live entries from `offset`, in small steps and for a limited time.
+        """Read about `size_bytes` of needed entries from `offset`, in small steps and for a limited time.
 
-        The response is "moved" if the snapshot at `index` has been replaced.
+        The response is SnapshotMoved if the snapshot at `index` has been replaced.
         """
         log = upload.log
         if log.snapshot_index != index:
-            return ["moved", log.snapshot_index], ()
+            return SnapshotMoved(log.snapshot_index).to_response()
         next_offset: int | None = offset
         entries: list[Entry] = []
         since_ns = self._clock.monotonic_ns()
@@ -216,8 +226,8 @@ class SnapshotSender:
             step_bytes = min(size_bytes, job.read_bytes)
             began_ns = self._clock.monotonic_ns()
             step_entries, next_offset = await log.read_live_chunk(next_offset, step_bytes, skip)
-            if log.snapshot_index != index:  # a flush that began before the pin has ended
-                return ["moved", log.snapshot_index], ()
+            if log.snapshot_index != index:  # a flush that began before the pin has replaced the snapshot
+                return SnapshotMoved(log.snapshot_index).to_response()
             job.record_read(step_entries, began_ns)
             entries += step_entries
             is_last_step = step_bytes == size_bytes
@@ -226,10 +236,10 @@ class SnapshotSender:
                 break
             if self._clock.monotonic_ns() - since_ns > budget_ns:
                 break
-        if next_offset is None:
+        if next_offset is None:  # all is sent: free the slot, and keep the log pinned only for `linger_ms`
             upload.until_ns = self._clock.monotonic_ns() + self._settings.linger_ms * NS_PER_MS
             if self._uploads.get(upload.key) is upload:  # the transfer may have expired during a slow read
                 self._slots.release(upload.key)
                 self._throttled_slots.release(upload.key)
         self._counters.entry_bytes_sent += sum(len(entry.payload) for entry in entries)
-        return ["entries", index, next_offset], encode_entries(entries)
+        return EntriesChunk(index, next_offset).to_head(), encode_entries(entries)

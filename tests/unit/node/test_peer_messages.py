@@ -24,6 +24,7 @@ from node.slow_hosts import monitor as slow_hosts
 from node.testing import clock
 from plait.server import archive
 from plait.wire.native.frames import encode_plain
+from replication.peers.peers import Busy
 from replication.runtime.peer_messages import Message, parse
 from replication.snapshots import messages as snapshots
 
@@ -173,6 +174,7 @@ TRANSCRIBED = [
     (clock.Progress(busy="b", deadlines_ms=[1], led=["l"], followed=["f"]), ["b", [1], ["l"], ["f"]]),
     (snapshots.SnapshotMoved(index=4), ["moved", 4]),
     (snapshots.Wait(wait_ms=250), ["wait", 250]),
+    (Busy(), []),
 ]
 PINNED = RECORDED + TRANSCRIBED
 
