@@ -1,7 +1,7 @@
 """Reads a leader's log for followers that are behind, and sends it within the disk budget.
 
 A follower writes these entries to its write-ahead log, ahead of the new entries of its other groups. The time to
-its acknowledgement therefore shows how much the catch-up delays them.
+its acknowledgement therefore shows how much the catch-up delays those groups.
 
 The disk budget is the delay that background work may add to a write (storage/throttle.py). To stay within it,
 entries are sent in small *steps*. If the follower does not gain on the leader that way, its *boost* rises. A boost
@@ -73,7 +73,7 @@ class CatchUp:
         core = self._core
         throttle = self._throttle
         progress = core.progress.get(replica)
-        is_new = replica in core.throttled
+        is_new = replica in core.throttled  # a replica that is being added also has a rate limit
         max_bytes = core.settings.append_bytes
         if is_new:
             max_bytes = throttle.rate.chunk_bytes(max_bytes)
@@ -90,7 +90,7 @@ class CatchUp:
             send(entries)
 
     def poll(self) -> None:
-        """End the waits that are over. Call after the Raft core has handled messages."""
+        """Wake the steps that are acknowledged or may no longer wait. Call after the core has handled messages."""
         for step in self.steps:
             if step.progress.match >= step.last_index:
                 step.acknowledged.set()
@@ -107,7 +107,8 @@ class CatchUp:
         if not (progress.is_far_behind and self._reads.is_paced) or is_needed(self._core, progress):
             return None
         if progress.mode is ReplicationMode.PROBE:
-            return 1  # only one entry, because a probe is resent until a slow follower answers
+            # A limit of one byte reads one entry. A probe stays small, because it is resent until it is answered.
+            return 1
         size_bytes = min(self._throttle.window(progress.node).size_bytes, self._reads.read_bytes)
         return size_bytes * max(self._gain(progress).boost // BOOSTED_STEPS, 1)
 
@@ -149,7 +150,7 @@ class CatchUp:
         self.steps.append(step)
         try:
             with step.waiting:
-                charged_bytes = payload_bytes_of(entries) // gain.boost  # so that more fit into the window
+                charged_bytes = payload_bytes_of(entries) // gain.boost  # so that the boost lets more be in flight
                 async with self._throttle.window(progress.node).turn(charged_bytes):
                     is_sent = True
                     send(entries)

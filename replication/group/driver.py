@@ -1,6 +1,10 @@
 """Driver for one replica of a Raft group: connects the Raft core to the log, network and state machine.
 
 A single-replica group uses the same code and commits each entry as soon as the local disk has synced it.
+
+To *fence* a replica is to take it out of service. A *quiesced* (asleep) replica has stopped its heartbeats because
+its group is idle. The *disk budget* limits how much background work may delay a write. A log that `defers` does
+not wait for its syncs, which is allowed only while the group has no other replica.
 """
 
 from __future__ import annotations
@@ -68,7 +72,9 @@ REPLAY_BYTES = 256 * 1024
 REPLAY_SLICE_ENTRIES = 8
 """Entries replayed between checks of whether to yield to the event loop."""
 ESSENTIAL_OFFERS = 4
-"""Repeated offers after which an essential group's snapshot is urgent: it probably waits behind partitions."""
+"""After this many snapshot offers, the transfer of an essential group, such as the catalogue, becomes urgent. It
+is probably queued behind the transfers of partitions.
+"""
 BOOTSTRAP_TERM = 1
 """Term of the entry that holds a new group's initial membership."""
 
@@ -344,7 +350,7 @@ class Group(Actor):
             expect_readers(self.core, node_id, until_ns)
 
     def expedite_election(self) -> None:
-        """Record that a client waits for a leader. If none is known, this group campaigns before idle ones."""
+        """Record that a client waits for a leader. If none is known, this group's election goes first."""
         core = self.core
         transport = self._transport
         if core is None or transport.urgent:
@@ -403,13 +409,13 @@ class Group(Actor):
         """Take this replica out of service, leaving its data on disk."""
         if self.failure:
             return
-        if not reason.endswith(WAL_CLOSED):  # the node is stopping
+        if not reason.endswith(WAL_CLOSED):  # a closed log only means that the node is stopping
             _logger.error("replica fenced", group=self.group, reason=reason)
         self.failure = reason
         term = self.term
         if self.core is not None:
             self.core.fence(self.host.clock.monotonic_ns(), reason)
-            self.core.take()
+            self.core.take()  # discards its pending output
             self._transport.report_state(self.core, failed=True)
         self.host.cancel_alarm(self)
         self._pending.on_leadership_lost()
@@ -441,7 +447,7 @@ class Group(Actor):
     def wake(self) -> None:
         """Resume this idle replica's heartbeats and timers, because a peer does not consider the group idle."""
         if self.quiesced:
-            self._transport.request_wake(0)
+            self._transport.request_wake(0)  # 0: the cause is not a node's return
             self.post(_TICK)
 
     def unreachable(self, node_id: int) -> None:
@@ -523,7 +529,10 @@ class Group(Actor):
         core.node_down(now_ns, node_id)
 
     def _on_node_up(self, core: RaftCore, now_ns: int, node_id: int) -> None:
-        """Tell the Raft core, unless that would wake it: thousands of idle leaders must not wake at once."""
+        """Tell the Raft core that a node is up.
+
+        An idle leader with a follower there queues for its wake-up instead, so that thousands do not wake at once.
+        """
         self._transport.attempts = 0
         if core.asleep and any(progress.node == node_id for progress in core.progress.values()):
             self._transport.request_wake(node_id)
@@ -578,14 +587,14 @@ class Group(Actor):
         core = self.core
         assert core is not None, "the group is not open"
         role_changed = self._dispatch_output(core)
-        if self._scheduled or self.failure:
+        if self._scheduled or self.failure:  # if scheduled, `handle` runs soon and does the rest
             return
         needs_alarm = (
             self.alarm_ns is None and not self._transport.awaiting_slot and self._deadline_ns(core) is not None
         )
         if role_changed or needs_alarm or self._can_apply(core):
             self.post(_POLL, always=True)
-        elif core.spare_due is not None:
+        elif core.spare_due is not None:  # entries are held back from one follower until a deadline
             self._set_alarm()
 
     def _dispatch_output(self, core: RaftCore) -> bool:
@@ -631,7 +640,7 @@ class Group(Actor):
             self._observer(self, change)
 
     def _can_apply(self, core: RaftCore) -> bool:
-        if self._gate.closed_by:
+        if self._gate.closed_by:  # a backup has paused applying, so ask for a tick when that ends
             self._gate.waiting[self._post_tick] = None
             return False
         is_postponed = self._apply_deferred or self._catching_up
@@ -746,7 +755,7 @@ class Group(Actor):
         progress = core.progress.get(offer.target)
         if self._snapshots is None or progress is None or self._throttle.delay_ms() is None:
             return
-        offers = offer.sequence - progress.paused_sequence
+        offers = offer.sequence - progress.paused_sequence  # messages sent since the appends were paused
         is_late = self._transport.essential and offers > ESSENTIAL_OFFERS
         if is_late or is_needed(core, progress):
             self._snapshots.hurry(progress.node)
@@ -873,7 +882,7 @@ class Group(Actor):
         raise NotLeader(f"{self.name} is being repaired on this node; nothing was read; try again", leader=0)
 
     def _report_damage(self, core: RaftCore, now_ns: int) -> None:
-        if self._log.damage is not None:  # not truncated since
+        if self._log.damage is not None:  # a truncation may have removed the damage meanwhile
             core.found_damage(now_ns)
 
 

@@ -130,7 +130,7 @@ class GroupTransport:
             self._campaigning = False
             self.awaiting_slot = False
             links.end_campaign(self._group)
-        if core.asleep is self._quiesced:
+        if core.asleep is self._quiesced:  # unchanged since the last report
             return
         self._quiesced = core.asleep
         if not core.asleep:
@@ -182,7 +182,10 @@ class GroupTransport:
         return (timeout_ns << doublings) - timeout_ns
 
     def request_wake(self, node: int) -> None:
-        """Queue for a wake-up, because `node` has returned or, with 0, because a peer thinks the group active."""
+        """Note a reason to wake this idle replica, which `due_wakes` returns once it has a slot.
+
+        `node` is a node that has come back up, or 0 if a peer does not consider the group idle.
+        """
         if node not in self._wake_for:
             self._wake_for += (node,)
 

@@ -1,8 +1,8 @@
 """Saves ReadIndex its round of heartbeats when a follower forwards the read.
 
 ReadIndex needs a majority that was still in the leader's term after the read began. A follower that sends its term
-along with the read says exactly that, as its response to a heartbeat would. With three voters, the two are a
-majority. No clock is involved.
+along with the read says exactly that, as its response to a heartbeat would. With three voters, that follower
+and the leader are a majority. No clock is involved.
 """
 
 from __future__ import annotations

@@ -149,5 +149,5 @@ def failure_reason(error: Exception) -> str:
 Prepare = Callable[[Entry], Steps[None] | None]
 """Returns the steps that make a costly entry quick to apply, or None for an ordinary entry.
 
-They run after all earlier entries are applied. They change no replicated state, and may be left out.
+The steps run after all earlier entries are applied. They change no replicated state, so it is safe to skip them.
 """

@@ -61,7 +61,7 @@ def clear_removed_if_member(core: RaftCore) -> None:
 def truncated(core: RaftCore, index: int) -> None:
     """Revert the memberships whose entries came after `index` and were truncated."""
     changed = False
-    while core.memberships and core.memberships[-1][0] > index:
+    while core.memberships and core.membership_index > index:
         core.memberships.pop()
         changed = True
     if changed:

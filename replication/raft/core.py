@@ -8,6 +8,9 @@ always on. This module holds the state and the inputs. The logic is in elections
 conf_change.py and quiescence.py.
 
 Votes, vote requests and append responses wait in `held` until the write they depend on is durable.
+
+Log writes are numbered, and `io` is such a number. A replica is *asleep* (quiesced) while its idle group has
+stopped its timers. A *fenced* replica is out of service for good. A committed entry is never truncated.
 """
 
 from __future__ import annotations
@@ -16,6 +19,8 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import wraps
 from random import Random
 from typing import Any, Concatenate, ParamSpec, TypeVar, cast
+
+from msgspec import Struct
 
 from plait.wire.errors import NotLeader, Overloaded
 from replication.machine.interface import Entry, Proposal, Role
@@ -67,6 +72,14 @@ def _input(method: Callable[Concatenate[Any, int, P], R]) -> Callable[Concatenat
         return result
 
     return cast("Callable[Concatenate[Any, int, P], R]", observed)
+
+
+class _PendingWrite(Struct, gc=False):
+    """A log write that is not synced yet, with the last index and the term that its sync makes durable."""
+
+    io: int
+    last_index: int
+    term: int
 
 
 class RaftCore:
@@ -191,7 +204,7 @@ class RaftCore:
         """Initialize the leader-only state and the tracking of pending writes."""
         self.io = 0
         """Sequence number of the latest log write."""
-        self._pending_writes: list[list[int]] = []  # [io, last index, term] of each unsynced write
+        self._pending_writes: list[_PendingWrite] = []  # oldest first
         self.held: list[tuple[int, Message]] = []
         """(io, message) pairs. Each message is sent once write number `io` is durable."""
         self._output = Output()
@@ -231,7 +244,10 @@ class RaftCore:
     @property
     def membership(self) -> Membership:
         """The effective membership: that of the newest (index, membership) pair, committed or not."""
-        return self.memberships[-1][1] if self.memberships else _NO_MEMBERS
+        if not self.memberships:
+            return _NO_MEMBERS
+        _, newest = self.memberships[-1]
+        return newest
 
     @property
     def membership_index(self) -> int:
@@ -375,13 +391,10 @@ class RaftCore:
     def _on_persisted(self, now_ns: int, io: int) -> None:
         if self.role is Role.FENCED:
             return
-        while self._pending_writes:
-            write_io, last_index, term = self._pending_writes[0]
-            if write_io > io:
-                break
-            del self._pending_writes[0]
-            self.durable_term = term
-            self.stable_index = max(self.stable_index, last_index)
+        while self._pending_writes and self._pending_writes[0].io <= io:
+            synced = self._pending_writes.pop(0)
+            self.durable_term = synced.term
+            self.stable_index = max(self.stable_index, synced.last_index)
         while self.held:
             awaited_io, message = self.held[0]
             if awaited_io > io:
@@ -526,7 +539,7 @@ class RaftCore:
         self.vote_unsaved = False
         self.io += 1
         self.log.append(entries, vote, self.io)
-        self._pending_writes.append([self.io, self.log.last_index, self.term])
+        self._pending_writes.append(_PendingWrite(self.io, self.log.last_index, self.term))
 
     def truncate_after(self, index: int) -> None:
         """Remove the conflicting entries after `index`, and any memberships among them."""
@@ -535,23 +548,22 @@ class RaftCore:
         self.log.truncate_after(index, self.io)
         self.stable_index = min(self.stable_index, index)
         # Cap each pending write's last index, since the same indexes may be written again before it is durable.
-        for written in self._pending_writes:  # [io, last index, term]
-            written[1] = min(written[1], index)
-        self._pending_writes.append([self.io, index, self.durable_term_written()])
+        for write in self._pending_writes:
+            write.last_index = min(write.last_index, index)
+        self._pending_writes.append(_PendingWrite(self.io, index, self.durable_term_written()))
         conf_change.truncated(self, index)
 
     def durable_term_written(self) -> int:
         """Return the term that will be durable once the latest write is synced."""
         if not self._pending_writes:
             return self.durable_term
-        _, _, term = self._pending_writes[-1]
-        return term
+        return self._pending_writes[-1].term
 
     def reset_stable(self, index: int) -> None:
         """Adjust the durable index after a snapshot at `index` replaced part or all of the log."""
         self.stable_index = max(index, min(self.stable_index, self.log.last_index))
-        for written in self._pending_writes:  # [io, last index, term]
-            written[1] = min(written[1], self.log.last_index)
+        for write in self._pending_writes:
+            write.last_index = min(write.last_index, self.log.last_index)
 
     def become_follower(self, now_ns: int, term: int, leader_id: int) -> None:
         assert term >= self.term, "the term must not decrease"

@@ -51,7 +51,8 @@ def on_election_timeout(core: RaftCore, now_ns: int) -> None:
         return
     core.candidate = ""
     core.election_ns = None  # until a message restarts the timer
-    if former_leader:  # the leader may be quiesced and assume that this replica is too
+    # The leader may have stopped its heartbeats because the group is idle (quiescence.py), so ask it to resume.
+    if former_leader:
         core.send(QuiesceResponse(core.replica, former_leader, core.term, core.log.last_index, agreed=False))
 
 
@@ -127,7 +128,7 @@ def on_vote_request(core: RaftCore, now_ns: int, request: VoteRequest) -> None:
     if request.pre:
         has_lower_rival = core.candidate == "pre" and request.source < core.replica
         if granted and has_lower_rival and core.settings.yields:
-            core.candidate = ""  # both would win their pre-votes and then split the vote
+            core.candidate = ""  # give way, or both would win their pre-votes and then split the vote
         term = request.term if granted else core.term
         core.send(VoteResponse(core.replica, request.source, term, granted, pre=True))
         return
@@ -135,7 +136,8 @@ def on_vote_request(core: RaftCore, now_ns: int, request: VoteRequest) -> None:
         core.send(VoteResponse(core.replica, request.source, core.term, granted=False, pre=False))
         return
     if core.vote == 0:
-        core.vote, core.vote_unsaved = request.source, True
+        core.vote = request.source
+        core.vote_unsaved = True
         core.candidate = ""
         core.write()
         reset_timer(core, now_ns)

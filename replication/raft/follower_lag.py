@@ -28,7 +28,9 @@ class FollowerStatus:
     index: int
     """Index of the last log entry that the follower has acknowledged."""
     has_backlog: bool = False
-    """Whether older entries have yet to be sent to it. Making it the leader would stop publishes until then."""
+    """Whether committed entries from before the last heartbeat have yet to be sent to the follower. A leadership
+    transfer to it would stop publishes until it has them.
+    """
 
 
 def followers(core: RaftCore, now_ns: int) -> list[FollowerStatus]:

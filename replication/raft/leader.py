@@ -4,6 +4,11 @@ The leader writes entries to its own disk and sends them to followers in paralle
 window. An entry of the current term commits once it is durable on a quorum.
 
 A leadership transfer goes only to a healthy voter, which is told to campaign once it has the leader's whole log.
+
+progress.py has each follower's state and modes. A *probe* is a single append that looks for where the logs match.
+Appends carry a *sequence* number, which tells stale responses from current ones. The *spare* is a follower that
+commits do not need, and that gets its entries in batches (spare.py). A *damaged* replica cannot read part of its
+log. Setting `core.dirty` makes the next `flush` look for something to send.
 """
 
 from __future__ import annotations
@@ -41,11 +46,12 @@ SILENT_BEATS = 2
 QUORUM_SLOW_PERIODS = 6
 """Multiple of `slow_ms` after which a silent follower on a live node has failed, and leaves the quorum."""
 RESEND_BYTES = 2 << 20
-"""An append gets another `resend_ms` per this size. Resending one that is only slow would delay it further."""
+"""The resend timeout grows by `resend_ms` for every RESEND_BYTES of an append, since a large one takes longer."""
 
 
 def become_leader(core: RaftCore, now_ns: int) -> None:
     """Become the leader and append the term's initial no-op entry."""
+    assert core.vote == core.replica, "only a candidate that voted for itself in this term can lead it"
     core.role = Role.LEADER
     core.candidate = ""
     core.leader = core.replica
@@ -104,10 +110,11 @@ def advance_commit(core: RaftCore, now_ns: int) -> None:
             core.spare_due = None
             core.dirty = True
     while core.uncommitted:
-        last_index, _ = core.uncommitted[0]
+        last_index, size_bytes = core.uncommitted[0]
         if last_index > index:
             break
-        core.uncommitted_bytes -= core.uncommitted.pop(0)[1]  # the proposal's size
+        del core.uncommitted[0]
+        core.uncommitted_bytes -= size_bytes
     conf_change.committed(core, now_ns)
 
 
@@ -296,8 +303,9 @@ def _on_accepted(core: RaftCore, now_ns: int, progress: Progress, response: Appe
 
 def _on_rejected(core: RaftCore, progress: Progress, response: AppendResponse) -> None:
     """Move back to where the follower's log may match, or detect that it has lost acknowledged entries."""
-    if response.index <= progress.match:
-        known = response.sequence > progress.confirmed_sequence  # sent after `match` was acknowledged
+    if response.index <= progress.match:  # it rejects an index that it has acknowledged
+        # The loss is known only if the append was sent after that acknowledgement. Otherwise this is stale.
+        known = response.sequence > progress.confirmed_sequence
         if known and not response.damaged:
             progress.mark_lost()
             core.send(Lost(core.replica, progress.replica, core.term, progress.match))
@@ -308,30 +316,31 @@ def _on_rejected(core: RaftCore, progress: Progress, response: AppendResponse) -
         progress.probe()
     elif progress.mode is not ReplicationMode.PROBE or response.index != progress.next - 1:
         return  # response to an earlier probe
-    agree = last_possible_match(core.log, min(response.hint_index, core.log.last_index), response.hint_term)
+    may_match = last_possible_match(core.log, min(response.hint_index, core.log.last_index), response.hint_term)
     if not response.damaged:  # always step back, even if the conflict is at our snapshot's last entry
-        agree = min(agree, response.index - 1)
-    progress.next = max(agree, progress.match) + 1
-    same = progress.next == response.index + 1  # a damaged follower cannot tell; delay repeating the probe
-    progress.probed_ns = core.now_ns if same else None
+        may_match = min(may_match, response.index - 1)
+    progress.next = max(may_match, progress.match) + 1
+    # A damaged follower may be unable to check the probe. An identical probe then waits for the resend timeout.
+    is_same_probe = progress.next == response.index + 1
+    progress.probed_ns = core.now_ns if is_same_probe else None
 
 
 def _retry_unanswered(core: RaftCore, now_ns: int, progress: Progress) -> None:
     """Resend appends, probes and snapshot offers that went unanswered for `resend_ms`, or longer if large."""
     periods = 1 + progress.largest_unanswered_bytes() // RESEND_BYTES
-    late = now_ns - periods * core.settings.resend_ms * NS_PER_MS
+    overdue_ns = now_ns - periods * core.settings.resend_ms * NS_PER_MS  # what was sent by then is overdue
     if progress.mode is ReplicationMode.REPLICATE:
-        if progress.window and progress.acked_ns <= late:
+        if progress.window and progress.acked_ns <= overdue_ns:
             progress.probe()
             core.dirty = True
     elif progress.mode is ReplicationMode.LOST:
         core.send(Lost(core.replica, progress.replica, core.term, progress.match))
-    elif progress.probed_ns is None or progress.probed_ns <= late:
+    elif progress.probed_ns is None or progress.probed_ns <= overdue_ns:
         progress.probed_ns = None
         progress.loading = False
         progress.needs_probe = True  # even with no entries to send, since the probe may have been lost
         core.dirty = True
-    if progress.damaged and (progress.offered_ns is None or progress.offered_ns <= late):
+    if progress.damaged and (progress.offered_ns is None or progress.offered_ns <= overdue_ns):
         _repair(core, progress)
 
 
@@ -375,10 +384,10 @@ def _send_log(
         batch: Sequence[Entry] | None = ()  # an empty batch is a probe; None makes the driver load the entries
         if progress.next <= last_index:
             batch = _cached_batch(core, progress.next, batches) if not _is_throttled(core, progress) else None
-            if progress.was_paused and settings.paces_catch_up:
+            if progress.was_paused and settings.paces_catch_up:  # it has not caught up since an interruption
                 _update_lag(core, progress, batch)
                 if progress.is_far_behind and not is_needed(core, progress):
-                    batch = None
+                    batch = None  # the driver paces the entries that it loads
         elif not progress.needs_probe:
             return
         if batch is None:

@@ -81,7 +81,7 @@ class Progress:
         self.loading = False
         """Whether entries for this follower are being read from disk."""
         self.was_paused = True
-        """Whether the follower has yet to reach the end of the log since it was in PROBE or SNAPSHOT."""
+        """Whether the follower may still be catching up after it was in PROBE or SNAPSHOT."""
         self.is_far_behind = False
         """Whether it has missed so much that its catch-up is background work."""
         self.behind_since_ns = 0

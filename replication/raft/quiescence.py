@@ -1,4 +1,4 @@
-"""Quiescence: idle Raft groups stop their heartbeats and timers.
+"""Quiescence: idle Raft groups stop their heartbeats and timers. A quiesced replica is `asleep`.
 
 After an idle heartbeat with all live followers caught up, the leader sends Quiesce, and quiesces once they
 all agree. A new message or request wakes the group, as does losing its leader or quorum, or a member's return.
@@ -75,7 +75,7 @@ def wake(core: RaftCore, now_ns: int) -> None:
 
 
 def wake_leader(core: RaftCore) -> None:
-    """Ask for heartbeats as a follower that wakes. The leader's silence would otherwise start an election."""
+    """Ask the leader of a waking follower to resume its heartbeats, or their absence would start an election."""
     if core.role is not Role.LEADER and core.leader:
         core.send(QuiesceResponse(core.replica, core.leader, core.term, core.log.last_index, agreed=False))
 
@@ -100,7 +100,7 @@ def on_quiesce(core: RaftCore, now_ns: int, sleep: Quiesce) -> None:
         return
     has_whole_log = core.stable_index == core.log.last_index == sleep.index
     is_intact = not core.damaged and core.installing is None
-    agreed = has_whole_log and is_intact and not core.held
+    agreed = has_whole_log and is_intact and not core.held  # `held` has the responses that wait for a sync
     if agreed:
         core.commit_to(max(core.commit, sleep.index))
     core.asleep = agreed

@@ -6,6 +6,15 @@ after all of its reads arrived, because a response to an earlier heartbeat prove
 
 from __future__ import annotations
 
+from msgspec import Struct
+
+
+class _Round(Struct, gc=False):
+    number: int
+    commit_index: int
+    tickets: list[int]
+    """The ids of its reads."""
+
 
 class PendingReads:
     __slots__ = ("_rounds", "_tickets", "queued", "round")
@@ -16,10 +25,10 @@ class PendingReads:
         self._tickets = 0
         self.queued: list[int] = []
         """The reads that still need heartbeats sent to confirm leadership for them."""
-        self._rounds: list[tuple[int, int, list[int]]] = []  # (round, index, tickets)
+        self._rounds: list[_Round] = []  # unconfirmed, oldest first
 
     def __len__(self) -> int:
-        return len(self.queued) + sum(len(tickets) for _, _, tickets in self._rounds)
+        return len(self.queued) + sum(len(round_.tickets) for round_ in self._rounds)
 
     def add(self) -> int:
         """Queue a read and return an id that `confirmed` or `drop` later reports."""
@@ -30,20 +39,20 @@ class PendingReads:
     def begin(self, index: int) -> None:
         """Batch the queued reads under a new heartbeat round number, to be served at commit index `index`."""
         self.round += 1
-        self._rounds.append((self.round, index, self.queued))
+        self._rounds.append(_Round(self.round, index, self.queued))
         self.queued = []
 
     def confirmed(self, round_: int) -> list[tuple[int, int]]:
         """Remove and return (read id, commit index) of the reads in heartbeat rounds up to `round_`."""
         safe: list[tuple[int, int]] = []
-        while self._rounds and self._rounds[0][0] <= round_:
-            _, index, tickets = self._rounds.pop(0)
-            safe += [(ticket, index) for ticket in tickets]
+        while self._rounds and self._rounds[0].number <= round_:
+            confirmed = self._rounds.pop(0)
+            safe += [(ticket, confirmed.commit_index) for ticket in confirmed.tickets]
         return safe
 
     def drop(self) -> list[int]:
         """Remove all pending reads and return their ids."""
-        lost = [ticket for _, _, tickets in self._rounds for ticket in tickets] + self.queued
+        lost = [ticket for round_ in self._rounds for ticket in round_.tickets] + self.queued
         self._rounds.clear()
         self.queued = []
         return lost

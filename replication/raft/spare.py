@@ -1,7 +1,8 @@
-"""A busy leader of three voters sends small entries at once to one follower, and in batches to the spare one.
+"""Saves messages in a busy group of three voters, where a commit needs only one of the two followers.
 
-A commit needs only one follower, and a batch costs about as much as one entry. If a commit is late, both get
-everything at once until the next heartbeat, when the slower one becomes the spare.
+The leader sends small entries to the faster follower at once. The slower one, the *spare*, gets them in batches,
+since a batch costs about as much as one entry. If a commit is late, both followers get everything at once until
+the next heartbeat, when the leader chooses a spare again.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ if TYPE_CHECKING:
     from replication.raft.core import RaftCore
 
 BUSY_ENTRIES = 12
-"""Entries per heartbeat interval from which a group has a spare follower."""
+"""A group has a spare if it appends at least this many entries per heartbeat interval."""
 LAG_ENTRIES = 32
 """Most entries that are held back from the spare."""
 SMALL_BYTES = 4_096

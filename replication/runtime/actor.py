@@ -3,6 +3,8 @@
 Only an actor touches its own state; other code calls `post`. Handlers are synchronous, so state cannot change
 between a check and the action that relies on it. Disk and network I/O runs in spawned tasks that post their
 results. An idle actor needs no task or timer.
+
+A *turn* is one pass over the node's pending work, without task switches (turn.py). An *alarm* is an actor's timer.
 """
 
 from __future__ import annotations
@@ -26,7 +28,7 @@ MAILBOX_MESSAGES_MAX = 100_000
 ACTORS_PER_YIELD = 256
 """Number of actors the host runs before it yields to the event loop."""
 HOLD_NS = 1_000_000
-"""Time after which actors that became ready meanwhile wait for the next turn of the event loop."""
+"""After running actors for this long, the host yields to the event loop before it runs newly ready ones."""
 CANCELLED_ALARMS_MAX = 1_024
 """The alarm heap is rebuilt when cancelled alarms outnumber active ones by more than this."""
 

@@ -3,8 +3,9 @@
 A turn is one pass over the node's pending work, without task switches (turn.py).
 
 Such a coroutine may await only `Promise.wait`. It must call `move_to_task` before it uses anything of trio's, such
-as a timeout, an event or a thread. Trio would apply that to whichever task runs the turn, so that task is hidden
-from it meanwhile: such a call raises before it has any effect, and fails only its own request.
+as a timeout, an event or a thread. Otherwise trio would apply the timeout or wait to the unrelated task that runs
+the turn. To catch that mistake, trio's record of the current task is removed while the coroutines run. A call
+into trio then raises before it has any effect, and fails only its own request.
 """
 
 from __future__ import annotations

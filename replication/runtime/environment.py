@@ -196,7 +196,7 @@ def unknown_memory() -> Memory:
 
 
 class ObjectStore(Protocol):
-    """Read-only access to the archive."""
+    """Read-only access to the archive: the backup in object storage, which also holds tiered records."""
 
     url: str
 

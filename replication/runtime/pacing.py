@@ -1,6 +1,8 @@
 """Lets all large requests of a node share one time slice per round of the event loop.
 
 With a slice for each request, a round would grow with the number of clients, until peers miss the heartbeats.
+
+A *round* is one pass of the event loop over all ready tasks. Large requests may work only while a slice is open.
 """
 
 from __future__ import annotations
@@ -23,7 +25,7 @@ ITEMS_PER_CHECK = 64
 LONG_STEP_ITEMS = 2_048
 """Items between two calls of `take_turn`, in loops for which a `Pacer` is too slow."""
 AWAKE_MAX = 32
-"""Waiting requests that look for unused time in each round. The others sleep."""
+"""Most waiting requests that check for an open slice in each round. Further ones sleep on a semaphore."""
 
 
 class _SharedSlice:

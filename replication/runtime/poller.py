@@ -61,7 +61,7 @@ class Poller:
     def __init__(self, nursery: trio.Nursery, dedicated: bool = False) -> None:
         self.turn = Turn()
         self.trio_waits = 0
-        """The number of tasks that wait in trio for a thread or a writable socket. Lingering would delay them."""
+        """The number of tasks that wait in trio for a thread or a writable socket. Blocking would delay them."""
         self._nursery = nursery
         self._dedicated = dedicated
         self._runnable = _Runnable()
@@ -74,12 +74,12 @@ class Poller:
         self._jobs: SimpleQueue[tuple[Work, Done] | None] | None = None
         self._may_block = False  # at most one write per turn runs on the event loop
         self._mean_write_s = FAST_S_MAX
-        self._wake_out, self._wake_in = os.pipe()
-        for descriptor in (self._wake_out, self._wake_in):
+        self._pipe_read_end, self._pipe_write_end = os.pipe()
+        for descriptor in (self._pipe_read_end, self._pipe_write_end):
             os.set_blocking(descriptor, False)
             finalizer = weakref.finalize(self, os.close, descriptor)
             finalizer.atexit = False
-        self._selector.register(self._wake_out, selectors.EVENT_READ, self._collect_finished)
+        self._selector.register(self._pipe_read_end, selectors.EVENT_READ, self._collect_finished)
 
     def watch(self, descriptor: int, on_readable: Callable[[], None]) -> None:
         self._selector.register(descriptor, selectors.EVENT_READ, on_readable)
@@ -92,7 +92,7 @@ class Poller:
             self._wake()
 
     def submit(self, work: Work, done: Done, brief: bool) -> None:
-        """See `Tasks.submit`."""
+        """Run blocking `work`, and then call `done` in a turn. Only `brief` work may run on the event loop."""
         is_deferred = False
         if brief and self._may_block:
             is_deferred = self.turn.defer(Stage.LAST, partial(self._run_or_queue, work, done))
@@ -100,7 +100,7 @@ class Poller:
             self._queue(work, done)
 
     def _run_or_queue(self, work: Work, done: Done) -> None:
-        """Save the handoff to the thread if recent work was fast and the node has little else to do."""
+        """Run the work on the event loop if recent work was fast and little else waits, or else in the thread."""
         mean_s = self._mean_write_s
         is_cheaper = mean_s < HANDOFF_S
         if not is_cheaper and mean_s < FAST_S_MAX:
@@ -137,7 +137,7 @@ class Poller:
         return None
 
     def _collect_finished(self) -> None:
-        os.read(self._wake_out, 512)
+        os.read(self._pipe_read_end, 512)
         while self._finished:
             self._watched -= 1
             report_done = self._finished.popleft()
@@ -145,7 +145,7 @@ class Poller:
 
     def _wake(self) -> None:
         with suppress(BlockingIOError):  # a full pipe wakes the poller, too
-            os.write(self._wake_in, b"\0")
+            os.write(self._pipe_write_end, b"\0")
 
     def _add_watched(self) -> None:
         self._watched += 1
@@ -155,7 +155,8 @@ class Poller:
 
     async def _run(self) -> None:
         try:
-            with trio.CancelScope(shield=True):  # cancelling the tasks that use the poller ends it
+            # The poller must outlive its users. When they are cancelled, they unwatch, and the loop ends.
+            with trio.CancelScope(shield=True):
                 while self._watched:
                     await trio.lowlevel.wait_readable(self._selector.fileno())
                     self._poll()
@@ -181,7 +182,7 @@ class Poller:
             ready = self._selector.select(LINGER_S)
 
     def _read_others(self, read: set[int], until_s: float) -> None:
-        """Let the sockets that have become ready meanwhile share the turn's Raft rounds and its sync."""
+        """Read the sockets that have become ready meanwhile, so that their requests share one disk sync."""
         while time.monotonic() < until_s:
             others = [key for key, _ in self._selector.select(0) if key.fd not in read]
             if not others:

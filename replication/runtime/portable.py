@@ -102,7 +102,10 @@ def resident_bytes() -> int:
 
 
 class PsSampler:
-    """Polls `ps` in a thread. getrusage gives only the peak size, with which a full node would never recover."""
+    """Measures the resident size by running `ps` in a thread.
+
+    getrusage gives only the peak size, so a node that once reached its memory limit would seem to stay there.
+    """
 
     def __init__(self) -> None:
         self.resident_bytes = 0

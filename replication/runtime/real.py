@@ -25,7 +25,7 @@ from replication.runtime.sockets import PolledListener, PolledStream
 
 T = TypeVar("T")
 Reserved = Mapping[tuple[str, int], Sequence[socket.socket]]
-"""By configured (host, port): sockets that a supervisor has bound with SO_REUSEPORT, whose addresses to share."""
+"""By configured (host, port): sockets that a supervisor has bound, so that its nodes can all listen there."""
 LISTEN_BACKLOG_CONNECTIONS = 1024
 """Size of a listener's accept backlog in the kernel."""
 KEEPALIVE_IDLE_S = 30
@@ -191,7 +191,8 @@ class RealDisk:
     def sync_parents(self) -> None:
         """Sync each folder above the data directory, up to the mount point.
 
-        This start or an earlier one may have created any of them, except those that it cannot read and write.
+        Plait may have created folders in any of them, now or in an earlier run. Those that this process cannot
+        read and write are skipped.
         """
         path = os.path.realpath(self.root)
         while not os.path.ismount(path):
@@ -236,7 +237,7 @@ class RealNetwork:
     async def connect(self, host: str, port: int) -> Stream:
         stream = await trio.open_tcp_stream(host, port)
         stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        _enable_keepalive(stream.socket)  # a quiet peer link sends nothing else
+        _enable_keepalive(stream.socket)  # an idle link between nodes may send nothing else
         return PolledStream(stream, self._poller)
 
     def address_of(self, listener: trio.abc.Listener[Stream]) -> tuple[str, int]:

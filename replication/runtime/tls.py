@@ -170,7 +170,9 @@ class TlsStream(Stream):
         return self._inner.send_nowait(data)
 
     async def send_all(self, data: Buffer) -> None:
-        if self._network.accept_context is not None:  # a plaintext server may speak first
+        # On an accepted stream, `_start` waits for the client's first byte. A port without TLS skips that wait,
+        # because in some protocols the server speaks first.
+        if self._network.accept_context is not None:
             await self._start()
         if self._codec is not None:
             try:

@@ -1,8 +1,11 @@
 """Lets appends that usually arrive together share one sync of a slow disk.
 
-A request to several partitions reaches a node directly for those that it leads, and a moment later from the other
-leaders. The later appends would wait for the first one's sync, and then for their own. So a write to an idle disk
-waits for the burst of appends that its Raft group usually begins, for at most half a sync.
+One client request can write to several partitions. A node appends at once for the partitions that it leads, and a
+moment later for those that it follows. The later appends would wait for the first one's sync, and then for their
+own.
+
+A *burst* is an append to an idle disk and those that follow within half a sync. The write waits until the burst
+has its expected size, or ends. That size comes from earlier bursts that began with the same Raft group.
 """
 
 from __future__ import annotations

@@ -11,6 +11,9 @@ dropped only if `is_needed` is false.
 
 Here `through` is N, the last WAL file of a flush. A *row* is one Raft group's metadata in a snapshot file. A
 *part* is one group's section of a segment file. *Live* offsets are those of the messages that are still needed.
+
+To *install* a snapshot is to replace a log's start with one from the leader (snapshot_install.py). A flush may
+skip a group's large snapshot, and leave its row in an older file (snapshot_schedule.py).
 """
 
 from __future__ import annotations
@@ -65,6 +68,7 @@ class GroupCapture(Struct):
     """The new snapshot state, or None to keep the previous one."""
     entries: list[Entry]
     keep_above: int
+    """The snapshot's index. All later entries are kept, and earlier ones only if they have `live` offsets."""
     live: Sequence[Range] | None
     install: SnapshotInstall | None = None
     """The received snapshot that this flush installs, if any."""
@@ -160,12 +164,12 @@ class Flusher:
             self.idle.set()
 
     async def flush(self) -> None:
-        """Flush all queued WAL files. Raises OSError if that had no effect, or else StorageFailed."""
+        """Flush all queued WAL files. Raises OSError before the flush has committed, or StorageFailed."""
         through = self.full[-1]
         captured = await self._capture(through)
         await self._finish_states(captured, through)
         await self._wal.barrier()
-        written: list[int] = []
+        written: list[int] = []  # collects the new segments' numbers, so that a failed flush can delete them
         try:
             await self._write_segments(captured, through, written)
             rows, old = await self._write_snapshots(captured, through)
@@ -227,11 +231,12 @@ class Flusher:
             row = install.row(through)
             return GroupCapture(log, row, install.state, entries, install.index, live, install)
         entries = log.tail.entries_through(through)
-        # A row must not stay in its old file while a file is unreadable: that one might seem to have a newer row.
+        # While any snapshot file is unreadable, write a new row. Recovery could not trust the old one, because the
+        # unreadable file might hold a newer row.
         can_keep = self.schedule.can_keep_row(log) and not self._snapshot_files.unreadable
         is_due = new_snapshot and (not can_keep or self.schedule.is_due(log, entries))
         checkpoint = _checkpoint(log) if is_due else None
-        if is_due and log.pins:
+        if is_due and log.pins:  # a transfer to a follower is reading the log, so the snapshot is taken later
             self.schedule.after_transfers(log)
         log.snapshot_requested = False
         if checkpoint is not None and checkpoint.index <= log.snapshot_index:
@@ -422,7 +427,7 @@ class Flusher:
                 log.install_parts(item.parts)  # even for a deleted log, because a crash may undo the deletion
                 if item.snapshot_damage is not None:
                     log.record_damage(item.snapshot_damage)
-            outdated = item.live_version != log.live_version  # by a purge or acks during the flush
+            outdated = item.live_version != log.live_version  # the live offsets changed during the flush
             if item.install is not None or (item.live is not None and not outdated):
                 log.live = item.live
             log.truncated_ranges = [cut for cut in log.truncated_ranges if self._hides(log, cut, through)]
@@ -434,7 +439,7 @@ class Flusher:
         self._segment_files.changed = True  # the segment cleaner skipped the fresh files
         for number in [number for number in self._touched if number <= through]:
             del self._touched[number]
-        self._snapshot_files.retired = old
+        self._snapshot_files.retire(old)
         await self._save_manifest()
         await self._environment.tasks.offload(THREAD_QUEUE, partial(self._snapshot_files.unlink, old))
         self._snapshot_files.unregister(old)
@@ -450,6 +455,7 @@ class Flusher:
 
     async def _remove_wal_files(self, through: int) -> None:
         """Remove the flushed WAL files up to `through`."""
+        assert through <= self._snapshot_files.flushed_through, "no snapshot file covers these WAL files"
         removed = [number for number in self.full if number <= through]
         await self._environment.tasks.offload("wal-files", partial(self._unlink, removed))
         self.full = [number for number in self.full if number > through]
@@ -516,6 +522,7 @@ def _write_chunk(new: NewSegment, chunk: WriteChunk, origin: int) -> None:
         if item.install is None:
             new.add(item.log.group, origin, kept)
             continue
+        # Local entries that survive an install form separate parts between those received from the leader.
         for number, run in groupby(kept, key=item.install.sequence_of):
             new.add(item.log.group, origin, list(run), number)
 

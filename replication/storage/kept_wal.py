@@ -4,7 +4,7 @@
 
 The flush gives the file a second name in `segments/`, and appends parts whose entries point to their payloads in
 the blocks. Until the flush commits, the file is still a valid WAL file: recovery ignores what follows the blocks,
-and uses the second copy of the WAL header. The files that an earlier process left are copied instead.
+and uses the second copy of the WAL header. WAL files from before a restart are never kept this way.
 
 WAL is the write-ahead log. A *part* is one Raft group's section of a segment (segments.py).
 """
@@ -80,7 +80,8 @@ def find_payloads(disk: Disk, layout: WalLayout, wanted: Container[EntryId], per
 def _has_wal_header(disk: Disk, name: str) -> bool:
     """Return whether the file still begins with its WAL header.
 
-    If not, an interrupted flush has replaced it. Its segment may still exist, and must not change.
+    If not, an interrupted flush has written a segment header there. The file may then still be linked as that
+    segment, so it must not be changed again.
     """
     try:
         with closing(disk.open(name)) as file:

@@ -6,6 +6,9 @@ All metadata is in memory and changes only on the event loop.
 
 *Live* offsets are those of the messages that are still needed. The *tail* holds the entries in memory. A *part* is
 this group's section of one segment file, and an *extent* is a range of indexes that is read from one part.
+
+The *hard state* is Raft's term and vote. A `Damage` is a range of unreadable entries. It is `hidden` if a read by
+offset could skip them unnoticed, and `lost` if a vote or acknowledged entries may be gone (damage.py).
 """
 
 from __future__ import annotations
@@ -123,7 +126,7 @@ class GroupLog:
         """Awaited when `read_from_offset` hits damage. Raises a retriable error if another replica can serve."""
         self.deleted = False
         self.defers = False
-        """Whether appends need not wait for a sync, because a crash makes the whole log worthless."""
+        """Whether appends need not wait for a sync. Only for a queue that is deleted if this node crashes."""
         self.repaired: tuple[int, ...] = ()
         """Unreadable segment files whose data a snapshot install has restored for this group."""
         self.tail = Tail()
@@ -148,7 +151,7 @@ class GroupLog:
         self._segments = segments
         self._snapshots = snapshots
         self._touch = touch
-        self._touched = 0
+        self._touched = 0  # the last WAL file that was reported to `touch`
         self.truncation_count = 0
         """Counts truncations and installs, so that a read can detect that its result is stale."""
         # the last batch, cached for replication until the WAL writer takes it
@@ -254,7 +257,7 @@ class GroupLog:
         )
         assert self.install is None or not self.install.committing, "the log is being replaced"
         self._wal.clip(self, index)
-        self.discard_after(index, self._wal.number - 1)
+        self.discard_after(index, through=self._wal.number - 1)  # the current WAL file has no segments yet
         self._wal.append(Append(self, [encode_control_record(TRUNCATE, self.group, index)], 1, done=done))
 
     def assign_file(self, number: int, last_index: int) -> None:
@@ -407,7 +410,7 @@ class GroupLog:
 
     async def load_snapshot(self) -> tuple[int, int, bytes] | None:
         """Return the snapshot's (index, term, state), or None if there is none. Raises StorageDamaged."""
-        self._check_index(0)
+        self._check_index(0)  # raises if the snapshot is known to be damaged
         row = self.snapshot_row
         if row is None or not row.has_state:
             return None
@@ -423,7 +426,7 @@ class GroupLog:
 
         Returns None if there is no snapshot or it was replaced during the read. Raises StorageDamaged.
         """
-        self._check_index(0)
+        self._check_index(0)  # raises if the snapshot is known to be damaged
         row = self.snapshot_row
         if row is None or not row.has_state:
             return None
@@ -481,7 +484,7 @@ class GroupLog:
         added = list(parts)
         for part in added:
             for cut in self.truncated_ranges:
-                if part.origin <= cut.through:
+                if part.origin <= cut.through:  # it comes from WAL files written before the truncation
                     part.hide(cut.index + 1, cut.last)
         self._segments.changed = True
         self.extents = self.extents.plus(added)
@@ -535,7 +538,7 @@ class GroupLog:
             cut for cut in self.truncated_ranges if cut.through > through or cut.index < index
         ]
         self.truncated_ranges.append(TruncatedRange(through, index))  # supersedes the truncations removed above
-        self.install_parts(self._take_parts())
+        self.install_parts(self._take_parts())  # adding the parts again hides their truncated entries
         self.last_index = index
         self.last_term = term
         remaining = [damage for damage in self.damages if damage.first_index <= index]

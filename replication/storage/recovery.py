@@ -2,6 +2,10 @@
 
 Files are synced before they are read. Data is deleted only after a durable file supersedes it, so recovery can
 itself crash and be repeated. `storage.rebuild` builds the group logs from the result.
+
+The write-ahead log (WAL) consists of *blocks*, each with a sequence number (`seq`). A file's header links back to
+the end of the previous file. A *flush* moves WAL files' contents to segments, and commits with a snapshot file,
+which then *covers* them. The *manifest* lists the files that must exist.
 """
 
 from __future__ import annotations
@@ -77,17 +81,17 @@ class RecoveredFiles(Struct):
         """Ids of the groups in the last WAL blocks. The next block repeats them in case those are corrupted."""
         if self.last_block is not None:
             return self.last_block.echo
-        named: list[tuple[int, ...] | None] = []
+        groups_by_block: list[tuple[int, ...] | None] = []
         for file in reversed(self.files):
             for item in reversed(file.scan.items):
                 if isinstance(item, Block):
-                    named.append(item.echo_groups())
+                    groups_by_block.append(item.echo_groups())
                 else:
                     unreadable_blocks = item.last_seq - item.first_seq + 1  # their groups are unknown
-                    named += [None] * min(unreadable_blocks, ECHO_BLOCKS)
-                if len(named) >= ECHO_BLOCKS:
-                    return tuple(named[:ECHO_BLOCKS])
-        return tuple(named)
+                    groups_by_block += [None] * min(unreadable_blocks, ECHO_BLOCKS)
+                if len(groups_by_block) >= ECHO_BLOCKS:
+                    return tuple(groups_by_block[:ECHO_BLOCKS])
+        return tuple(groups_by_block)
 
     def first_block(self) -> FirstBlock | None:
         """Encode the final recovered block for rewriting at the start of the next WAL file."""
@@ -151,7 +155,7 @@ def _make_folders(disk: Disk, has_started: bool) -> None:
         disk.sync_parents()
         for folder in existing:
             try:
-                if not disk.list(folder):  # a crash between the renames must hide no file
+                if not disk.list(folder):  # only if empty, since a crash between the renames would hide files
                     _relink(disk, "", [folder])
             except OSError as error:
                 if error.errno != errno.EBUSY:  # EBUSY means a mount point, which cannot be renamed

@@ -25,7 +25,10 @@ from replication.storage.wal import Wal
 
 
 class _UnchangedDisk:
-    """A disk that ignores the cleanup of crash recovery, and shows files under the names it would give them."""
+    """A read-only view of a disk, on which crash recovery can run: its deletions and renames do nothing.
+
+    A crash can leave a file with RELINK_SUFFIX, which recovery would rename. It appears here without the suffix.
+    """
 
     def __init__(self, disk: Disk) -> None:
         self._disk = disk
@@ -94,12 +97,14 @@ class SalvagedStore:
         for log in builder.logs.values():
             damages += log.damages
         damages += [damage for _, damage in recovered.lost_segments]
-        # Snapshot file N replaces the WAL files up to N. If it is gone, they look lost, but were rightly deleted.
+        # Snapshot file N replaces the WAL files up to N. If that snapshot file is gone, recovery reports those WAL
+        # files as missing, although a flush has deleted them. Such reports are left out.
         snapshot_numbers = list(self._snapshots.unreadable)
         manifest = read_manifest(self._disk)
         if manifest is not None:
             snapshot_numbers += manifest.snapshots
         last_flushed = wal.file_name(max(snapshot_numbers, default=0))  # these names sort by their number
+        # `number` is the WAL file that a damage follows. It is 0 for damage to a segment.
         deleted = {damage.file for number, damage in recovered.lost if number and damage.file <= last_flushed}
         for damage in damages:
             if damage.file not in deleted:
@@ -132,7 +137,8 @@ class SalvagedStore:
                 manifest = None
 
     def _note(self, error: DirectoryIncomplete) -> None:
-        self.may_lack_end = True  # any missing file ends the checks, including those of the WAL's end
+        # The checks stop at the first missing file, so the end of the write-ahead log (WAL) is unverified.
+        self.may_lack_end = True
         problem = f"{error.file} {error.problem}"
         if error.file.startswith(wal.FOLDER):
             problem += ", so the newest writes are lost and cannot be counted"

@@ -9,8 +9,9 @@ A rewritten part keeps its key; if both copies survive a crash, the higher file 
 `GroupLog.compact_entry`, if set, also removes dead records within entries. Each part stores how many records were
 live when it was written, and is rewritten only after most of those die. This bounds write amplification.
 
-A segment that was a WAL file holds groups that would otherwise have files of their own. If they do not die
-together, it is split into such files. Keeping a WAL file therefore only postpones a copy, or saves it.
+A flush can keep a write-ahead log (WAL) file as a segment, which saves copying its large payloads (kept_wal.py).
+A part's `wal_bytes` is the size of those payloads. Such a file mixes large parts of several groups. If only some
+of them die, the file is *split*: each remaining large part is copied to a file of its own.
 """
 
 from __future__ import annotations
@@ -127,7 +128,7 @@ class SegmentCleaner:
             while chosen := self._choose(live_bytes):
                 await self._rewrite(chosen)
                 await self._remove_retired()
-                if self.is_due:
+                if self.is_due:  # the next pass continues, with new estimates
                     break
                 for number in chosen:
                     del live_bytes[number]
@@ -143,7 +144,7 @@ class SegmentCleaner:
             self.compaction.removed += await self._files.remove_retired(retired)
 
     async def _survey(self) -> dict[int, int]:
-        """Mark unneeded segment files for deletion and return the estimated bytes still needed in each other."""
+        """Mark unneeded segment files for deletion and return the estimated bytes still needed in the rest."""
         live_bytes: dict[int, int] = {}
         dense_bytes: dict[int, int] = {}  # size of the parts that are not worth rewriting
         self._used_bytes = {}
@@ -168,6 +169,7 @@ class SegmentCleaner:
             if number in self._files.files and number not in live_bytes:
                 self._files.retire(number)
         self._plan_splits(seen, dense_bytes)
+        # The store already waits `janitor_interval_ms` between two passes.
         pause_ms = parts * SURVEY_PAUSE_US // 1_000 - self._settings.janitor_interval_ms
         self._next_pass_ns = self._environment.clock.monotonic_ns() + pause_ms * 1_000_000
         self.compaction.live_bytes = sum(live_bytes.values())
@@ -252,7 +254,10 @@ class SegmentCleaner:
     # ---- rewriting
 
     async def _rewrite(self, numbers: Sequence[int]) -> None:
-        """Copy the needed entries of these files to one new file, but each large part of a WAL file to its own."""
+        """Copy the needed entries of these files to one new file.
+
+        Each large part of a former WAL file gets a separate file instead.
+        """
         shared: dict[GroupLog, list[Part]] = {}
         outputs = [shared]
         time_slice = TimeSlice(self._environment.clock)

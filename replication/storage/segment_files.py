@@ -1,8 +1,9 @@
 """Registry of a node's segment files, with cached file handles and sparse indexes.
 
-The caches need no locks: one thread queue changes them, and the event loop reads them only while that is idle.
+The caches need no locks: one thread queue changes them, and the event loop reads them only while it is idle.
 
-A *part* is one Raft group's section of a file. A file is deleted only once it is retired and no read uses it.
+A *part* is one Raft group's section of a file. A file is *retired* once no log uses it. It is deleted only after
+that, when no read is in progress.
 """
 
 from __future__ import annotations
@@ -174,6 +175,7 @@ class SegmentFiles:
 
     def retire(self, number: int) -> None:
         """Mark an unused file for deletion."""
+        assert number not in self.fresh, f"segment {number} belongs to a running flush"
         self.retired[number] = self.files.pop(number)
 
     async def remove_retired(self, numbers: Collection[int]) -> int:

@@ -2,6 +2,8 @@
 
 An entry is a header (its *row*) and a payload. In a segment that began as a write-ahead log (WAL) file, an entry
 can be a POINTER instead, which has the position of its payload in the old WAL blocks.
+
+A *part* is one Raft group's section of the file. The *points* of its sparse index locate some of its entries.
 """
 
 from __future__ import annotations
@@ -58,9 +60,10 @@ class PartReader:
         return self._collect(self._points.before_index(first_index), max_bytes, first_index, None)
 
     def from_offset(self, offset: int, max_bytes: int, first_index: int = 0) -> list[Entry]:
-        """Read the entries with records at or after `offset`, like `from_index`. Only the first exceeds the limit.
+        """Read the entries with records at or after `offset`, like `from_index`.
 
-        Entries before `first_index` are skipped, which lets the caller avoid a damaged range.
+        Only the first entry may exceed `max_bytes`. Entries before `first_index` are skipped, which lets the
+        caller avoid a damaged range.
         """
         points = self._points
         position = max(points.before_offset(offset), points.before_index(first_index))
@@ -84,8 +87,8 @@ class PartReader:
                     payload = self._bytes(position + RECORD_BYTES, body_bytes, index - 1)
                     payload_position = position
                     if record_type == POINTER:
-                        # A pointer has no checksum of its own. A corrupt one is kept within the file here,
-                        # and then fails the payload's checksum.
+                        # A pointer has no checksum of its own. `min` keeps a corrupt one within the file,
+                        # where it then fails the payload's checksum.
                         (pointer,) = UINT64.unpack(payload)
                         payload_position = min(pointer, self._part.position)
                         cached = self._cached_payload(payload_position, length)
@@ -134,7 +137,7 @@ class PartReader:
                 position += RECORD_BYTES
                 if record_type == POINTER:
                     (at,) = UINT64.unpack(self._bytes(position, UINT64.size, 0))
-                    self._cached_payload(min(at, self._part.position), length)
+                    self._cached_payload(min(at, self._part.position), length)  # only to start the fetch
                     position += UINT64.size
                 else:
                     position += length

@@ -1,4 +1,8 @@
-"""Atomic creation of segment files: write to a temporary name, sync, then rename."""
+"""Atomic creation of segment files: write to a temporary name, sync, then rename.
+
+A *part* is one Raft group's section of the file. Its *origin* is the last write-ahead log (WAL) file of the flush
+that created it, and its *sequence* tells apart a group's parts with the same origin.
+"""
 
 from __future__ import annotations
 
@@ -48,7 +52,10 @@ class NewSegment:
         return self._writer.size_bytes if self._writer is not None else 0
 
     def keep(self, kept: KeptWal) -> bool:
-        """Build this segment on a WAL file (blocking). Return False if the disk cannot link it. Raises OSError."""
+        """Start this segment as a hard link to a WAL file, so that its large payloads need no copy (blocking).
+
+        Returns False if the disk cannot link it. Raises OSError.
+        """
         disk = self._environment.disk
         try:
             disk.link(kept.name, self._name)

@@ -168,7 +168,11 @@ class SegmentWriter:
         self._points.append(SparseIndex())
 
     def add(self, entries: Sequence[Entry], dead_records: int = 0) -> None:
-        """Append entries in order. `dead_records` counts their unneeded messages, never all those of one entry."""
+        """Append entries in order to the current part.
+
+        `dead_records` is how many of their messages are no longer needed. Each entry that has messages must still
+        have a needed one.
+        """
         part = self._parts[-1]
         points = self._points[-1]
         seed = self._seed
@@ -268,7 +272,7 @@ class SegmentWriter:
             part.visible = [(part.first_index, part.last_index)]
 
     def _set_point_offsets(self, offset: int) -> None:
-        """Give the index points that still lack an offset that of the next message."""
+        """Set `offset`, which is that of the next message, on the index points that have none yet."""
         points = self._points[-1]
         for at in range(len(points) - self._pending_points, len(points)):
             points.offsets[at] = offset

@@ -31,9 +31,9 @@ class StorageSettings:
     keep_wal_entry_bytes: int = 12 * 1024
     """Size from which a payload may stay in its WAL file. Reading smaller ones from there takes too many seeks."""
     keep_wal_percent: int = 70
-    """Share of a WAL file's blocks that such payloads must fill, and still be needed, for it to become a segment.
+    """A WAL file is kept as a segment, instead of being copied, if needed payloads of that size fill this share.
 
-    Padding takes up to a quarter of a block that has one such payload.
+    It is below 75, because padding takes up to a quarter of a block that has one such payload.
     """
     split_after_ms: int = 60_000
     """Once much of such a segment is no longer needed, the rest is copied to new files after this time."""
@@ -42,7 +42,7 @@ class StorageSettings:
     large_snapshot_bytes: int = 512 * 1024
     """Size from which a group's snapshot is not replaced at every flush."""
     snapshot_log_percent: int = 50
-    """Size of the log after a large snapshot, relative to the snapshot, at which a flush replaces it."""
+    """A flush replaces a large snapshot once the log after it has reached this share of the snapshot's size."""
     snapshot_defer_ms: int = 600_000
     """Longest time that flushed entries wait for a snapshot, without which their space cannot be reclaimed."""
     compact_below_percent: int = 25

@@ -72,7 +72,7 @@ class SnapshotInstall:
         self._agreed_index = agreed_index
         self._known_damage = tuple(log.damages)
         self._repaired = [damage.segment for damage in self._known_damage if damage.segment]
-        self._limit = self._matching_index()  # local entries up to this index match the leader's
+        self._matches_through = self._matching_index()  # local entries up to this index match the leader's
         self.present = self._present()
         """Index ranges whose live entries are intact locally and need not be fetched."""
         self._part_starts: list[int] = []  # first index of each staged part
@@ -87,7 +87,7 @@ class SnapshotInstall:
     @property
     def keeps_suffix(self) -> bool:
         """Whether the log contains the snapshot's last entry, so that later entries are kept."""
-        return self._limit == self.index
+        return self._matches_through == self.index
 
     def has(self, index: int) -> bool:
         """Return whether the entry at `index` is already staged or need not be fetched."""
@@ -96,13 +96,13 @@ class SnapshotInstall:
     def _matching_index(self) -> int:
         """Return the index up to which the local log matches the leader's."""
         log = self._log
-        if log.damage_kind == "lost":
+        if log.damage_kind == "lost":  # acknowledged entries may be gone, so none of the log is trusted
             return 0
         agreed = min(self._agreed_index, self.index, log.last_index)
         return self.index if log.term_at(self.index) == self.term else agreed
 
     def _present(self) -> list[Range]:
-        intact: list[Range] = [(1, self._limit)] if self._limit else []
+        intact: list[Range] = [(1, self._matches_through)] if self._matches_through else []
         for damage in self._known_damage:
             intact = without(intact, damage.first_index, damage.last_index)
         return intact
@@ -236,7 +236,10 @@ class SnapshotInstall:
         self._number = number
 
     def due(self, through: int) -> bool:
-        """Return whether flushing WAL files up to `through` installs this snapshot. Fail it if outdated."""
+        """Return whether flushing WAL files up to `through` installs this snapshot.
+
+        If the log has a newer snapshot by now, this also ends the install with InstallRefused.
+        """
         if self._ended.is_set() or self._number is None or self._number > through:
             return False
         if self.index < self._log.snapshot_index:
@@ -284,7 +287,7 @@ class SnapshotInstall:
             last_offset=offset,
             last_index=last_index,
             last_term=last_term,
-            truncated_ranges=self._truncated_ranges(through - 1),
+            truncated_ranges=self._truncated_ranges(through - 1),  # they must not hide this flush's own parts
             damages=self._damages_left(),
             repaired=tuple(sorted({*log.repaired, *self._repaired})),
         )
@@ -303,10 +306,10 @@ class SnapshotInstall:
         """Return the index ranges to ignore in older segments because they were truncated or replaced."""
         cuts = list(self._log.truncated_ranges)
         if not self.keeps_suffix:
-            cuts = [cut for cut in cuts if cut.through > through or cut.index < self._limit]
-            cuts.append(TruncatedRange(through, self._limit))
+            cuts = [cut for cut in cuts if cut.through > through or cut.index < self._matches_through]
+            cuts.append(TruncatedRange(through, self._matches_through))
         damaged = [(damage.first_index, damage.last_index) for damage in self._known_damage]
-        for first, last in within(damaged, 1, self._limit):  # the leader's entries replace these
+        for first, last in within(damaged, 1, self._matches_through):  # the leader's entries replace these
             cuts.append(TruncatedRange(through, first - 1, last))
         return tuple(cuts)
 
@@ -315,7 +318,7 @@ class SnapshotInstall:
         remaining: list[Damage] = []
         for damage in self._log.damages:
             if damage not in self._known_damage:
-                if self.keeps_suffix or damage.first_index <= self._limit:
+                if self.keeps_suffix or damage.first_index <= self._matches_through:
                     remaining.append(damage)
             elif self.keeps_suffix and damage.last_index > self.index:
                 remaining.append(damage.after(self.index))
@@ -373,8 +376,8 @@ class InstallCoordinator:
             raise InstallRefused("another snapshot is being installed")
         if index < log.snapshot_index or (index == log.snapshot_index and log.damage is None):
             raise InstallRefused(f"the log has a snapshot at {log.snapshot_index}, which is not before {index}")
-        hidden = log.term_at(index) is None and agreed_index < index < log.last_index
-        if hidden and term <= log.last_term and log.damage_kind != "lost":
+        is_unverifiable = log.term_at(index) is None and agreed_index < index < log.last_index
+        if is_unverifiable and term <= log.last_term and log.damage_kind != "lost":
             raise InstallRefused(
                 f"damage prevents checking whether the entries after {index} match the leader's log"
             )
@@ -431,6 +434,7 @@ class InstallCoordinator:
         if self._wal.disk_full or self._stopped:
             reject()
             return
+        # A TOUCH record changes nothing, but makes the file's flush include this group.
         self._wal.append(Append(log, [encode_control_record(TOUCH, log.group)], 1, done=done))
 
     def on_flushed(self, through: int) -> None:
@@ -486,7 +490,7 @@ def _write(full: NewSegment | None, new: NewSegment, group: int, runs: list[tupl
     if full is not None:
         full.sync()
     for sequence, entries in runs:
-        new.add(group, 0, entries, sequence)
+        new.add(group, origin=0, entries=entries, sequence=sequence)  # the flush that commits it sets the origin
 
 
 def _sync(files: Sequence[NewSegment]) -> None:

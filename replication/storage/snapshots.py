@@ -2,8 +2,8 @@
 
     header │ state of group 7 │ state of group 9 │ ... │ directory, twice │ header
 
-A group's directory row holds its term and vote, state location, last entry, truncations and damage. Writing file N
-commits the flush of all WAL files up to N.
+The *directory* is the file's table of contents. A group's *row* in it holds its term and vote, state location,
+last entry, truncations and damage. Writing file N commits the flush of all write-ahead log (WAL) files up to N.
 
 A group's newest row is the current one. A file with few current rows is deleted after they are copied to the next
 file. A deleted group keeps a tombstone row while any file has its data. Group ids are never reused, and data is
@@ -11,7 +11,8 @@ never deleted just because its metadata is missing.
 
 A flush may leave a large snapshot and its row in an older file (`storage.snapshot_schedule`). Every later
 directory then ends with a copy of that row which has the log's new end. The header does not count these copies.
-Versions that do not know them take the end from the segments, but cannot tell how far a lost one reached.
+Older versions of Plait ignore the copies and find the log's end in the segments. If a segment is lost, they cannot
+tell how far the log reached.
 """
 
 from __future__ import annotations
@@ -107,7 +108,7 @@ class SnapshotRow(msgspec.Struct):
         """Approximate size on disk, including the state."""
         more = len(self.truncated_ranges) * _CUT.size + len(self.damages) * 2 * _DAMAGE.size
         more += len(self.repaired) * _NUMBER.size
-        return self.state_bytes + 2 * (_ROW.size + _EXTENSION.size + more)
+        return self.state_bytes + 2 * (_ROW.size + _EXTENSION.size + more)  # the directory is stored twice
 
 
 class SnapshotFiles:
@@ -256,6 +257,14 @@ class SnapshotFiles:
 
     def register(self, number: int, rows: list[SnapshotRow]) -> None:
         self._add_rows(number, rows, sum(row.size_bytes for row in rows))
+
+    def retire(self, numbers: Sequence[int]) -> None:
+        """Mark files for deletion. Newer files must have replaced all their rows, except unneeded tombstones."""
+        for number in numbers:
+            for row in self.files[number].values():
+                is_current = self.newest.get(row.group) is row
+                assert row.deleted or not is_current, f"file {number} has the current row of group {row.group}"
+        self.retired = numbers
 
     def unregister(self, numbers: Sequence[int]) -> None:
         """Drop the metadata of removed files."""

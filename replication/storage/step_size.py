@@ -1,8 +1,8 @@
 """Chooses the size of a step of background work from the time that earlier steps took.
 
 A write that arrives during a step waits for it, so the step's size bounds the delay. The disk's bandwidth need not
-be known. A step also waits for clients' writes and for the steps of the host's other shards, so all shards shrink
-their steps until together they fit the budget.
+be known. A step also waits for clients' writes and for the steps of other nodes on the same disk. So all of them
+shrink their steps until together they fit the *budget*: the delay that background work may add to a write.
 """
 
 from __future__ import annotations

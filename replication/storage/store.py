@@ -6,6 +6,9 @@
 `open` locks and recovers the data directory. `run` does the background work until `close`.
 
 A deleted group's files stay until its deletion is durable, because a crash could still undo it.
+
+The *manifest* lists the files that must exist, so that recovery notices a missing one. The *quarantine* tracks
+unreadable files. The *ballast* is a reserve file that is deleted when the disk is full.
 """
 
 from __future__ import annotations
@@ -221,9 +224,9 @@ class Store:
         has_had_groups = builder.logs or builder.deleted
         has_other_traces = builder.unattributed_loss or self._segment_files.files
         empty = not has_had_groups and not has_other_traces
-        self.incarnation, known = next_incarnation(self._environment.disk, self._wal.number)
+        self.incarnation, earlier_starts = next_incarnation(self._environment.disk, self._wal.number)
         # Each start opens a new WAL file. If there were more starts than files, some files were lost.
-        self.empty_at_open = empty and known < self._wal.number
+        self.empty_at_open = empty and earlier_starts < self._wal.number
 
     def _report(self, recovered: RecoveredFiles) -> None:
         """Log the torn writes and damage that recovery found."""

@@ -52,12 +52,12 @@ JOIN_PARTS = 64
 JOIN_BELOW_BYTES = 2048
 """Average buffer size below which buffers are joined."""
 SMALL_BLOCK_BYTES = 32 * 1024
-"""A smaller block is followed by zeros. A sync is about twice as fast where the file was written before, because
-the file system has no metadata to update.
+"""After a block below this size, zeros are written ahead. The next blocks overwrite them, and sync about
+twice as fast, because the file system has no metadata to update.
 """
 _ZEROS_AHEAD = memoryview(bytes(256 * 1024))
 NO_ZEROS_BYTES = 64 * 1024
-"""Distance after a block of large payloads within which no zeros are written. They would double its cost."""
+"""Distance after a block of large payloads within which no zeros are written. They would double the writes."""
 DEFERRED_BYTES_MAX = 16 * 1024
 """Size of the deferred appends at which they are written without waiting for another append."""
 SMALL_FILE_BYTES = 1 << 20
@@ -87,12 +87,14 @@ class Append(Struct, eq=False):
 
     log: Log | None
     table: list[bytes]
+    """The encoded headers of its records, which a block stores before all payloads."""
     records: int
     payloads: Sequence[Buffer] = ()
     payload_bytes: int = 0
     last_index: int = 0
     done: Done | None = None
     deletes: bool = False
+    """Whether it deletes the Raft group."""
 
     @property
     def size_bytes(self) -> int:
@@ -127,7 +129,7 @@ class Wal:
     ) -> None:
         """Create the writer. `next_header` is the header of its first file, apart from the salt.
 
-        `free_space` deletes the ballast file when the disk is full and returns whether it freed anything.
+        `free_space` deletes the reserve file when the disk is full and returns whether it freed anything.
         """
         self._environment = environment
         self._settings = settings
@@ -138,19 +140,19 @@ class Wal:
         self._save_manifest = save_manifest
         self._pending: deque[Append] = deque()
         self._deferred: list[Append] = []  # these follow the pending appends
-        self._deferred_bytes = 0  # since the last write began, so that a hung disk ends the deferring
+        self._deferred_bytes = 0  # since the last write began, so on a hung disk it reaches DEFERRED_BYTES_MAX
         self._wake = trio.Event()
         self._ended = trio.Event()
         self._closing = False
         self.closed = False
         """Whether `run` has finished cleanly."""
         self.may_block_loop = False
-        """Whether a small block may be synced on the event loop, which a hung disk would then stop."""
+        """Whether a small block may be synced on the event loop, although a hung disk would then block it."""
         self._started = False
         self._idle = False  # whether `run` is waiting, so that a turn may start a write
         self._writing = False  # whether a write is in flight or deferred to the end of the turn
         self._written_ns = 0
-        self._delay = CommitDelay()
+        self._delay = CommitDelay()  # on a slow disk, briefly holds a write back so that more appends share it
         self._zeros_from = 0  # only a block that ends after this position is followed by zeros
         self._sealed = True  # no block needs a seal yet
         self._file: File | None = None
@@ -541,7 +543,7 @@ class Wal:
         self.layouts[full] = WalLayout(file_name(full), self._position, self._large_blocks)
         self._large_blocks = []
         size_bytes = BLOCK_HEADER_BYTES
-        if not self._rotation_due():
+        if not self._rotation_due():  # the file is full, so the next one must fit the first pending append
             size_bytes += self._echo_bytes() + self._pending[0].size_bytes
         await self._open_next(FIRST_BLOCK + align(size_bytes), None)
         await self._save_manifest()  # before anything in the new file is acknowledged
@@ -609,7 +611,7 @@ class Wal:
         """Preallocate a WAL file. If the disk is full, delete the reserve file, then try smaller sizes."""
         usual_bytes = max(self._settings.wal_file_bytes, min_bytes)
         small_bytes = min(max(SMALL_FILE_BYTES, min_bytes), usual_bytes)
-        for size_bytes in (usual_bytes, usual_bytes, small_bytes):
+        for size_bytes in (usual_bytes, usual_bytes, small_bytes):  # the second try follows `_free_space`
             try:
                 return self._environment.disk.create(name, size_bytes), name
             except OSError as error:

@@ -11,13 +11,12 @@ from replication.storage.settings import StorageSettings
 from replication.storage.wal import Wal
 
 STALL_MS = 500
-"""Time without a completed sync after which the WAL is stalled. Also the most that one sample adds to that time,
-because a pause of this process says nothing about the disk.
-"""
+"""Time without a completed sync after which the WAL is stalled."""
 RELAPSE_MS = 60_000
 RECOVERY_FACTOR_MAX = 16
-"""A disk that hangs again within RELAPSE_MS needs twice as long to recover, up to this factor. A node with a hung
-disk stops replicating and so writes nothing, which makes even a very slow disk look healthy.
+"""If a disk hangs again within RELAPSE_MS, it must go twice as long without a stall to count as healthy, up to
+this factor. A node with a hung disk stops replicating and so writes nothing, which makes even a very slow disk
+look healthy.
 """
 PEAK_MS = 3_000
 """How long a slow write counts during a catch-up. It is short, so that one write cannot mark the host as slow."""
@@ -52,8 +51,9 @@ class DiskWatchdog:
         """Update the state. Call this several times per second."""
         wal = self._wal
         settings = self._settings
-        # With peers, the event loop must outlive a hung disk, to leave replication and to forward requests.
+        # With peers, a hung disk must not block the event loop, which has to tell them and to forward requests.
         wal.may_block_loop = not has_peers
+        # One sample alone never makes a stall: a long gap may be a pause of this process, and not of the disk.
         elapsed_ms = min((now_ns - self._sampled_ns) // NS_PER_MS, STALL_MS - 1)
         if wal.has_work and wal.blocks_written == self._blocks:
             self.waited_ms += elapsed_ms

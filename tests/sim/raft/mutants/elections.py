@@ -34,7 +34,7 @@ MUTANTS = (
         (
             edit(
                 elections.on_vote_request,
-                ("core.vote, core.vote_unsaved = request.source, True", "core.vote = request.source"),
+                ("core.vote_unsaved = True", "pass"),
             ),
         ),
     ),

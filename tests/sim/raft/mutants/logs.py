@@ -9,7 +9,7 @@ from tests.sim.raft.mutants.mutant import Mutant, edit
 
 _ABA = edit(
     RaftCore.truncate_after,
-    ("            written[1] = min(written[1], index)\n", "            pass\n"),
+    ("            write.last_index = min(write.last_index, index)\n", "            pass\n"),
 )
 
 MUTANTS = (
@@ -134,8 +134,8 @@ MUTANTS = (
             edit(
                 leader._on_rejected,
                 (
-                    "    progress.next = max(agree, progress.match) + 1\n",
-                    "    progress.match = max(agree, progress.match)\n    progress.next = progress.match + 1\n"
+                    "    progress.next = max(may_match, progress.match) + 1\n",
+                    "    progress.match = max(may_match, progress.match)\n    progress.next = progress.match + 1\n"
                     "    advance_commit(core, core.now_ns)\n",
                 ),
             ),
@@ -165,7 +165,12 @@ MUTANTS = (
         "late rejection treated as data loss",
         (18,),
         "A refusal that was sent before the follower caught up makes the leader believe that it lost entries.",
-        (edit(leader._on_rejected, ("known = response.sequence > progress.confirmed_sequence", "known = True")),),
+        (
+            edit(
+                leader._on_rejected,
+                ("known = response.sequence > progress.confirmed_sequence", "known = True"),
+            ),
+        ),
     ),
     Mutant(
         "quorum from an unsorted list",
@@ -189,7 +194,11 @@ MUTANTS = (
         "window not freed after a loss",
         (27, 28),
         "Appends that are never answered keep the follower's window full.",
-        (edit(leader._retry_unanswered, ("if progress.window and progress.acked_ns <= late:", "if False:")),),
+        (
+            edit(
+                leader._retry_unanswered, ("if progress.window and progress.acked_ns <= overdue_ns:", "if False:")
+            ),
+        ),
     ),
     Mutant(
         "probe never retried",
@@ -198,7 +207,7 @@ MUTANTS = (
         (
             edit(
                 leader._retry_unanswered,
-                ("elif progress.probed_ns is None or progress.probed_ns <= late:", "elif False:"),
+                ("elif progress.probed_ns is None or progress.probed_ns <= overdue_ns:", "elif False:"),
             ),
         ),
     ),
@@ -209,7 +218,7 @@ MUTANTS = (
         (
             edit(
                 leader.advance_commit,
-                ("core.uncommitted_bytes -= core.uncommitted.pop(0)[1]", "core.uncommitted.pop(0)"),
+                ("core.uncommitted_bytes -= size_bytes", "pass"),
             ),
         ),
     ),

@@ -42,7 +42,7 @@ MUTANTS = (
             edit(
                 RaftCore.membership,
                 (
-                    "return self.memberships[-1][1] if self.memberships else _NO_MEMBERS",
+                    "return newest",
                     "known = [one for at, one in self.memberships if at <= max(self.commit, 1)] or [_NO_MEMBERS]\n"
                     "        return known[-1]",
                 ),
@@ -56,7 +56,7 @@ MUTANTS = (
         (
             edit(
                 conf_change.truncated,
-                ("while core.memberships and core.memberships[-1][0] > index:", "while False:"),
+                ("while core.memberships and core.membership_index > index:", "while False:"),
             ),
         ),
     ),

@@ -42,7 +42,7 @@ MUTANTS = (
                 PendingReads.add,
                 (
                     "self.queued.append(self._tickets)",
-                    "(self._rounds[-1][2] if self._rounds else self.queued).append(self._tickets)",
+                    "(self._rounds[-1].tickets if self._rounds else self.queued).append(self._tickets)",
                 ),
             ),
         ),
