@@ -117,6 +117,8 @@ FIRST_SEEDS: dict[str, int] = {
     "node removed with its replicas": 15,
     "producers of a merged batch forgotten": 7,
     "merged duplicate accepted": 95,
+    "resumed subscription skips a message": 1,
+    "requeue unblocks the message group": 7,
     "late end of a transaction accepted": 14,
     "retried end of a transaction refused": 14,
     "leaders not rebalanced": 4,
