@@ -1,4 +1,8 @@
-"""The leader's side of a stream trim that takes account of consumer groups. It proposes one step at a time."""
+"""The leader's side of a stream trim that takes account of consumer groups. It proposes one step at a time.
+
+The rule for deleting: no step goes beyond `end`, which is fixed when the trim begins. With ACKED, that is at most
+the first entry that some group has not read. `plan_trim` chooses among the entries before it.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +18,8 @@ from replication.runtime.coroutines import move_to_task
 
 async def trim_with_references(state: PartitionState, reader: StreamReader, trim: Trim, before: int | None) -> int:
     """Return the number of removed entries. `before` is the offset of the trim's `min_id`."""
-    end, read_id, removed = state.last_stable_offset, 0, 0
+    end = state.last_stable_offset
+    read_id = 0  # the last ID that every group has read
     if before is not None or trim.approximate:
         end = state.stream.trim_point(trim._replace(limit=0), before)
     if trim.ref == References.ACKED:
@@ -23,14 +28,19 @@ async def trim_with_references(state: PartitionState, reader: StreamReader, trim
             end = min(end, await reader.seek(read_id + 1))
     first = await reader.read(0, ID_MAX, 1)
     position = TrimPosition(first[0].id, first[0].offset) if first else None
-    while position is not None and not 0 < trim.limit <= removed:
-        rest = trim._replace(limit=trim.limit and trim.limit - removed)
+    removed = 0
+    while position is not None:
+        rest = trim
+        if trim.limit:  # 0 means no limit
+            if removed >= trim.limit:
+                break
+            rest = trim._replace(limit=trim.limit - removed)
         step = plan_trim(state, rest, position, end)
         if step.ranges:
             command = stream_references.trim(list(rest), list(position), end, read_id)
             count, position = await reader.submit(command)
             removed += count
-        else:
+        else:  # this step removes nothing, so only let other work run
             position = step.following
             await move_to_task()
             await trio.lowlevel.checkpoint()
