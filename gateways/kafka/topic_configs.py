@@ -241,7 +241,8 @@ class TopicConfigs:
         """Return the settings that apply `changes`, where None restores the default. Raises KafkaError."""
         settings = {}
         attributes = dict(self._settings.attributes or {})
-        # Record now whether Kafka created the topic. Without that record, any Kafka config would imply it.
+        # CREATED is True or a random id if Kafka created the topic, and otherwise False. If it is missing, any
+        # Kafka config counts as proof. So set it before this request adds configs to another protocol's topic.
         attributes.setdefault(CREATED, kafka_configs.created_by_kafka(attributes))
         # The cleanup policy and the retention limits depend on each other, so they are translated together.
         if changes and (self._has_no_cleanup or "cleanup.policy" in changes):
@@ -294,7 +295,11 @@ class TopicConfigs:
 
 
 def _local_limits(configs: Mapping[str, object]) -> dict[str, int | None]:
-    """Return the settings for Kafka's tiering configs. Without a local limit, all records stay local."""
+    """Return the settings for Kafka's tiering configs.
+
+    Kafka can tier a topic and also keep all its records on the nodes. Plait tiers only a topic with a local limit,
+    so such a topic gets a limit of a century.
+    """
     limits: dict[str, int | None] = dict.fromkeys(_LOCAL_LIMITS.values())
     if configs.get(_TIERED) != "true" or configs.get("remote.log.copy.disable") == "true":
         return limits
@@ -302,7 +307,7 @@ def _local_limits(configs: Mapping[str, object]) -> dict[str, int | None]:
         with suppress(ValueError):
             limits[setting] = _limit(-2)(str(configs.get(name)))
     if not any(limits.values()):
-        limits["local_retention_ms"] = _CENTURY_MS  # Plait tiers only a topic that has a local limit
+        limits["local_retention_ms"] = _CENTURY_MS
     return limits
 
 

@@ -183,7 +183,7 @@ class Flusher:
             raise
         assert through not in old, "a flush never deletes its own snapshot file"
         try:
-            await self._install(captured, rows, old, through)
+            await self._switch_to_new_files(captured, rows, old, through)
             await self._remove_wal_files(through)
         except OSError as error:
             # A committed flush must not run again, even if the disk is only full. A restart completes it.
@@ -408,7 +408,7 @@ class Flusher:
 
     # ---- after the commit
 
-    async def _install(
+    async def _switch_to_new_files(
         self, captured: list[GroupCapture], written: list[SnapshotRow], old: list[int], through: int
     ) -> None:
         """Switch each log to the files of a committed flush, free its memory, and delete the `old` snapshots."""
@@ -445,13 +445,17 @@ class Flusher:
         self._snapshot_files.unregister(old)
 
     def _hides(self, log: GroupLog, cut: TruncatedRange, through: int) -> bool:
-        """Return whether a segment may still hold entries that the log truncation `cut` removed."""
+        """Return whether a segment may still hold entries that the log truncation `cut` removed.
+
+        It removed the log indexes after `cut.index` up to `cut.last`, from the WAL files up to `cut.through`.
+        """
         if cut.through >= through:
             return True
-        return any(
-            part.origin <= cut.through and part.last_index > cut.index and part.first_index <= cut.last
-            for part in self._segment_files.parts_of(log.group)
-        )
+        for part in self._segment_files.parts_of(log.group):
+            is_from_those_files = part.origin <= cut.through
+            if is_from_those_files and part.last_index > cut.index and part.first_index <= cut.last:
+                return True
+        return False
 
     async def _remove_wal_files(self, through: int) -> None:
         """Remove the flushed WAL files up to `through`."""
