@@ -135,7 +135,7 @@ class Replicas:
 
         In a single-node cluster, also wait until each replica is serving or has failed.
         """
-        # A test broker, which has a `tap`, opens all its queues.
+        # Only a test broker has a `tap`, and it opens all its queues.
         is_large = self._catalogue.topic_count >= LAZY_TOPICS_MIN and self._context.tap is None
         await self._reconcile_all(is_lazy=is_large and self._context.alone())
         for group_id, _ in self.groups.stored_replicas():
@@ -430,6 +430,7 @@ class Replicas:
                 self._context.tasks.spawn(f"{topic.name}/settle", self._wait_ready, local)
             else:
                 self._forget_unopened(topic)
+                # Wake the waiters. Ready topics then share one event that is always set.
                 local.ready = set_and_share(local.ready)
         self._notify_change()
 

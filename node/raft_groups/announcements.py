@@ -31,7 +31,7 @@ CHANNEL = "announce"
 TIMEOUT_MS = 2_000
 RETRY_MS = 200
 PEERS_PER_MS = 2
-"""A node pauses between rounds in proportion to the peers that it has told, so that changes are batched."""
+"""After a round, a node pauses 1 ms for every this many peers that it has told, so that changes are batched."""
 LISTED_MS = 10_000
 """How long a lost node stays in the list of brokers. librdkafka 2.16 hangs in `send_offsets_to_transaction` if its
 group coordinator leaves that list before it has looked up the new one.
@@ -60,6 +60,7 @@ class _Outbox(Struct):
     groups: dict[int, None] = field(default_factory=dict)
     """The Raft groups whose leadership is still to be announced."""
     due: bool = True
+    """Whether an announcement must be sent. The first is due even without `groups`, for the addresses."""
     in_flight: bool = False
 
 

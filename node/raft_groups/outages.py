@@ -37,7 +37,7 @@ AGREEING_ANSWERS = 5
 One is not enough, because nodes do not all notice a loss or a return at the same moment.
 """
 BRIDGE_ANSWERS = 3
-"""The same number for choosing bridges. It is lower, because a needless transfer of leaderships is harmless."""
+"""Like AGREEING_ANSWERS, for choosing bridges. It is lower, because a needless leadership transfer is harmless."""
 
 
 class NodeList(Message):
@@ -64,7 +64,7 @@ class Outages(Actor):
         self._answers: dict[int, dict[int, int]] = {}
         """By peer: the unreachable nodes that it reaches, each with its number of answers in a row."""
         self.bridges: set[int] = set()
-        """While this node lacks links that others have, the peers that have them all."""
+        """The nodes of the hosts that are bridges. Empty unless a peer reaches a node that this one cannot."""
         self.on_bridges: Callable[[], None] = lambda: None
         """Called when `bridges` changes."""
         self._bridged_ns: int | None = None  # when `bridges` last changed

@@ -66,8 +66,8 @@ class LeaderBalancer(Actor):
         """`may_lead` returns whether a peer can take over leadership now.
 
         The balancer fills `leaving` with the groups it will transfer for lack of disk space. `use_preferred`
-        enables transfers to preferred leaders. `offer` asks whether a peer should take over. For `wait_ms`, see
-        `choose_successor`.
+        enables transfers to preferred leaders. `offer` asks whether a peer should take over. `wait_ms` returns
+        how long a slow or newly restarted peer would still decline ordinary transfers.
         """
         super().__init__(host, "leading")
         self._catalogue = catalogue

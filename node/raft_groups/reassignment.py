@@ -178,7 +178,7 @@ class Reassigner(Actor):
             self._track(group.group, group.change_membership(voters, learners))  # the next round retries a failure
 
     def _probe(self, group: Group, learners: Mapping[int, int]) -> None:
-        """Append a membership entry that keeps the voters."""
+        """Append a probe: a membership entry that keeps the voters and sets the learners to `learners`."""
         pending = group.change_membership(group.membership.voters, learners)
         if pending.error is None:
             self._probes[group.group] = self.host.clock.monotonic_ns()

@@ -130,6 +130,7 @@ class GroupRegistry:
         the leader if there is none.
         """
         environment = self._environment
+        # A CommandReplica holds the catalogue, a coordinator or the Redis strings. Other machines are partitions.
         settings = self._settings if isinstance(machine, CommandReplica) else self._partition_settings
         opened = Group(
             self._host,

@@ -139,7 +139,7 @@ class ArchiveCache:
     def leave(self, source: Source) -> float | None:
         """Note that a reader has moved on from a source, and make its download spare.
 
-        Returns the milliseconds since its first read. If it is not cached or was never read, only returns None.
+        Returns the milliseconds since its first read. If it is uncached or unread, does nothing and returns None.
         """
         slot = self._slots.get(source)
         if slot is None or slot.download.first_read_ns is None:

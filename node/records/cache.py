@@ -43,7 +43,10 @@ Rest = tuple[Iterator[Section], int, int]
 
 
 class DecodedBatch:
-    """A decompressed batch, or one section of it, whose records can be sliced by offset."""
+    """A decompressed batch, or one section of it, whose records can be sliced by offset.
+
+    It covers the offsets `first` to `last`, inclusive. `starts` has the byte positions of its records in `body`.
+    """
 
     __slots__ = ("_rest", "base_offset", "body", "deltas", "first", "header", "last", "source", "starts", "weight")
 
@@ -121,6 +124,7 @@ class DecodedBatch:
 class _DiskRead(NamedTuple):
     entries: Sequence[Entry] = ()
     offsets: Sequence[int] = ()
+    """The base offset of each entry."""
     truncations: int = 0
     """The log's truncation count at the time of the read. If it has changed, Raft may have replaced these entries.
     """
@@ -162,7 +166,7 @@ class RecordCache:
         self._warm = _NO_READ
         self._scattered = _NO_READ  # the last read without read-ahead, which must not replace `_warm`
         self._cold_batch_us = FIRST_COLD_BATCH_US  # a moving average
-        self._cold_record_bytes = 0
+        self._cold_record_bytes = 0  # the mean record size in the first batch of the last `_scattered` read
 
     def runs(self, first: int, last: int) -> tuple[list[RecordRun], int]:
         """Return the cached prefix of first..last as one run per batch, and the first missing offset.
@@ -230,7 +234,7 @@ class RecordCache:
     async def load(self, first: int, records: int | None = None) -> None:
         """Cache the batch that contains offset `first`. Raises StorageDamaged.
 
-        A read from disk takes about `records`, or by default as many as a sequential reader will need.
+        A disk read takes about `records` records. With None, it reads COLD_READ_BYTES, for a sequential reader.
         """
         entry = self._hot(first) or self._from_warm(first) or await self._read(first, records)
         if entry is not None and await self._load_batch(entry, first):

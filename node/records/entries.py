@@ -60,8 +60,7 @@ HAS_PRODUCERS = 0x08
 """Batch entry flag from LEVEL_7 on: each record has its own producer (node/routing/publish_merger.py)."""
 
 KEEPS_PRODUCERS = 0x10
-"""Batch entry flag from LEVEL_8 on: expire no idle producers, since a jump of the clock only makes them look so.
-"""
+"""Batch entry flag from LEVEL_8 on: expire no producers, since a jump of the clock may make them look idle."""
 
 LEASE_POSITIONS = 65_536
 """Maximum commands per entry. A lease id is the entry's index times this value, plus the command's position."""

@@ -197,7 +197,7 @@ class TieredLog:
         return []
 
     def _leave(self, place: _Place, index: int) -> float | None:
-        """Release an extent. Return the milliseconds since it was first read, or None if it was not."""
+        """Release an extent. Return the milliseconds since its first read, or None if it is uncached or unread."""
         if 0 <= index < len(place.extents):
             return self._cache.leave(self._source(place, index))
         return None

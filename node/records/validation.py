@@ -48,7 +48,7 @@ INLINE_VALIDATE_RECORDS = 10_000 if IS_COMPILED else INLINE_PARSE_RECORDS
 INLINE_HEADERS_MAX = 5_000
 """Maximum headers in a batch validated on the event loop."""
 INLINE_LZ4_BYTES = 1 << 20
-"""Maximum decompressed size of an lz4 batch validated on the event loop. A thread costs more than that."""
+"""Maximum decompressed size of an lz4 batch validated on the event loop. Up to it, a thread costs more."""
 LEVEL_6_DECOMPRESSED_BYTES = 16 << 20
 """Maximum decompressed size of a batch before LEVEL_7, unless the node's `max_batch_bytes` is higher."""
 LEVEL_6_ZSTD_WINDOW_BYTES = 8 << 20

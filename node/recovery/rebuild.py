@@ -361,7 +361,11 @@ class Recovery:
             self._warnings.append(f"The mirror {route.direction} {route.url} is not finished. Start it again.")
 
     def _fork(self, node_id: int, disk: int, version: int) -> None:
-        """Give the node a new identity, and turn the catalogue into that of a new cluster with only this node."""
+        """Give the node a new identity, and turn the catalogue into that of a new cluster with only this node.
+
+        `disk` is the new data directory's random id. `version` is the highest catalogue version that a partition
+        refers to, which the new catalogue must not issue again.
+        """
         catalogue = self._catalogue
         old = self._survivors[0].identity
         node = catalogue.node(node_id) or Node(node_id, f"node-{node_id}", 0, catalogue.log_time_ms)

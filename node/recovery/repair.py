@@ -129,7 +129,7 @@ def align_mirror(state: PartitionState, inbound_epoch: int | None) -> None:
     `inbound_epoch` identifies that mirror. It is None if the catalogue knows of none. The lock must then go,
     because `plait mirror finish` could never lift it.
     """
-    known = replace(state.mirror, next_gaps=None)
+    known = replace(state.mirror, next_gaps=None)  # stop expecting the next batch to be the mirror's
     if inbound_epoch is None:
         state.mirror = replace(known, is_locked=False)
         return

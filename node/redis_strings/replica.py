@@ -168,7 +168,7 @@ class StringReplica(CommandReplica):
             values: list[Value] = []
             for outcome in items:
                 for value in outcome.values:
-                    if value is not None and value.offset:
+                    if value is not None and value.offset:  # only a large value has an offset
                         values.append(value)
             if values:
                 self._tasks.spawn(f"{self.name}/load", self._load, values, source, promise)
@@ -190,6 +190,7 @@ class StringReplica(CommandReplica):
                 while waiting and waiting[0].offset in payloads:
                     value = waiting.popleft()
                     value.data = bytes(payloads[value.offset])
+                    # A size and offset of 0 mean that `data` holds the value itself.
                     value.size_bytes = 0
                     value.offset = 0
         except PlaitError as error:

@@ -1,7 +1,7 @@
 """The replicated state of Redis strings.
 
 A large value stays in its log entry, which takes one offset per KiB, because storage estimates the live bytes from
-the live offsets.
+the live offsets. Only a large `Value` has a `size_bytes` and an `offset`. Both are 0 for a small one.
 
 Rule: when the value is replaced, deleted or expired, and is not pinned, its offsets stop being live and storage
 reclaims it.

@@ -133,7 +133,11 @@ class Accumulator(Actor):
         self._has_failed = False  # set by a failure, until a batch that was sent alone is stored
         self._retry_ns = 0
         self._busy = False  # whether messages wait, and `handle` is therefore going to run
-        self._sent_ns = 0  # when the last batch was sent; stands in for the arrival time of later messages
+        self._sent_ns = 0
+        """When the last batch was sent, or a message ended an idle period.
+
+        Later messages use it as their arrival time, which saves reading the clock for each.
+        """
 
     def put(self, message: WaitingMessage) -> None:
         client = message.client
@@ -193,6 +197,7 @@ class Accumulator(Actor):
         self._send(batch, read_header(batch), messages)
 
     def _next_in_pipeline_ns(self) -> int | None:
+        """Return when another batch may follow those in flight, or None if it must wait for a result."""
         if self._has_failed or not self._may_pipeline:
             return None
         size_bytes = sum([sent.pending.size_bytes for sent in self._sent])

@@ -96,6 +96,7 @@ class ConsumerProxy:
         self.paused = True
         """While true, the leader leases no more records to this consumer."""
         self.throttled = False
+        """While true, the consumer is assigned no new messages, but still gets those already assigned to it."""
         self.closed = False
         self.delivered: Delivered = NOTHING_DELIVERED
         """The (lease id, offset) of the last delivered record. Later deliveries compare as greater."""
@@ -225,7 +226,7 @@ class ConsumerProxy:
             # Keep searching while other partitions serve the consumer, unless another node would do better.
             may_retry = is_transient(error) and self.is_served()
             if may_retry and not self._router.outages.is_served_elsewhere(self.group):
-                self.on_detached(error)
+                self.on_detached(error)  # starts another search
             elif not self.closed:
                 self._on_cancelled(error)
 

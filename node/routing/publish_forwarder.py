@@ -84,6 +84,7 @@ class PendingPublish(Struct, eq=False):
     """How long the publish may be held back by backpressure, counted from its arrival."""
     promise: Promise[Published] = field(default_factory=Promise)
     number: int = 0
+    """The request number, which the partition's PublishQueue assigns in ascending order from 1."""
     attempt: Promise[Published] | None = None
     """The attempt in flight, if any."""
     maybe_stored: bool = False
@@ -102,7 +103,7 @@ class PendingPublish(Struct, eq=False):
     The search's error is reported here, and the search goes on.
     """
     stall_ms: int = STALL_MS_MAX
-    """How long it keeps waiting, counted from its arrival."""
+    """How long a publish with `on_stall` waits for a leader, counted from its arrival."""
     stalled_ns: int = 0
     """When `on_stall` was last called."""
 
@@ -136,7 +137,7 @@ class Attempt(Promise[Published]):
 
     @abandoned.setter
     def abandoned(self, value: bool) -> None:
-        """Do nothing: the value always comes from the client's promise."""
+        """Ignore the base class's assignments: the value always comes from the client's promise."""
 
 
 class PeerWindow:

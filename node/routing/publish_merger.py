@@ -60,7 +60,7 @@ class _Partition(Actor):
 
 
 class PublishMerger(Actor):
-    """Takes publishes on their way to the forwarder. A client has at most one among the merged ones in flight."""
+    """Merges publishes for the forwarder. The merged batches in flight hold at most one publish per client."""
 
     def __init__(self, forwarder: PublishForwarder, max_batch_bytes: int) -> None:
         super().__init__(forwarder.host, "publish merger")

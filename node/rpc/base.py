@@ -131,9 +131,9 @@ def rpc(
 ) -> Callable[[Declared], Declared]:
     """Register an RPC class under the wire number `kind`. Never reuse a number.
 
-    It is refused below the feature level `since`. A lost response leaves no unknown outcome if it is `read_only`,
-    and is retried if it is `idempotent`. `traffic` marks the requests that publish, read or ack. They are
-    counted to move leaders near their clients (node/locality/).
+    The request is refused below the feature level `since`. After a lost response, an `idempotent` request is
+    retried, and a `read_only` one leaves no unknown outcome. `traffic` marks the requests that publish, read or
+    ack. They are counted to move leaders near their clients (node/locality/). `wait_ms` is added to the timeout.
     """
 
     def register(declared: Declared) -> Declared:

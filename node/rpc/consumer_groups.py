@@ -1,4 +1,9 @@
-"""Coordinator RPCs for consumer groups and committed offsets."""
+"""Coordinator RPCs for consumer groups and committed offsets.
+
+A *stream subscription* reads a topic by committed offsets, as a Kafka consumer does. `positions` are (partition,
+offset) pairs. A *seek* moves those offsets, and gives the subscription a new `seek_epoch`. A commit names the
+epoch that its reader knows, so that it cannot undo a seek that the reader has missed. ANY_SEEK skips that check.
+"""
 
 from __future__ import annotations
 
@@ -88,6 +93,7 @@ class JoinGroupRpc(_AssignmentRpc):
     member: str
     client: str
     topics: Sequence[tuple[int, int]]
+    """(topic id, partition count) of each subscribed topic."""
     session_ms: int
 
     def execute(self, coordinator: Coordinator) -> Promise[MemberAssignment]:
@@ -104,7 +110,9 @@ class HeartbeatRpc(_AssignmentRpc):
     group: str
     member: str
     acknowledged: int
+    """The generation whose assignment the member has adopted."""
     known_generation: int
+    """The long poll waits for as long as the generation equals this one."""
     max_wait_ms: int
 
     def execute(self, coordinator: Coordinator) -> Promise[MemberAssignment]:

@@ -187,7 +187,7 @@ class ReleaseLeasesRpc(MailboxRpc[None]):
         return ConsumersGone(self.consumers, promise, self.cancelled, self.loss)
 
     def needs_confirmation(self, result: None) -> bool:
-        # Confirm that this node still leads. A newer leader may have granted leases that it does not know.
+        # Confirm that this node still leads. A newer leader may have granted leases that are unknown here.
         return True
 
     def encode_request(self) -> Response:

@@ -56,13 +56,14 @@ class BeginTransactionRpc(CoordinatorRpc[ProducerEpoch]):
 
 @rpc(177, since=LEVEL_8, idempotent=False)
 class BeginAttemptRpc(CoordinatorRpc[ProducerEpoch]):
-    """Like BeginTransactionRpc, for a client that numbers its requests."""
+    """Like BeginTransactionRpc, but refused if a newer request of the same client has overtaken it."""
 
     name: str
     producer_id: int
     timeout_ms: int
     user: str
     attempt: int
+    """The high bits identify the client. The low bits number its requests, retries included."""
 
     def execute(self, coordinator: Coordinator) -> Promise[ProducerEpoch]:
         now_ms = coordinator.wall_ms()

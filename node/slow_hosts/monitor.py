@@ -87,10 +87,10 @@ class SlowHosts:
         self._on_change = on_change
         self._node_id = peers.identity.node_id
         self._meter = DelayMeter(peers.environment.cpu_ns)
-        self._shard_delays: Delays = {}
+        self._shard_delays: Delays = {}  # the worst delays that the other shards have sent since the last round
         self._recent = RecentDelays()
-        self._reported: Delays = {}
-        self._recovery = Recovery()
+        self._reported: Delays = {}  # this host's delays, as it reports them to its peers
+        self._recovery = Recovery()  # tracks whether this host still counts as slow
         self._probes: dict[int, _Probe] = {}
         self._set_aside: dict[int, Slowness] = {}
         self._due_ms = self._now_ms() + INTERVAL_MS

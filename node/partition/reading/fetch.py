@@ -287,6 +287,7 @@ class FetchHandler:
         return await self._tasks.offload(THREAD_QUEUE, lambda: [strip_entry(entry, kept) for entry in entries])
 
     def _fetched(self, request: Fetch, entries: Sequence[Entry], committed: int) -> Fetched:
+        """Build a result from the entries below the offset `committed`, the reader's end when the read began."""
         state = self._state
         offset = request.offset
         may_be_removed = state.transactions.aborted or offset < state.compaction.end

@@ -115,7 +115,7 @@ class StreamGroupReads:
         """Propose an operation on the group `name`. `request` identifies it, so that a retry is applied once."""
         context = self._context
         has_room = context.features() >= LEVEL_7 and context.pressure.memory_percent < 100
-        limits = list(LIMITS) if has_room else []  # without limits, the lower defaults apply
+        limits = list(LIMITS) if has_room else []  # [] selects the lower defaults of `GroupLimits`
         # Older nodes do not accept the optional arguments.
         if context.features() >= LEVEL_9:
             keeps_order = True

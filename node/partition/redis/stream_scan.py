@@ -131,6 +131,7 @@ class StreamScan:
         if target <= 1:  # 0-1 is the lowest possible ID
             return low
         low, high = self._positions.narrow(target, low, high, stream)
+        # Offsets below `tier.end` are in the archive, and its last span has the highest archived ID.
         if low < state.tier.end and target > int.from_bytes(state.tier.spans[-1].last_id):
             low = min(high, state.tier.end)  # a search for a recent entry must not need the archive
         while low < high:
@@ -300,7 +301,10 @@ class StreamScan:
         return await decode_in_thread(self._tasks, work)
 
     async def _batch(self, offset: int, read_from: int, read_bytes: int) -> Entry | None:
-        """Return the batch of a live offset, or None if the offset was removed during the read."""
+        """Return the batch of a live offset, or None if the offset was removed during the read.
+
+        A disk read takes `read_bytes` from the offset `read_from`, so that later calls find neighbouring batches.
+        """
         if (entry := self._in_memory(offset)) is not None:
             return entry
         await move_to_task()

@@ -274,6 +274,7 @@ class LogCleaner:
         state = self._state
         compacted = self._state.compaction
         times: list[int] = []
+        # Earlier passes have compacted the log up to `compacted.until`. The records from there on are dirty.
         first = max(compacted.until, state.start_offset)
         lag_ms = self._settings.compact_lag_ms
         if self._rules is not None:

@@ -77,7 +77,7 @@ class ReadGroupRpc(StreamRpc[Any]):
 
     @property
     def needs_read_index(self) -> bool:
-        return False
+        return False  # `StreamGroupReads.read` confirms the leadership itself
 
     async def run(self, partition: Partition) -> Any:
         return await partition.group_reads.read(self.request, self.group, GroupRead(*self.read))

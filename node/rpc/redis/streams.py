@@ -159,7 +159,7 @@ class AppendRpc(PartitionRpc[list[int]]):
 
 @rpc(243, CBOR, since=9, wait_ms=PUBLISH_WAIT_MS, traffic=True)
 class PipelinedAppendRpc(AppendRpc):
-    """Like AppendRpc, while the node's request `after` is in flight.
+    """An AppendRpc that is sent while the same node's request with the number `after` is still in flight.
 
     If it cannot directly follow that one, it returns an empty list, and the sender resends it alone. An error
     would not do: after a lost response, the RPC client would report it as an unknown outcome.

@@ -113,7 +113,7 @@ def add_chunk(state: Importable, _: int, log_time_ms: int, chunk: bytes, /) -> N
 def finish(state: Importable, _: int, log_time_ms: int) -> None:
     """Replace the state with the imported one, but keep this cluster's settings, subscription ids and counters."""
     incoming = run_steps(decoder_of(state).steps())
-    if isinstance(incoming, Exception):  # the leader could decode it, so this replica must stop
+    if isinstance(incoming, Exception):  # the leader has decoded it, so the fault is local: stop this replica
         raise incoming
     tier = incoming.tier
     retained = incoming.retained_entries() if tier.spans else ()
@@ -173,7 +173,9 @@ def _decode(restored: Callable[[bytes], Steps[Importable]], snapshot: bytes, end
     state.stream_marks.requests.clear()
     state.stream_groups.forget_requests()
     for shared in state.shared.values():
-        shared.rules = Rules(fair_by=shared.rules.fair_by)  # so that no requeue below dead-letters a record
+        # Drop the delivery limit and all other rules except fairness, so that no requeue below dead-letters a
+        # record.
+        shared.rules = Rules(fair_by=shared.rules.fair_by)
     yield from _end_transactions(state)
     state.outbox = yield from _unsent(state.outbox)
     for subscribed in state.topic_subscriptions.values():

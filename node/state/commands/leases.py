@@ -38,7 +38,8 @@ def lease(
 ) -> tuple[int, list[tuple[int, int, int]]]:
     """Lease records to a consumer. Return the lease id and the (first, last, delivery count) ranges.
 
-    `whole_groups` (level 6) allows several records of a message group. `large` selects higher in-flight limits.
+    With `whole_groups` (level 6), the lease may take several records of one message group. `large` selects higher
+    in-flight limits.
     """
     shared = state.shared.get(subscription)
     if shared is None:
@@ -47,7 +48,7 @@ def lease(
         visibility.dead_letter_exhausted(shared, ranges)
     grant = shared.lease_groups if whole_groups else shared.lease
     runs = grant(log_time_ms, lease_id, consumer, ranges, lease_ms, large=large)
-    if state.compaction:
+    if state.compaction:  # compaction may have removed some of these records
         runs = state.compaction.skip_gaps(runs, log_time_ms, shared)
     return lease_id, runs
 

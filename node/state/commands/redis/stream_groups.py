@@ -113,6 +113,7 @@ class _Call(Struct):
         self.group.pending.put(entry_id, entry)
 
     def wake_readers(self) -> None:
+        """Raise the groups' version. The leader sees the change, and makes blocked XREADGROUPs read again."""
         self.state.stream_groups.version += 1
 
 
@@ -353,7 +354,8 @@ def auto_claim(
 def nack(call: _Call, ids: Sequence[int], deliveries: int | None, uncounts: bool, forced: Pairs) -> int:
     """Take entries from their consumers and make them claimable at once. Return how many.
 
-    The delivery count becomes `deliveries` if that is given, or else falls by one with `uncounts`.
+    The delivery count becomes `deliveries` if that is given, or else falls by one with `uncounts`. The `forced`
+    entries are made claimable even if they were not pending.
     """
     pending = call.group.pending
     offsets = _offsets_by_id(forced)
