@@ -106,7 +106,10 @@ def plait_cluster(request: pytest.FixtureRequest) -> Iterator[PlaitCluster]:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_call(item: pytest.Item) -> Generator[None]:
-    """Inject the marker's faults once the test's fixtures are set up, and check all faults' names afterwards."""
+    """Inject the marker's faults once the test's fixtures are set up.
+
+    Afterwards, fail the test if it injected a fault for a queue or topic that never existed.
+    """
     __tracebackhide__ = True
     used = item.stash.setdefault(_CONTROLS, [])
     marker = item.get_closest_marker(MARKER)
@@ -119,7 +122,7 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None]:
                 controls.inject(kind, rate=rates[kind], times=MARKED_DROPS_MAX if kind in DROPPING else None)
     try:
         yield
-    except KeyboardInterrupt:  # there will be no report
+    except KeyboardInterrupt:  # skips `pytest_runtest_makereport`, which normally clears the faults
         _clear_faults(used)
         raise
     errors = []

@@ -1,4 +1,7 @@
-"""The SDK's entry points: `connect` and `Client`."""
+"""The SDK's entry points: `connect` and `Client`.
+
+The 0 that each request takes first is a placeholder for its correlation id, which the connection assigns.
+"""
 
 from __future__ import annotations
 
@@ -425,8 +428,8 @@ class Client:
         A pattern matches whole names: a glob, or "re:" and a regular expression. Raises NotFound, BadRequest, or
         InUse if the namespace is new and would adopt existing queues (see `create_namespace`).
 
-        `view` allows listing and describing, and `create` creating. `group` reserves the matching groups for the
-        users who have such a pattern.
+        `view` allows listing and describing the matching names, and `create` allows creating them. `group`
+        reserves the matching consumer groups for the users who have a `group` pattern for them.
         """
         return await grant(self._connection, user, namespace, read, write, configure, view, group, create)
 
@@ -592,7 +595,7 @@ class Client:
     async def _flush_before_loop_ends(self) -> None:
         """Flush an unclosed client when `asyncio.run` ends.
 
-        Its connection was cancelled, so it reconnects for this.
+        By then asyncio has cancelled the connection's task, so the client reconnects to flush.
         """
         for receiver in list(self._connection.receivers.values()):
             await receiver.cancel()  # so that it does not attach to the new connection
@@ -681,7 +684,8 @@ class connect:  # noqa: N801 - used like a function: `async with plait.connect(.
     - `tls_ca`: a PEM file with the CAs to trust. The default is PLAIT_TLS_CA, or else the system's CAs.
     - `tls_cert`, `tls_key`: PEM files with a client certificate and its key. The defaults are
       PLAIT_TLS_CLIENT_CERT and PLAIT_TLS_CLIENT_KEY.
-    - `ssl_context`: replaces these three. Any of the four turns TLS on for an address without a scheme.
+    - `ssl_context`: replaces the three `tls_` arguments. It, or any of them, turns TLS on for an address without a
+      scheme.
     - `environment`: a `ClientEnvironment` that replaces the network, randomness and wall clock in simulations.
       `outside` is its former name.
 

@@ -114,6 +114,7 @@ class Destination:
         self._connection = client._connection
         self._accumulators = client._accumulators
         self._ignored = IgnoredOptions(self.name, is_topic=description.kind == "topic")
+        """Warns if a publish to a topic has delivery options that only queues support."""
 
     async def publish(
         self,

@@ -103,6 +103,7 @@ class Transaction:
         self._all_acks: list[Leased | ReceivedMessage] = []
         """All messages acknowledged in this transaction."""
         self._positions: list[tuple[Subscription, Commit | MemberCommit]] = []
+        """The offset commits that `commit_position` has added, each with its subscription."""
 
     async def publish(
         self,
@@ -158,7 +159,7 @@ class Transaction:
             self._all_acks.append(message)
             self._to_join[message.lease.tracker.source, message.partition] = None
         elif not any(acked is message for acked in self._unsent_acks):
-            # A repeated ack within this transaction is harmless. After any other, a commit could repeat the work.
+            # The message was settled outside this transaction, so a commit could repeat its work.
             self._failure = LeaseLost(
                 f"The message at offset {message.offset} of partition {message.partition} was already "
                 "settled, or was requeued by an aborted transaction, so this transaction cannot commit. "
@@ -189,8 +190,8 @@ class Transaction:
         Raises LeaseLost, StaleGeneration, TransactionAborted, ProducerFenced or a publish error if the transaction
         was aborted. Raises OutcomeUnknown if no broker reported the outcome before the deadline.
         """
-        # The first check raises for misuse, such as a second commit, which must not abort. The second one raises
-        # an earlier failure of this transaction inside the `try`, which aborts.
+        # `_check_open` raises both for misuse, such as a second commit, and for a stored `_failure`. Misuse must
+        # not abort the transaction, so it is raised here. A stored failure must, so it is raised inside the `try`.
         if self._ended or self._failure is None:
             self._check_open()
         try:

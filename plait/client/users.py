@@ -149,7 +149,10 @@ def _owner(connection: Connection, user: str | None) -> str:
 
 
 class Omitted(Enum):
-    """The default of `revoke`'s patterns. It differs from any value that a program could compute by accident."""
+    """The default of `revoke`'s patterns.
+
+    Omitting all patterns revokes everything, which an accidental None or empty list must not do.
+    """
 
     OMITTED = "omitted"
 
@@ -160,6 +163,7 @@ async def grant(
     """Add permissions. `rights` are the read, write, configure, view, group and create patterns."""
     read, write, configure, view, group, create = map(_as_list, rights)
     namespace = connection.namespace if namespace is None else namespace
+    # This request has only three of the rights. The others need ChangeRights.
     request = GrantPermissions(0, user, namespace, read, write, configure)
     if view or group or create:
         request = ChangeRights(0, user, namespace, read, write, configure, view, group, create, remove=False)

@@ -494,6 +494,7 @@ def fields(struct: type[Struct] = Settings, path: tuple[str, ...] = ()) -> Itera
             yield from fields(hint, field_path)
             continue
         meta = next((item for item in get_args(hint)[1:] if isinstance(item, Meta)), Meta())
+        # A setting's `extra` supplies these attributes of `Field`. Its "default" is only text for --help.
         extra = meta.extra or {}
         choices = "|".join(_choices(hint))
         shape = extra.get("shape", choices or "N")

@@ -28,6 +28,7 @@ Status = dict[str, Any]
 """The result of `Client.cluster_status`, or one of its `nodes`. A node is `heard` if it is reachable."""
 POLL_S = 1
 ASK_S = 15
+"""How long a hook waits for one answer from the cluster."""
 HEALTHY_WAIT_S = 120
 SURPLUS_PODS_MAX = 16
 """How many pods beyond `replicas` are looked up if the cluster does not answer."""
@@ -77,10 +78,11 @@ class Hooks:
                 await trio.sleep(POLL_S)
 
     async def apply(self, replicas: str, *arguments: str) -> None:
-        """Run `plait apply` once all nodes have this version."""
+        """Run `plait apply` once all nodes run this hook's version of Plait."""
         await self._wait(lambda now: self._incomplete(now, int(replicas)))
         await trio.sleep(POLL_S)  # time for the cluster to turn on the new version's features
         command = [sys.executable, "-m", "plait", "apply", *arguments]
+        # The chart passes a hash of the definitions and flags, and the hash that was last applied with --force.
         version = os.environ.get("DEFINITIONS_VERSION")
         was_forced = version is not None and version == os.environ.get("LAST_FORCED_VERSION")
         if was_forced and "--force" in command:

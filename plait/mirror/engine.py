@@ -220,6 +220,7 @@ class _Run:
         self._link.sync(self._active(), is_last=False)
 
     def _answer_requests(self) -> None:
+        """Act on the cutovers that `plait mirror finish` has requested through the catalogue."""
         self._follow_catalogue()
         self._finisher.step()
 

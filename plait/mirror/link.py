@@ -30,7 +30,7 @@ class Item:
 
     name: str
     is_queue: bool
-    """A queue is emptied. The others are only read."""
+    """The mirror removes a queue's messages from the source, but only reads a topic or stream."""
     partitions: int = 1
     identity: str = ""
     """An ID that changes if the other broker's topic is recreated. Empty if that broker has none."""
@@ -90,6 +90,7 @@ class Task:
     lag: int | None = None
     """The messages left to copy at the last measurement, or None before the first."""
     copied_when_measured: int = 0
+    """The value of `copied` when `lag` was measured."""
     problem: str = ""
     """The permanent error that has stopped this task, or ""."""
     is_finished: bool = False

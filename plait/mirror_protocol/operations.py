@@ -86,9 +86,11 @@ class Listing(Struct):
     names: list[Mirrored] | None
     """None if the caller already has this version. A change of a lag or a problem makes no new version."""
     stopped_runs: list[str] = []
+    """The runs whose heartbeats have stopped."""
     outages: dict[str, str] = {}
-    """Why each of these runs cannot reach a broker."""
+    """The error of each run that cannot reach a broker, by run."""
     routes: list[MirrorStatus] = []
+    """A summary of the unfinished names for each direction and URL of another broker."""
 
 
 class ListMirrors(Operation[Listing]):
@@ -115,7 +117,9 @@ class PartitionStatus(Struct):
     copied_end: int
     """The offset after what mirrors have stored. Clients have published the rest."""
     messages: int
+    """The partition's backlog."""
     plan: ReturnPlan | None
+    """None unless a copy back to the other broker has begun."""
 
 
 class Inspect(Operation[list[PartitionStatus]]):

@@ -189,7 +189,8 @@ class Loader:
                     return None
                 return PutEntry(encode_entry(replace(entry, topic=self._names[entry.topic])))
             case AuthenticationEntry() | DeadlineEntry():
-                # The first is only informative. The second, a Redis key's expiry time, is sent in PutTopic.
+                # An AuthenticationEntry only records that logins were required. A DeadlineEntry is a Redis key's
+                # expiry time, which PutTopic carries.
                 return None
         return PutEntry(encode_entry(entry))
 
@@ -199,7 +200,7 @@ class Loader:
         plan.name = self._names[section.name]
         if self._scope == "standby":
             plan.snapshot_bytes = 0
-        offset = await self._cluster.run(plan)  # where an earlier run has stopped
+        offset = await self._cluster.run(plan)  # begins the import, and returns the offset to continue at
         is_complete = offset == IMPORT_COMPLETE
         sent_bytes = 0
         if not is_complete:

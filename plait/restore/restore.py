@@ -57,6 +57,7 @@ class Restore:
         self._pause_expiry = pause_expiry
         self.has_written = False
         self.resumed = False
+        """Whether this run continues an interrupted one."""
         self.kept: list[str] = []
         """The cluster's own users and settings that took precedence over those in the backup."""
         self.warnings: list[str] = []
@@ -68,7 +69,7 @@ class Restore:
         self.check_is_free(backup, backup.manifest.id)
         await backup.share_tiers(self.cluster)
         await self.check_settings(backup)
-        if not self.target.markers:  # otherwise the run that wrote the marker has verified it
+        if not self.target.markers:  # otherwise the run that wrote the marker has verified the backup
             await backup.verify()
         await self.load(backup)
 
@@ -93,9 +94,10 @@ class Restore:
 
     async def check_settings(self, backup: Backup) -> None:
         """Check that the nodes' logins and limits suit a whole backup."""
-        # An AuthenticationEntry is present if that cluster requires logins.
+        # An AuthenticationEntry is present in the entries of a cluster that requires logins.
         loses_logins = AuthenticationEntry() in backup.definitions and AuthenticationEntry() not in self.existing
-        is_accepted = self._allow_anonymous or backup.manifest.id in self.target.markers  # by an earlier run
+        # This backup's marker shows that an earlier run has passed this check.
+        is_accepted = self._allow_anonymous or backup.manifest.id in self.target.markers
         if loses_logins and not is_accepted:
             raise BadRequest(
                 "the backup is of a cluster that required logins, and this cluster does not; nothing was "

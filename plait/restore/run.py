@@ -212,6 +212,7 @@ async def _choose_again(
     """
     number = interrupted.numbers[0]
     advice = _how_to_change(selection, interrupted.names)
+    # A fixed `when` is a number or a time, which means the same checkpoint in every run.
     is_repeated = not when.is_fixed and when.label == (interrupted.request or LATEST.label)
     if is_repeated and len(interrupted.numbers) == 1:
         if await archive.has_expired(number):

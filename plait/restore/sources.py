@@ -129,7 +129,7 @@ class ArchivedBackup:
     @classmethod
     async def open(cls, archive: Archive, checkpoint: Checkpoint, request: str = "") -> ArchivedBackup:
         """Read the index and the definitions. `request` records how the operator chose the checkpoint."""
-        archive.cluster_id = checkpoint.cluster_id  # a copy's folder can have any name
+        archive.cluster_id = checkpoint.cluster_id  # the folder's name need not be the id if it was copied
         index = await archive.index(checkpoint)
         chunks = await archive.read_many(index[DEFINITIONS_GROUP].state)
         return cls(archive, checkpoint, index, decode_entries(b"".join(chunks)), request)
@@ -137,8 +137,8 @@ class ArchivedBackup:
     async def share_tiers(self, cluster: Cluster, *, needs_proof: bool = False) -> None:
         """Decide whether the tiered records stay in the archive: they do if the nodes can read them there.
 
-        The nodes are asked to read an intact span. If there is none, the records stay, unless `needs_proof` is
-        set.
+        As a test, the nodes read one intact span from each cluster's folder in the archive. A folder with no
+        intact span cannot be tested. It counts as readable, unless `needs_proof` is set.
         """
         spans = [span for saved in self._parts for span in saved.spans]
         samples: dict[str, Span] = {}  # one intact span from each cluster's folder
@@ -283,7 +283,8 @@ class ArchivedBackup:
     async def _check_tiers(self, starts: list[tuple[SavedPart, int]]) -> None:
         findings = await find_tier_damage(self._archive, starts)
         if self._is_shared:
-            # Every checkpoint needs those objects, so a refusal would leave no way to restore the rest.
+            # Only warn. The other checkpoints refer to the same damaged objects, so an error would leave no way to
+            # restore the intact records.
             self._tier_damage = findings
         elif findings:
             raise Damaged(

@@ -127,7 +127,7 @@ class PeekOptions:
         return Query(self.limit, order, search, self.partition, self.offset, self.after or "")
 
     def delivery_order_filters(self) -> dict[str, Any]:
-        """Return keyword arguments for `Queue.peek`. Raises ValueError."""
+        """Return the keyword arguments with which --next calls `Queue.peek`. Raises ValueError."""
         others = {"--order", "--follow", "--scan", "--key", "--text"}
         if unsupported := [flag for flag in flags_given(self) if flag in others]:
             raise ValueError(f"--next lists messages in delivery order; omit {', '.join(unsupported)}")
@@ -148,7 +148,7 @@ class PeekOptions:
 
 
 def show_scan(open_target: OpenSource, state: State | None, flags: PeekOptions, options: Options) -> int:
-    """Run `peek` without --next, and return the exit code."""
+    """Run `peek` without --next (which lists in delivery order), and return the exit code."""
     try:
         query = flags.query()
     except ValueError as error:
@@ -237,6 +237,7 @@ async def _follow(source: MessageSource, query: Query, flags: PeekOptions, optio
         messages_left -= len(page.messages)
         if not messages_left:
             return
+        # Wait if the scan has reached the end, or has made no progress.
         if not page.remaining or page.after == query.after:
             await trio.sleep(POLL_S)
         query = replace(query, after=page.after or "")

@@ -91,6 +91,7 @@ class Settlement:
         self.unawaited = False
         """Whether the batch includes a call such as `ack_soon`, whose failure `Consumer.flush` must report."""
         self.lost: list[Range] = []
+        """The offsets that the broker did not settle, because their lease had ended."""
         self.renews: list[tuple[Lease, float]] = []
         """The leases being extended, each with its new expiry time if the extension succeeds."""
         self.future: Future[None] = Future()
@@ -262,8 +263,8 @@ class LeaseTracker:
 
     def _mark_unawaited(self, settlement: Settlement) -> None:
         settlement.unawaited = True
-        # A settlement fails at once if its lease is void. If the client is closed, raise that instead of counting
-        # it.
+        # A settlement fails at once if its lease is void. Closing the client voids all leases, and in that case
+        # `check_usable` raises Closed.
         if settlement.future.error is not None:
             self.check_usable()
             self.lost_records += 1

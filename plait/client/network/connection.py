@@ -148,6 +148,7 @@ class Connection:
         """The error that permanently stopped reconnection."""
         self.listeners: dict[Listener, None] = {}
         self.declarations = Declarations(self.post)
+        """The settings that this client has declared. The broker is told of them again after a reconnect."""
         self.receivers: dict[int, Receiver] = {}
         self.memberships: dict[Member, None] = {}
         self.cancellations: dict[Future[None], None] = {}
@@ -164,6 +165,7 @@ class Connection:
         self._drain_s = DRAIN_S
         self._move_wanted = new_event()
         self._response_received: Event | None = None
+        """Wakes `_drain` whenever data arrives. None until `_drain` waits for a response."""
         self._up: Future[None] = Future()
         """Resolves at the next connect, or when the client ends."""
         self._down_since_s = anyio.current_time()
@@ -313,7 +315,8 @@ class Connection:
             return await self._request(build_request, result, idempotent, ambiguous, payload, response_s)
         except PlaitError as error:
             ended = isinstance(error, Closed) or error is self.fatal
-            # This error says that nothing was done, which may be untrue of an earlier attempt.
+            # Unless `error.unknown` is set, the error tells the caller that the request had no effect. That would
+            # mislead if an earlier attempt may have succeeded.
             hides_earlier_attempt = bool(ambiguous) and not error.unknown
             if hides_earlier_attempt and (error.retriable or ended):
                 raise OutcomeUnknown(
@@ -435,7 +438,7 @@ class Connection:
                 if self._failover.is_trying_nearer:  # never fatal: the client returns to its configured addresses
                     self._failover.on_nearer_failed()
                     return
-                # This is None unless every address has failed, and TLS is to blame.
+                # The result is a TLS error if that rules out connecting to any address, and otherwise None.
                 self.fatal = self._failover.on_failed_attempt(error)
                 if isinstance(error, AuthenticationFailed) and self._may_log_in_later():
                     self._refusals += 1
@@ -472,7 +475,10 @@ class Connection:
 
     @contextmanager
     def _connect_timeout(self) -> Iterator[Callable[[], None]]:
-        """Time each step separately, so that a silent address fails quickly and a slow one still connects."""
+        """Time each step separately, so that a silent address fails quickly and a slow one still connects.
+
+        This yields a function that restarts the timeout. The caller calls it before each step.
+        """
         has_fallback = self.can_fail_over or self._failover.is_trying_nearer
         first_s = FAILOVER_CONNECT_ATTEMPT_S if has_fallback else CONNECT_ATTEMPT_S
         # `patience` doubles with each timeout at this address.
@@ -486,7 +492,8 @@ class Connection:
 
         with anyio.move_on_after(step_s) as scope:
             yield next_step
-        if scope.cancelled_caught:  # fail_after would raise nothing if a late step had moved the deadline
+        # `anyio.fail_after` is unsuitable: it raises nothing if the deadline was moved after the timeout fired.
+        if scope.cancelled_caught:
             raise TimeoutError
 
     async def _handshake(
@@ -627,7 +634,7 @@ class Connection:
         self._draining.set()
 
     async def _drain(self, core: ConnectionCore[Callback], scope: anyio.CancelScope) -> None:
-        """Wait for a redirect, then disconnect once in-flight requests finish or DRAIN_S passes."""
+        """Wait for a redirect or a move, then disconnect once in-flight requests finish or `_drain_s` passes."""
         await self._draining.wait()
         with anyio.move_on_after(self._drain_s):
             while core.pending_short:  # long polls are not waited for
@@ -641,7 +648,7 @@ class Connection:
         while True:
             received_s = self._last_received_s
             await anyio.sleep(max(0.0, received_s + quiet_s - anyio.current_time()))
-            if self._last_received_s == received_s:  # do not check the clock: a sleep may end slightly early
+            if self._last_received_s == received_s:  # nothing has arrived during the sleep
                 self.post(Ping(0), ignore_reply)
                 await anyio.sleep(dead_s - quiet_s)
                 if self._last_received_s == received_s:

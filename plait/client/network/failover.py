@@ -55,7 +55,7 @@ class Failover:
         self._failed: dict[Address, TlsFailed | None] = {}
         """The addresses that failed since the last connection, each with its TLS error, or None for another error.
         """
-        self._timeouts: Counter[Address] = Counter()  # how often each timed out since then
+        self._timeouts: Counter[Address] = Counter()  # the timeouts of each address since the last connection
         self._stay_until_s: dict[Address, float] = {}
         """For each host that the client has left as slow, the time before which it will not leave that host again.
         """
@@ -110,8 +110,8 @@ class Failover:
     def on_failed_attempt(self, error: Exception) -> TlsFailed | None:
         """Record a failure. Return a TLS error if the client should stop reconnecting, and otherwise None.
 
-        One node's bad certificate must not stop the client, so every address must have failed. If the client has
-        ever connected, all of them must have failed with TlsFailed.
+        One node's bad certificate must not stop the client, so it stops only once every address has failed. Before
+        its first connection, one TLS error among those failures is enough. Afterwards, all must be TLS errors.
         """
         if isinstance(error, TimeoutError) and self.patience < PATIENCE_MAX:
             self._timeouts[self._current] += 1

@@ -83,7 +83,8 @@ class ConnectionCore(Generic[T]):
         """Queue HELLO as the first outgoing frame.
 
         `client_first` is the first message of a SCRAM login, whose responses `feed` then returns as `Ok` events.
-        `token` is a JSON Web Token, and `location` has further HELLO options.
+        `token` is a JSON Web Token to log in with, and is unrelated to the tokens of requests. `location` has the
+        HELLO options that say where the client is, such as its rack.
         """
         self._logs_in = bool(client_first)
         self.welcome: Welcome | None = None

@@ -127,6 +127,7 @@ class OpenBatch:
         self.rejected: dict[int, PlaitError] = {}
         """Errors of invalid records that were removed from the batch, by insertion index."""
         self._encoded_indexes: list[int] | None = None
+        """Each record's index in the encoded batch, by insertion index. None if the two are the same."""
         self.awaited = False
         """Whether a caller awaits this batch. If not, its error is raised by the producer's next call."""
         self.future: Future[Published] = Future()
@@ -209,6 +210,7 @@ class PartitionBuffer:
         self.identity: tuple[int, int] | None = None
         """The (producer id, epoch) most recently used for this partition's batches."""
         self.timer_s: float | None = None
+        """When this partition's timer for a retry or deadline fires, or None if none is set."""
 
 
 class Accumulator:
@@ -239,10 +241,12 @@ class Accumulator:
         self._buffers: dict[int, PartitionBuffer] = {}
         self._sticky_partition = 0
         self._check_at_s = 0.0
+        """The earliest time at which to ask again which partitions have no leader."""
         self._owners: dict[Batch, OpenBatch] = {}
         """For each encoded, unacknowledged batch, the `OpenBatch` that it came from, which has its future."""
         self._space: Future[None] | None = None
         self._identity: tuple[int, int] | None = options.transaction
+        """The newest (producer id, epoch). Partitions share it, but each can adopt it only once."""
         self._cluster_id = connection.cluster_id
         self._identity_requested = False
         self._due: dict[PartitionBuffer, None] = {}
@@ -423,8 +427,8 @@ class Accumulator:
             self._settle(sequencer.expire(now_s))
             self._send(buffer, now_s)
         if buffer.due and buffer.open is not None:
-            # Only a closed batch can time out. So the open batch is also closed if the window is full of batches
-            # that have already timed out, since no timer would then end its wait.
+            # `next_time_s` is None for a full window if all its batches have timed out and still await responses.
+            # The open batch could then wait forever. Closing it lets the sequencer enforce its deadline.
             should_close = sequencer.has_room or sequencer.next_time_s(now_s) is None
             if should_close:
                 self._close(buffer, buffer.open)

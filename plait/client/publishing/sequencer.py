@@ -31,7 +31,8 @@ IDENTITIES_PER_BATCH_MAX = 3
 RETRY_AFTER_MIN_S = 0.02
 """Minimum delay before retrying a rejected batch."""
 LAST_TRY_S = 1.0
-"""Minimum time before its deadline to retry a rejected batch. A later retry risks an unknown outcome."""
+"""A rejected batch is not retried this close to its deadline, because a timeout would leave its outcome unknown.
+"""
 
 _IDENTITY = struct.Struct(">qhi")
 _IDENTITY_AT = 43
@@ -103,6 +104,7 @@ class Sequencer:
         self._retries: list[Batch] = []
         """Batches to resend. They return to the front of `_waiting` once nothing is in flight."""
         self._not_before_s = 0.0
+        """No batch is sent before this time, which a retry delay or the broker's throttling sets."""
         self._count = 0
         self._identity: tuple[int, int] | None = None
         self._next_sequence = 0
@@ -280,7 +282,8 @@ class Sequencer:
         if error.unknown:
             batch.maybe_stored = True
             return None if self._idempotent else error
-        if not error.retriable or quota_of(error):  # an earlier attempt may still have succeeded
+        if not error.retriable or quota_of(error):
+            # The refusal is final, but an earlier attempt may have stored the batch.
             return _unknown(batch, error) if batch.maybe_stored else error
         self._not_before_s = max(self._not_before_s, now_s + max(error.retry_after_s, RETRY_AFTER_MIN_S))
         return None

@@ -84,7 +84,7 @@ async def read_overview(connection: Connection, kind: str) -> list[dict[str, Any
     offset = 0
     while True:
         page = (await connection.request(partial(Overview, 0, kind, offset), Described)).description
-        for row in page["rows"]:  # a row can come twice if the broker collects again between two pages
+        for row in page["rows"]:  # a row can come twice if the broker refreshes its figures between two pages
             rows[row["kind"], row["topic"], row["name"]] = row | {"time_ms": page["time_ms"]}
         offset += len(page["rows"])
         if not page["more"]:

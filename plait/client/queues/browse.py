@@ -120,8 +120,12 @@ class TraceEvent:
     at_ms: int
     """Time of the event, in Unix milliseconds."""
     what: str
-    """The event type. Leases: leased, acked, returned, lease-ended, consumer-gone, claimed. Dead-lettering and
-    redrive: given-up, taken-back, stayed, moved, redriven. Others: dropped, duplicate, sought.
+    """The event type.
+
+    - Leases: leased, acked, returned (nacked), lease-ended (timed out), consumer-gone, claimed.
+    - Dead letters: given-up (dead-lettered), moved (stored in `queue`).
+    - Redrive: taken-back (selected), stayed (left in place after all), redriven (returned to this subscription).
+    - Others: dropped, duplicate, aborted (with its transaction), sought (affected by a seek).
     """
     consumer: str = ""
     """The consumer that held the message."""

@@ -108,7 +108,7 @@ class Attachment:
         """When the event loop was last known to run. Deliveries that are still in the socket came later."""
         self.has_claimed = False
         """Whether the application has taken over other consumers' messages with `claim`."""
-        self._verifying = False
+        self._verifying = False  # whether `_verify` awaits a response, or the delay before its retry
         self._probed = False
         """Whether the broker, after a lease timed out, waits for a sign that the application still reads."""
         self.failure: PlaitError | None = None
@@ -117,6 +117,7 @@ class Attachment:
         self._auto_extend = auto_extend
         self.tag = connection.new_tag()
         self._flow = FlowControl(connection, self.tag, prefetch_bytes)
+        """Pauses delivery while `_runs` holds too many bytes. Its `clear` also resumes delivery."""
         self._runs: deque[tuple[Lease, RecordRun]] = deque()
         """The prefetched, undecoded messages: runs of consecutive records, each with its lease."""
         self._wake: Event | None = None
@@ -193,7 +194,7 @@ class Attachment:
         if not self._runs and not self._suspended:
             self._flow.clear()
         if self._attached and self._ready:
-            # The caller waits although a message is ready, so the lease of that message may have expired.
+            # `take` has withheld the next message, because its lease may have expired.
             self._verify()
         elif self._attached and self._probed:
             self._probed = False
@@ -332,6 +333,7 @@ class Attachment:
             lease = self.tracker.grant(
                 deliver.partition, delivered.lease_id, run.first_offset, run.count, delivered.deliveries, now_s
             )
+            # The delivery may have waited in the socket since `_awake_s`; see `_tick`.
             lease.valid_until_s = self._awake_s + self.lease_ms / 1000
             self._runs.append((lease, run))
             self._flow.add(len(run.body))
@@ -501,6 +503,7 @@ class Attachment:
         )
 
     def _verified(self, lease: Lease, until_s: float, reply: Reply) -> None:
+        """Handle the response to `_verify`: drop the messages whose lease was lost, and offer the others."""
         if not isinstance(reply, Ok):
             self.connection.timers.call_later(self._backoff.next_s(), self._end_verifying)
             return

@@ -118,7 +118,7 @@ class Replies:
     def _forget_targets(self) -> None:
         """Drop the idle targets beyond the newest TARGETS_MAX.
 
-        They would pile up, as each requester has its own.
+        Each requester has its own reply queue, so the targets would otherwise pile up.
         """
         accumulators = self._accumulators.by_name
         for name in list(self._targets)[:-TARGETS_MAX]:

@@ -230,6 +230,7 @@ class Fetcher:
     def _fetched(self, fetched: Fetched, batches: memoryview) -> None:
         self.end_offset = fetched.end_offset
         self._reader.partitions_seen(fetched.partitions)
+        # The offset can advance without any batches, as when a filter matches no record.
         if fetched.next_offset > self.position:
             if self._chunks and not batches:  # merge empty chunks so that they cannot pile up
                 self._chunks[-1].next_offset = fetched.next_offset

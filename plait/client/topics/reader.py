@@ -50,6 +50,7 @@ class FetcherSet:
         self.on_partitions: weakref.WeakMethod[Callable[[int], None]] | None = None
         """Receives the topic's partition count from each response."""
         self._ready: dict[Fetcher, None] = {}
+        """The fetchers that may have a chunk or an error, in the order in which `take` visits them."""
         self._wake: anyio.Event | None = None
         connection.listeners[self] = None
 
@@ -225,7 +226,10 @@ class Reader:
         return list(islice(self._current, limit))
 
     def mark_delivered(self, message: Received) -> bool:
-        """Mark a message from `take_ready` as delivered. Return False if it is stale and must be skipped."""
+        """Mark a message from `take_ready` as delivered. Return False if it is stale and must be skipped.
+
+        Subscriptions override this. A plain reader commits no offsets, so it has nothing to record.
+        """
         return True
 
     def gave(self, message: Received) -> bool:

@@ -35,7 +35,7 @@ class SharedOptions(TypedDict, total=False):
     filter: Filter
     """Deliver only matching messages, and treat the rest as acknowledged."""
     fair_by: str
-    """Let tenants take turns. Says where a message names its tenant: "key" or "header:NAME"."""
+    """Deliver the messages of different tenants in turn. The tenant is read from "key" or "header:NAME"."""
 
 
 class SharedConsumer(Consumer):

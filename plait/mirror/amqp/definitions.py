@@ -72,7 +72,8 @@ class Definitions:
     def list_queues(self) -> dict[str, Queue]:
         """Return RabbitMQ's queues by name.
 
-        If the management API was only tried at its usual port and has never answered, this falls back on AMQP.
+        Without --management, the management API is tried at its usual port. If it has never answered there, this
+        looks up the known names over AMQP instead.
         """
         try:
             listed = convert(self._management.get("queues"), list[Queue])

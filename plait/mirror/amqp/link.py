@@ -41,6 +41,7 @@ STORING_THREADS = 16
 HANDOVER_S = 1.5
 """Time for an earlier mirror to return its unacknowledged messages, so that newer ones do not overtake them."""
 SHORT_EXPIRY_MS = 3_600_000
+"""A queue that expires after less idle time than this is skipped, unless --only names it."""
 
 
 class AmqpLink(Link):
@@ -127,6 +128,7 @@ class AmqpLink(Link):
                 "TTLs start again; missing queues are created, but no exchanges or bindings",
                 "the user needs the tag impersonator for messages with another user_id",
             ]
+        # The dry run creates nothing, but reports the definitions that Plait would not import.
         self._definitions.create([item.name for item in items if not item.skipped], dry_run=True)
         return [
             f"a message above --max-record-bytes ({self.context.site.max_record_bytes:,}) would stop its queue",
@@ -194,7 +196,7 @@ class AmqpLink(Link):
         if storing and sum(mover.held_bytes for mover in self._movers.values()) > HELD_BYTES:
             wait(storing, POLL_S, FIRST_COMPLETED)  # further deliveries stay in the source
         elif self._logs.has_tasks:
-            self._logs.copy()  # which also receives for the queues
+            self._logs.copy()  # the streams share the queues' connection, so this receives for both
         else:
             self._source.receive(POLL_S)
         for task, mover in self._movers.items():

@@ -121,7 +121,7 @@ class QueueMover:
     def _translate(self) -> None:
         """Convert the new deliveries to records.
 
-        A queue assigns its own offsets, so the delivery tag stands in.
+        The delivery tag is only a placeholder for a record's offset, which Plait's queue assigns.
         """
         name = self.task.name
         for delivery in self._held[len(self._records) :]:
@@ -165,7 +165,7 @@ class QueueMover:
             self._consume()
         readers = f"it still has {plural(others, 'consumer')} at the source" if others > 0 else ""
         if not self._context.is_inbound:
-            # The source is Plait. Unlike AMQP's count, its own includes delayed and unacknowledged messages.
+            # The source is Plait. Unlike `counts`, its backlog includes delayed and unacknowledged messages.
             waiting = sum(partition.messages for partition in self._context.plait.run(Inspect(self.task.key)))
             return Level.of_queue(self.task.copied, waiting, readers)
         counted = self.task.copied + len(self._held) + counts.message_count

@@ -50,7 +50,7 @@ def read_commits(broker: KafkaBroker, groups: Collection[str], topics: Collectio
 
 
 def _with_metadata(broker: KafkaBroker, group: str, committed: list[Any]) -> dict[Partition, Commit]:
-    """Convert confluent-kafka's offsets. It corrupts their metadata, so another client reads that again."""
+    """Convert offsets to commits. confluent-kafka corrupts their metadata, so `metadata_client` rereads it."""
     commits = {Partition(entry.topic, entry.partition): Commit(entry.offset, "") for entry in committed}
     if not (any(map(has_metadata, committed)) and _handles_metadata(broker, group)):
         return commits
@@ -75,7 +75,7 @@ def topics_being_read(broker: KafkaBroker, groups: Collection[str]) -> dict[str,
 
 
 class Difference(NamedTuple):
-    """A group's offset in the target that is not the translation of the source's."""
+    """A group's offset in the target (`found`) that differs from its translated source offset (`wanted`)."""
 
     group: str
     partition: Partition
@@ -160,6 +160,7 @@ class Groups:
         return not codes
 
     def _commit_offsets(self, group: str, commits: dict[Partition, Commit]) -> list[int]:
+        """Commit the offsets without their metadata, and return the codes of any errors."""
         offsets = [TopicPartition(*partition, commit.offset) for partition, commit in commits.items()]
         request = [ConsumerGroupTopicPartitions(group, offsets)]
         try:

@@ -33,6 +33,7 @@ INTERNAL_TOPICS = ("__consumer_offsets", "__transaction_state", "__share_group_s
 CONFIGS_INTERVAL_S = 5.0
 CREATE_S = 120.0
 CREATE_TOPICS = 50
+# The ACLs to ask for after each error. "The way back" is a copy from Plait to Kafka.
 _RIGHTS = {
     KafkaError.TOPIC_AUTHORIZATION_FAILED: "Read and DescribeConfigs on the topics, and All for the way back",
     KafkaError.GROUP_AUTHORIZATION_FAILED: "Describe on the groups, and Read for the way back",
@@ -101,7 +102,7 @@ class KafkaLink(Link):
         """Return whether the target accepts a config, by validating a topic that is never created."""
         topic = NewTopic(f"mirror-{self.context.run}", 1, config={name: value})
         futures = self._target.admin.create_topics([topic], validate_only=True, request_timeout=REQUEST_S)
-        accepted = results(futures, KafkaError.INVALID_CONFIG)  # which leaves out a topic with that error
+        accepted = results(futures, KafkaError.INVALID_CONFIG)  # empty if the topic failed with that error
         return bool(accepted)
 
     def notes(self, items: list[Item]) -> list[str]:

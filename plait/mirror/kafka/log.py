@@ -26,6 +26,7 @@ from plait.mirror_protocol.operations import RECORDS_MAX
 POLL_S = 0.05
 POLL_BYTES = 2 << 20
 _REFUSAL = re.compile(r"for (?P<topic>\S+) \[(?P<partition>\d+)\] .*?failed: (?P<cause>[^(]*\w)")
+"""Matches the text of a producer's fatal error in librdkafka."""
 _CONSUMER = {
     "group.id": "plait-mirror",  # the client requires one, but never joins or commits
     "enable.auto.commit": False,
@@ -172,12 +173,12 @@ class KafkaLog:
                     timestamp=record.timestamp_ms,
                     headers=headers,
                 )
-        while producer.flush(REQUEST_S):  # giving up could leave a request on its way
+        while producer.flush(REQUEST_S):  # no time limit: an abandoned request could still be stored
             self._context.waits_for = f"{self._broker.url} does not confirm records"
         self._context.waits_for = ""
 
     def content(self, record: Record) -> object:
-        """Return what must be equal in a copy. A copy in Kafka may get a new time, so that is left out there."""
+        """Return what must be equal in a copy. The timestamp counts only inbound, as Kafka may replace it."""
         timestamp_ms = record.timestamp_ms if self._context.is_inbound else None
         return record.key, record.value, record.headers, timestamp_ms
 

@@ -2,9 +2,10 @@
 
 Before records are sent, Plait stores which offsets they will get. So the other broker's end tells a new mirror
 what has arrived, and any consumer's offset can be translated. That needs the mirror to be the only writer there.
-Transactions would not do: consumers that read uncommitted records, as Java's do by default, would get duplicates.
+Kafka transactions cannot replace this scheme: consumers that read uncommitted records, as Java's do by default,
+would see both an aborted attempt and its retry.
 
-That mapping is a partition's `ReturnPlan`. It lists anchors: pairs of an offset in Plait and the same record's
+A partition's `ReturnPlan` maps the offsets. It lists anchors: pairs of an offset in Plait and the same record's
 offset in the other broker. Both count up together until the next anchor, which follows a gap in Plait's offsets. A
 "step" is an update of the plan, with only the new anchors.
 
@@ -152,6 +153,7 @@ class OutboundLogs(LogCopier):
                 anchors.append((record.offset, target))
             expected = record.offset + 1
         planned_end = plan.planned_end + len(chunk.records)
+        # The chunk can also end with a gap, such as a transaction marker.
         if chunk.end != expected:
             anchors.append((chunk.end, planned_end))
         return ReturnPlan(plan.step + 1, plan.same_until, anchors, self._positions[partition], planned_end)

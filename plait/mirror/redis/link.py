@@ -160,7 +160,7 @@ class RedisLink(Link):
                 copier = self._copiers[task]
                 wanted = read_groups(self._source, copier.key, self._keep_copying)
                 current = read_groups(self._target, copier.key, self._keep_copying)
-                copier.check()  # raises if the source was recreated, whose groups must not replace the copy's
+                copier.check()  # raises if the source was recreated, so that the copy keeps its groups
                 for commands in in_parts(changes(copier.key, wanted, current, copier.last_id), COMMANDS_PER_STEP):
                     self._target.call_all(commands)
                     self._keep_copying()

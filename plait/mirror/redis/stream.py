@@ -67,7 +67,8 @@ class StreamCopier:
     def copy(self) -> None:
         """Copy the next page of entries.
 
-        Plait's MULTI has no isolation, so the stream is described both before and after the read.
+        If the source is Plait, other clients can change the stream in the middle of a MULTI. So the stream is
+        described twice: `before` shows what the read must have seen, and `after` what may have been trimmed.
         """
         describe: Command = ("XINFO", "STREAM", self.key)
         read: Command = ("XRANGE", self.key, f"({format_id(self.last_id)}", "+", "COUNT", self._page_entries)
@@ -135,7 +136,7 @@ class StreamCopier:
         if self._context.is_inbound:
             self._write_to_plait(entries)
             return
-        self._describe_target()  # only for its check
+        self._describe_target()  # raises if another client has added entries
         commands: list[Command] = [
             ("XADD", self.key, "NOMKSTREAM", format_id(entry.id), *entry.fields) for entry in entries
         ]
@@ -176,7 +177,7 @@ class StreamCopier:
     def measure(self) -> Level:
         info = self._source.info(self.key)
         if (info.last_id, info.added) != (self.last_id, self._added):
-            self.copy()  # also if the new entries are gone already
+            self.copy()  # this advances the position even if the new entries have been removed
         lag = max(1, info.added - self._added) if info.last_id > self.last_id else 0
         return Level(lag, (info.last_id,), (self.last_id,))
 

@@ -178,6 +178,7 @@ class SqsLink(Link):
     def copy(self) -> None:
         for task, movers in self._movers.items():
             for number, mover in enumerate(movers):
+                # `held` has the messages that the mover has received, but the target has not yet taken.
                 is_needed = mover.held or (task.lag or 0) >= number * BACKLOG_PER_MOVER
                 if is_needed and mover not in self._moving and time.monotonic() >= mover.due_s:
                     self._moving[mover] = self._pool.submit(mover.move)
