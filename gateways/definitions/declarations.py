@@ -160,8 +160,8 @@ class Declarations:
         tagged = with_tags(sqs_queue(self._name, QueueSettings()), as_texts(given.get("tags")))
         queue = sqs_queue(self._name, QueueSettings(**tagged))
         values = checked_values(queue, {name: text for name, text in as_texts(given).items() if name != "tags"})
-        # Any redrive setting marks the queue as having a RedrivePolicy. The body's own `dead_letter` replaces
-        # None.
+        # A non-empty `redrive` makes `Attributes.settings` mark the queue as having a RedrivePolicy. None is only
+        # a placeholder, which the body's own `dead_letter` overrides later.
         redrive = {"dead_letter": None} if has_dead_letter else {}
         return {"max_age_ms": RETENTION_S_DEFAULT * 1_000} | Attributes(values, redrive).settings(queue)
 

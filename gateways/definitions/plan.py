@@ -90,6 +90,7 @@ class Plan:
         self.release = self._record_owner(self.new_items) + self._record_passwords()
         """Commands that run last: they end the ownership of deleted items, and record the file's passwords."""
         self.kept_unlisted = [place for place in unlisted if place in self.new_items]
+        """The items that the file does not list, and that still exist after the steps."""
 
     def actions(self) -> list[tuple[Place, Action]]:
         return [action for step in self.steps for action in step.actions.items()]
@@ -117,7 +118,7 @@ class Plan:
         self._put(self._changed("queues", "topics"))
         self._put(self._differing("subscriptions"))
         if not errors and any(step.action == "replace" for step in self.steps):
-            self._put(self._differing("bindings"))  # a replaced queue has lost its new bindings
+            self._put(self._differing("bindings"))  # replacing a queue deletes the bindings that were added above
         self._put_policies()
         self._put(self._added("quotas"))  # a new limit must not refuse the new queues
         if pruned and not errors:
@@ -154,6 +155,7 @@ class Plan:
             with self.document.errors_at(place):
                 commands = self._try(_PUT[place.kind](self.after, place, body))
                 action = self._action_of_put(place)
+                # A change that cannot be made in place begins by deleting the item.
                 match commands:
                     case [DeleteTopic(name=name) | DeleteExchange(name=name), *_]:
                         action = "replace"

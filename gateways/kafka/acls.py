@@ -207,6 +207,8 @@ def _matches(acl: Acl, wanted: Any) -> bool:
     pattern_type = wanted.pattern_type_filter
     if wanted.resource_type_filter not in (ANY, acl.resource_type) or wanted.operation not in (ANY, acl.operation):
         return False
+    # MATCH selects every ACL that applies to the name, including prefixes and `*`. The other pattern types compare
+    # the name exactly.
     if pattern_type != MATCH or name is None:
         return pattern_type in (ANY, MATCH, acl.pattern_type) and name in (None, acl.resource_name)
     return name.startswith(acl.resource_name) if acl.pattern_type == PREFIXED else acl.resource_name in (name, "*")

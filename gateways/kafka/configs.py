@@ -27,6 +27,7 @@ TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP = 2, 4, 8, 16, 32
 """Resource types."""
 TOPIC_SOURCE = 1
 DEFAULT_SOURCE = 5
+"""Kafka's codes for where a config's value comes from."""
 SET, DELETE, APPEND, SUBTRACT = range(4)
 _UNSUPPORTED = {
     BROKER_LOGGER: "Plait has no broker loggers; start the node with --log-level",
@@ -73,7 +74,7 @@ async def describe_configs(request: Request) -> Response:
         wanted = set(resource.configuration_keys or ())
         return {"configs": [entry for entry in entries if not wanted or entry["name"] in wanted]}
 
-    # Repeats get one result, because they could make a small request's response huge.
+    # A resource that is requested repeatedly gets one result, or a small request could cause a huge response.
     unique = {
         (resource.resource_type, resource.resource_name, *(resource.configuration_keys or ())): resource
         for resource in request.body.resources
@@ -157,7 +158,7 @@ async def _alter(request: Request, changes_of: Callable[[TopicConfigs, Sequence[
             if not resource.resource_name:
                 raise KafkaError(Code.INVALID_REQUEST, "the topic name is empty; name a topic")
             check_new_name(resource.resource_name)
-            new.to_settings(changes)
+            new.to_settings(changes)  # only validates
         while True:
             try:
                 return await change(_find_topic(request, resource, "alter_configs"), resource.configs)
@@ -169,6 +170,7 @@ async def _alter(request: Request, changes_of: Callable[[TopicConfigs, Sequence[
         configs = _declared(request, topic)
         settings = configs.to_settings(changes_of(configs, given))
         broker.topology.check_settings(topic.kind, topic.name, settings, "alter_configs")
+        # The change fails with InUse if the topic's id or attributes have changed since they were read here.
         expected = topic.topic_id, dict(topic.settings.attributes or {})
         if settings and not request.body.validate_only:
             await admin.call(lambda: broker.admin.change(topic.name, settings, expected))

@@ -177,6 +177,7 @@ _SCOPED: dict[Scope, _Codes] = {
     Scope.ADMIN: {errors.LimitReached: Code.POLICY_VIOLATION},
     Scope.CLUSTER: {errors.PermissionDenied: Code.CLUSTER_AUTHORIZATION_FAILED},
 }
+# The code for a PermissionDenied, by the resource type in its `reason`.
 _REFUSED = {
     "topic": Code.TOPIC_AUTHORIZATION_FAILED,
     "group": Code.GROUP_AUTHORIZATION_FAILED,

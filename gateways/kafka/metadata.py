@@ -95,7 +95,10 @@ async def _are_known(request: Request, keys: Iterable[str | bytes]) -> bool:
 
 
 async def _describe_whole(request: Request, topic: TopicView, reader: int) -> Response:
-    """Describe a topic with all its partitions, whose encoding concurrent requests share."""
+    """Describe a topic with all its partitions.
+
+    Concurrent requests share the encoded partitions. `reader` comes from `SharedPartitions.reading`.
+    """
     encoder = response_encoder(METADATA, request.version).arrays["topics"].arrays["partitions"]
 
     def read(numbers: range) -> EncodedArray:

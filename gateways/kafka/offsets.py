@@ -82,7 +82,7 @@ async def _fetch_group(request: Request, group: Any) -> Response:
     except PlaitError as error:
         code = _fetch_error_code(request, error)
         failed = []
-        if request.version < 2:  # it has no error code for the group
+        if request.version < 2:  # these versions can report an error only per partition
             for topic in group.topics:
                 rows = [_fetched_row(number, code) for number in topic.partition_indexes]
                 failed.append(_topic(request, topic, rows))
@@ -138,6 +138,7 @@ class _Offsets:
 
     def __init__(self, request: Request, fetched: FetchedOffsets) -> None:
         self._stored = {(offset.topic_id, offset.partition): offset for offset in fetched.offsets}
+        # An offset is unstable while an open transaction has a commit for its partition.
         self._unstable = set(fetched.unstable if request.body.require_stable else ())
         self._answered: set[tuple[int, int]] = set()
 
@@ -151,7 +152,8 @@ class _Offsets:
         stored = self._stored.get(key)
         if stored is None:
             return _fetched_row(number, Code.NONE)
-        if stored.metadata and key in self._answered:  # repeats could make a small request's response huge
+        # Send a partition's metadata only once, or a request that repeats it could cause a huge response.
+        if stored.metadata and key in self._answered:
             return _fetched_row(number, Code.INVALID_REQUEST)
         self._answered.add(key)
         return {

@@ -168,9 +168,9 @@ class _Produce:
     def _needs_leader(self, batch: memoryview | bytes) -> bool:
         """Return whether to send the client to the partition's leader, instead of forwarding the batch.
 
-        An idempotent producer is always sent there. One with acks=0 never is, since it cannot retry. Any other
-        producer's later batches could overtake its retry. So it is sent away only if this node seems cut off
-        from the cluster, and has no other batch from it.
+        A producer with acks=0 is never redirected, since it cannot retry. An idempotent producer always is.
+        Redirecting any other producer could reorder its batches. So that happens only if this node seems cut off
+        from the cluster, and this is the connection's only pending batch.
         """
         if not self._request.body.acks:
             return False

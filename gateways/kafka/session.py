@@ -175,7 +175,7 @@ class Session(PipelinedSession[memoryview, Request]):
         self.client_id = ""
         """From the latest request."""
         self.should_move = False
-        """Whether this host was found slow since the client was last sent to its coordinator."""
+        """Set when this host is found slow. coordinator_redirect.py clears it when it redirects the client."""
         self.bare_tokens = False
         """Whether frames are SASL tokens without a header, as they are after version 0 of SaslHandshake."""
         self.on_close: Callable[[], None] | None = None
@@ -237,7 +237,7 @@ class Session(PipelinedSession[memoryview, Request]):
         self._adjust()
 
     def finish(self, error: PlaitError) -> None:
-        """Disconnect, after any pipelined requests. Others may be long polls, which clients retry anyway."""
+        """Disconnect. Only pipelined requests are awaited: any other may be a long poll, which clients retry."""
         self._finishing = True
         if self._running and self._running[0].api.pipelined:
             self._adjust()
@@ -307,7 +307,9 @@ class Session(PipelinedSession[memoryview, Request]):
             request.client_id, request.body = decode_request(api, version, frame)
             self.client_id = request.client_id
         elif key == API_VERSIONS_KEY:
-            request.version = 0  # its handler reports the supported versions to a request without a body
+            # The client's version is not supported. `body` stays None, which makes the handler report the
+            # supported versions. The response uses version 0, which every client can read.
+            request.version = 0
         else:
             raise Malformed(f"{api.name} version {version} is not supported; use a newer client")
         self._call(handler, request)

@@ -96,7 +96,7 @@ class _Call:
         """Whether fetching from a partition has failed, so that the response should not wait for records."""
 
     def acknowledge(self) -> None:
-        """Start to apply the request's acknowledgements. A node that no longer leads forwards them."""
+        """Start to apply the request's acknowledgements. They are forwarded if another node leads now."""
         body = self._request.body
         may_renew = body.is_renew_ack and self._config.text("share.renew.acknowledge.enable") == "true"
         for key, batches in self._listed:

@@ -61,6 +61,7 @@ class SharePartition:
         for kind, first, last in ranges:
             held_items = self._items(first, last)
             held_count = sum([high - low + 1 for _, low, high in held_items])
+            # GAP names offsets at which the client found no record, so they need not be held.
             if kind != GAP and held_count < last - first + 1:
                 raise KafkaError(
                     Code.INVALID_RECORD_STATE, f"this consumer does not hold the offsets {first} to {last}"
@@ -208,7 +209,7 @@ class ShareSessions:
             del self._sessions[group, member]
         elif epoch != session.epoch:
             raise KafkaError(Code.INVALID_SHARE_SESSION_EPOCH, f"the next epoch is {session.epoch}, not {epoch}")
-        session.epoch = epoch % EPOCH_MAX + 1
+        session.epoch = epoch % EPOCH_MAX + 1  # the next request's epoch, which wraps around to 1
         return session
 
     def _close(self) -> None:

@@ -92,6 +92,7 @@ class SessionConsumers:
         self._deliver_bytes_max = max_frame_bytes - FRAME_BYTES_MARGIN
         self._by_tag: dict[int, _Consumer] = {}
         self._stalled: dict[_Consumer, Attachment] = {}
+        """The consumers that are paused after a lease timeout, until their client shows that it is alive."""
         self.paused = False
 
     def consume(self, request: core.Consume) -> None:
@@ -220,10 +221,12 @@ class SessionConsumers:
         if not self._stalled:
             return
         for consumer in list(self._stalled):
+            # A consumer that got a probe must respond under its own tag. For the others, any request counts.
             if not consumer.probe or (isinstance(request, core.Settle | Claim) and request.tag == consumer.tag):
                 self._stalled.pop(consumer).alive()
 
     def may_reattach(self) -> bool:
+        """Return whether all consumers could reconnect without harm, such as the deletion of their queue."""
         return all(
             consumer.attachment is not None and consumer.attachment.may_reattach
             for consumer in self._by_tag.values()

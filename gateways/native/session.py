@@ -209,7 +209,7 @@ class Session:
     def take_throttle_ms(self) -> int:
         """Return and reset the requested pause in reading."""
         throttle_ms = self.throttle_ms
-        # While no more publishes can be deferred, each pause is followed by another.
+        # While `_pause` has no room for more deferred publishes, request the next pause at once.
         self.throttle_ms = FULL_POLL_MS if self._pause.is_full else 0
         return throttle_ms
 
@@ -244,6 +244,7 @@ class Session:
         self.has_requests = False
         self._pause.clear()
         self._frames = FrameReader(self.max_frame_bytes)  # free the unprocessed input
+        # `client_gone` drops the waiting publishes, and the entry node that is kept for traffic statistics.
         if self.publishing.pending or self.publishing.entry_node:
             self.broker.publisher.client_gone(self.client)
         if self._has_queues:

@@ -130,7 +130,9 @@ def unblock(request: Request) -> Reply:
 class _Selection(NamedTuple):
     user: str
     kind: bytes
+    """One of _TYPES, or empty for any type."""
     numbers: list[int] | None
+    """Client ids, or None for any client."""
 
     def has(self, session: Session) -> bool:
         if not session.logged_in or session.login.principal.user != self.user:

@@ -33,12 +33,17 @@ KEYS_PER_STEP = 1_000
 SCAN_COUNT_MIN = 100
 """SCAN looks at this many keys even if COUNT is lower, because each call may be a request to another node."""
 STRING_CURSORS = 1 << 16
-"""A scan lists streams and then strings. A stream's cursor is its topic id times this; a string's is lower."""
+"""A scan lists streams and then strings, and the size of its cursor shows which it has reached.
+
+Among streams, the cursor is the next topic id times this number. Among strings, it is below this number.
+"""
 
 
 class _Key(NamedTuple):
     key: bytes
+    """As the client spells it. DEL leaves it empty, because deleting needs only `name`."""
     name: str
+    """The broker's name for the key, which also encodes its database."""
     stream: KeyState | None
     """None for a string."""
 

@@ -88,7 +88,7 @@ class Request:
         self.may_block = True
         """False inside MULTI."""
         self.waits = False
-        """Whether a blocking read has fixed its position and found nothing, so that it gets any later entry."""
+        """Whether a blocking read has found nothing and now waits. It cannot miss an entry that is added later."""
         self.cancel: Callable[[], None] | None = None
         self.output: bytes | None = None
         self.pushed = False
@@ -100,7 +100,10 @@ class Request:
 
 
 def in_turn(handler: Callable[[Request], Coroutine[Any, Any, Reply]]) -> Callable[[Request], Reply]:
-    """Run a handler without a task. It must follow the rule of replication/runtime/coroutines.py."""
+    """Run a handler without a trio task of its own, which is faster.
+
+    The handler may await only `Promise.wait` until it calls `move_to_task` (replication/runtime/coroutines.py).
+    """
 
     def start(request: Request) -> Promise[Reply]:
         reply: Promise[Reply] = Promise()
@@ -157,7 +160,7 @@ class Session(PipelinedSession[Parsed, Request]):
         """Whether the client has pub/sub subscriptions, which limits its commands in RESP2."""
         self.transaction: Transaction | None = None
         self.replies_to_drop: float = 0
-        """Set by CLIENT REPLY."""
+        """How many of the next replies CLIENT REPLY suppresses. It is infinite for OFF."""
         self.last_command = ""
         self.logged_in = False
         self._parser = Parser()
@@ -166,14 +169,15 @@ class Session(PipelinedSession[Parsed, Request]):
         self._is_parsing = False
         self._parsed_at_bytes = 0  # `bytes_received` when `_parse_next` last looked
         self._on_proceed: trio.Event | None = None
-        self._is_pipelining = False  # set once a command has waited behind `repeat`, which turns that off
+        self._is_pipelining = False
+        """Whether a command has ever had to wait while `repeat` was set. That fast path is then no longer used."""
         self._must_wait = False
         """Whether the first waiting command has been found not to overlap with the running ones."""
         self._overlap = Overlap(context, self.error_reply)
         self.executing: deque[Request] = deque()
         """The commands that EXEC has yet to start."""
         self.queued_unsent = 0
-        """The QUEUED replies that are held back. A slow EXEC sends them bit by bit, against client timeouts."""
+        """How many QUEUED replies are held back. A slow EXEC spreads them out, so the client does not time out."""
         self.deferred = bytearray()
         """Encoded pub/sub messages that wait for the running command's reply."""
         self._protocol_error: RedisError | None = None
@@ -208,6 +212,7 @@ class Session(PipelinedSession[Parsed, Request]):
             self._parse(bytes(data))
             if self.repeat is not None and len(self._waiting) == 1 and self._start_repeat(self.repeat):
                 return
+        # The base class's limit is on parsed commands. Beyond it, input is kept unparsed.
         elif self._unparsed or super()._is_input_full():
             self._unparsed.append(bytes(data))
             self._count_unparsed(len(data))
@@ -294,7 +299,7 @@ class Session(PipelinedSession[Parsed, Request]):
             self.proceed()
 
     def end(self, error: PlaitError) -> None:
-        """Send the error only if the client cannot take it for the reply to another command."""
+        """Disconnect. Only an idle client is sent the error: another would take it for a command's reply."""
         is_idle = not (self._running or self._waiting or self._unparsed)
         if is_idle and not isinstance(error, TimedOut):
             self.push(RedisError(error.message))
@@ -361,7 +366,10 @@ class Session(PipelinedSession[Parsed, Request]):
                 state.close()
 
     def push(self, reply: Reply) -> None:
-        """Send a reply after that of the running command, unless it blocks. The caller must bound the output."""
+        """Send a message that answers no command. The caller must bound the output.
+
+        If a command is running, the message follows its reply. It does not wait for a blocking command.
+        """
         if self._running and not self.blocked:
             self.deferred += encode(reply, self.protocol)
         else:
@@ -516,7 +524,10 @@ class Session(PipelinedSession[Parsed, Request]):
         self._unread_bytes = unread_bytes
 
     def _start_repeat(self, repeat: Callable[[list[bytes]], bool]) -> bool:
-        """Start the only command without dispatch. Later ones wait for it, because `Overlap` does not know it."""
+        """Offer the only waiting command to `repeat`, and return whether that started it.
+
+        The command bypasses `Overlap`, so later commands must wait until it has finished.
+        """
         if self._is_pipelining:
             return False
         args, size_bytes = self._waiting[0]

@@ -35,9 +35,9 @@ from replication.runtime.promise import Promise
 _DIGEST_BYTES = 16
 _LOOK_AHEAD_COMMANDS = 256
 _PLAN_ARGUMENTS_MAX = 10
-"""Bounds what an idle connection keeps, since a command may repeat its options."""
+"""Maximum arguments in a plan that is kept. This bounds its memory, since an XADD may repeat its options."""
 _KEEP_OTHER_KEYS = frozenset({b"XADD", b"XTRIM", b"XACK", b"XDEL", b"EXPIRE", b"PEXPIRE", b"PUBLISH"})
-"""Commands whose replies depend on no key but their own."""
+"""Commands that `_create_upcoming` may look past, because creating another key early cannot affect them."""
 _SET_ID_ERRORS = {
     "deleted": "The ID specified in XSETID is smaller than current max_deleted_entry_id",
     "top": "The ID specified in XSETID is smaller than the target stream top item",
@@ -153,6 +153,7 @@ class Adder:
     async def _resolve_and_add(
         self, key: bytes, append: Append, create: bool, previous: Promise[Reply] | None
     ) -> Reply:
+        """Look up or create the stream, and append. `previous` is an earlier retry that must finish first."""
         if previous is not None:
             with suppress(Exception):  # that command's reply has its error
                 await previous.wait()

@@ -50,7 +50,9 @@ _KMS_KEY = "KmsMasterKeyId"
 _KMS_REUSE = "KmsDataKeyReusePeriodSeconds"
 _KMS_REUSE_DEFAULT = "300"
 _OPTIONAL = ("Policy", ALLOW_POLICY, REDRIVE_POLICY, _KMS_KEY, _KMS_REUSE)
+"""The attributes that an empty value removes or resets."""
 _SETTINGS = {"DelaySeconds": "delay_ms", "MessageRetentionPeriod": "max_age_ms", "VisibilityTimeout": "lease_ms"}
+"""The attributes that are stored as Plait's own settings. The others are stored as text in `attributes`."""
 SETTABLE = frozenset((*_RANGES, *_CHOICES, *_OPTIONAL))
 
 
@@ -58,7 +60,7 @@ class Attributes(Struct, frozen=True):
     """The valid attributes of a request."""
 
     values: dict[str, str]
-    """Spelled as `describe` does. An empty value removes an attribute."""
+    """The values in the canonical form that `describe` returns. An empty value removes an attribute."""
     redrive: dict[str, Any]
     """The settings for the RedrivePolicy, if one was given."""
 
@@ -111,6 +113,7 @@ def checked_values(queue: SqsQueue, given: Mapping[str, str]) -> dict[str, str]:
             raise AwsError(
                 "InvalidAttributeName", f"You can specify the {name} only when FifoQueue is set to true."
             )
+    # Only a FIFO queue gets here with FifoQueue. The attribute is not stored, because the queue's name shows it.
     if values.pop("FifoQueue", "true") != "true":
         raise invalid_value("FifoQueue", "Modifying queue type is not supported")
     if values.get(_KMS_KEY) and values.get(_SSE) == "true":

@@ -82,7 +82,7 @@ class SetQueueAttributes(QueueParams):
 async def _create(request: Request, params: CreateQueue) -> Result:
     name = request.stored_name(params.queue_name)
     broker = request.broker
-    request.context.regions.note_create(request.region)
+    request.context.regions.note_create(request.region)  # warns if several regions share the same names
     if SEPARATOR in name:
         await broker.topology.refresh().wait()
         parent = parent_topic(broker, name)

@@ -84,8 +84,8 @@ def _receive(request: Request, params: ReceiveMessage, queue: SqsQueue) -> Pendi
         result = {"Messages": _by_group(list(messages)) if queue.fifo else [message for _, _, message in messages]}
         if visibility_ms and not attempt_id:
             return result
-        # A timeout of 0 requeues the messages now. Otherwise this may be a repeated attempt, which gets the same
-        # messages again and restarts their timeout.
+        # Two cases remain. A visibility timeout of 0 requeues the messages now. A request with an attempt id may
+        # be a retry, which gets the same messages again and must restart their timeout.
         action = "extend" if visibility_ms else "return"
         return when_done(_settle_all(request, queue, received, action, visibility_ms), lambda: result)
 
@@ -103,7 +103,10 @@ def _by_group(messages: Sequence[tuple[str, bool, Result]]) -> list[Result]:
 
 
 def _empty_after_pause(request: Request) -> Promise[Result]:
-    """End a long poll that failed for now. Any error response would stop a Celery worker's polling for good."""
+    """Answer a long poll with no messages after a temporary failure.
+
+    Any error response would stop a Celery worker's polling for good.
+    """
     promise: Promise[Result] = Promise()
     clock = request.env.clock
 

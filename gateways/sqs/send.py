@@ -153,7 +153,11 @@ def _store(
     messages: Sequence[Outgoing | AwsError],
     respond: Callable[[list[Result | Exception]], Result],
 ) -> Pending:
-    """Publish the messages. If a FIFO queue's DeduplicationScope may just have changed, first look for retries."""
+    """Publish the messages.
+
+    If a FIFO queue's DeduplicationScope may just have changed, a retried message first gets the deduplication id
+    that its original had under the old scope. Otherwise it would be stored twice.
+    """
     if not (queue.fifo and queue.changed_in_dedup_window(request.env.clock.wall_ms())):
         return _publish(request, queue, messages, respond)
 

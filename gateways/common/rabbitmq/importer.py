@@ -50,7 +50,7 @@ class Unmapped(Struct):
     name: str
     reason: str
     failed: bool = False
-    """Whether an object of KINDS is missing, and not only a detail or a feature that Plait lacks."""
+    """True if importing the object failed. False if only a detail, or a feature that Plait lacks, was left out."""
 
 
 class Report(Struct, omit_defaults=True):
@@ -90,6 +90,7 @@ class Importer:
         self._report = Report({**zeros}, {**zeros}, {**zeros}, [])
         self._sessions: dict[str, BrokerSession] = {}
         self._changes: list[Change] = []
+        """The policy changes that a dry run would make, for the preview in its report."""
 
     async def run(self, definitions: file.Definitions) -> Report:
         """Import all that can be imported. Raises only a temporary failure, after which it can be repeated."""
@@ -303,6 +304,7 @@ class Importer:
         return "existing" if await self._is_same(old, user) else "updated"
 
     async def _is_same(self, old: StoredUser, user: file.User) -> bool:
+        """Return whether a stored user has the file's tags, and the file's password if it gives one."""
         if [*old.tags] != user.tag_list:
             return False
         if user.password:
@@ -410,5 +412,5 @@ def _wants_no_password(user: file.User, definitions: file.Definitions) -> bool:
         return user.password_hash == ""
     if definitions.product_name == "Plait":  # version 0.2 exported no hashes
         return False
-    # RabbitMQ refuses a user without the field `tags`, so an entry that lacks both is taken to be incomplete.
+    # RabbitMQ refuses a user without the field `tags`, so an entry with no hash and no `tags` is incomplete.
     return user.tags is not msgspec.UNSET

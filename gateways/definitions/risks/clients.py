@@ -145,6 +145,7 @@ def _deleted_queues(before: State, after: State, usage: Usage) -> Iterator[Note]
         place = before.names.place_of_topic(topic)
         if queue.consumers:
             yield Note(place, f"would be deleted, which stops {plural(queue.consumers, 'consumer')}")
+        # `published` is None if it is unknown, which counts as used.
         elif topic.name in declared or (queue.published != 0 and not queue.backlog):
             yield Note(place, "would be deleted, but clients have used it and may publish to it again")
 

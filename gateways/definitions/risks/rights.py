@@ -125,7 +125,8 @@ class RuleChange:
         if with_sample:
             names.append(sample_name(rule.glob) or rule.glob)
         for name in names:
-            # Without a sample, the expression itself stands for the groups that it reserves.
+            # A regular expression has no sample name, so `name` is then the expression's own text. That text
+            # need not match the expression, so it is assumed to be reserved.
             is_expression = name == rule.glob and sample_name(rule.glob) is None
             is_reserved = is_expression or reserved.access.is_reserved(namespace, name)
             if not is_reserved or opened.access.is_reserved(namespace, name):
@@ -145,7 +146,7 @@ class RuleChange:
         old = _guard(self._before, user, namespace)
         new = _guard(self._after, user, namespace)
         if old.unrestricted or new.unrestricted or not self._before.catalogue.accounts.exists(user):
-            return ""  # `logins` reports a demotion
+            return ""  # logins.py reports an administrator who is demoted
         held = _rules(self._before, self._place, user) + _rules(self._before, self._place, EVERYONE)
         # The samples of the user's other rules find the names on which they overlap with this rule.
         samples = [sample_name(other.glob) for other in [rule, *held] if other.resource == rule.resource]
@@ -179,7 +180,7 @@ def _rules(state: State, place: Place, user: str) -> list[StoredAcl]:
 
 
 def _covers(wider: StoredAcl, rule: StoredAcl) -> bool:
-    """Return whether `wider` plainly decides all that `rule` does.
+    """Return whether `wider` makes `rule` redundant. Its pattern must be the same, or match every name.
 
     Spaces around the pattern of `rule` are ignored, so that correcting that typo is not a risk.
     """

@@ -30,7 +30,7 @@ from plait.wire.plural import listing
 UNUSED_WORD = "\0"
 """A word for sample routing keys that only a wildcard matches."""
 HASH_WORDS = (0, 1, 256)
-"""How many words replace a "#" in sample keys. No pattern has 256 "*", so only a "#" matches the longest."""
+"""How many words replace a "#" in sample keys. No pattern has 256 "*", so only a "#" matches 256 words."""
 HASHES_MAX = 4
 """A pattern with more "#" than this gets no samples."""
 
@@ -257,6 +257,7 @@ def _compare_dead_letters(
     new_route = new_routes.of(new)
     is_redirected = _dead_letter_address(old.settings) != _dead_letter_address(new.settings)
     lost = old_route.targets - new_route.targets
+    # With an uncertain new route, some dead letters may miss even a target that is still reachable.
     if is_redirected and not new_route.is_certain:
         lost = old_route.targets
     if lost:

@@ -79,7 +79,7 @@ class Totals(Struct):
     groups: int | None
     backlog: int | None
     lag: int | None
-    stuck: int
+    stuck: int  # the items that have a warning
     published: int | None
     consumed: int | None
     acked: int | None
@@ -143,6 +143,7 @@ Client = _variant("Client", overview.ConnectionInfo, "consumers")
 Consumer = _variant("Consumer", Client, prefetch=int | None, ids=list[str])
 
 
+# Merged into other types, to name the connection that holds a leased message.
 class Holder(Struct):
     connection: Client | UnsetType | None = UNSET  # type: ignore[valid-type]  # built at run time
 
@@ -189,13 +190,13 @@ class Record(Struct):
     timestamp_ms: int
     key: Bytes | None
     value: Bytes | None
-    headers: list[Header]
+    headers: list[Header]  # as stored; `fields` and `properties` are decoded from the record
     fields: list[Field]
     properties: list[Field]
-    headers_omitted: int | UnsetType = UNSET
+    headers_omitted: int | UnsetType = UNSET  # how many were cut from the end of a long list
     fields_omitted: int | UnsetType = UNSET
     properties_omitted: int | UnsetType = UNSET
-    packed: bool | UnsetType = UNSET
+    packed: bool | UnsetType = UNSET  # whether the value only encodes a Redis entry's fields
     error: str | UnsetType = UNSET
 
 
@@ -212,11 +213,11 @@ def _list(name: str, field: str, item: Any, **more: Any) -> Any:
 
 Message = _merged("Message", results.PeekedMessage, Record, Holder)
 _SCAN: dict[str, Any] = {
-    "after": str | None,
-    "scanned": int,
-    "remaining": int,
-    "tail": str,
-    "unavailable": list[int],
+    "after": str | None,  # the cursor of the next page
+    "scanned": int,  # the messages that this request looked at
+    "remaining": int,  # the offsets left to scan
+    "tail": str,  # the cursor from which to follow new messages
+    "unavailable": list[int],  # the partitions that could not be read
 }
 Records = _list("Records", "messages", Record, **_SCAN)
 Messages = _list("Messages", "messages", Message, **_SCAN)

@@ -129,7 +129,9 @@ def fetch(session: Session, request: core.Fetch | FetchMatching, _: memoryview) 
     session.check_long_poll("fetch")
     limit_bytes = min(request.max_bytes, limits.fetch_bytes_max, session.broker.limits.max_batch_bytes)
     idle_ms = 0
-    if request.wait_ms >= IDLE_FETCH_MS:  # stretch long polls, so that few of them time out in each second
+    # With many long polls open, wait longer than asked, so that only about IDLE_FETCHES_PER_S of them time out in
+    # each second.
+    if request.wait_ms >= IDLE_FETCH_MS:
         idle_ms = session.counters.long_polls_now * 1_000 // IDLE_FETCHES_PER_S
     wait_ms = min(max(request.wait_ms, idle_ms), limits.fetch_wait_ms_max)
 
@@ -138,7 +140,7 @@ def fetch(session: Session, request: core.Fetch | FetchMatching, _: memoryview) 
             request.name, request.partition, offset, max_bytes, wait_ms, request.nearest
         )
 
-    # Calling `fetch_from` reads within the connection's memory budget, and occupies it until `release`.
+    # `fetch_from` is callable. Its read takes a part of the connection's memory budget until `release`.
     fetch_from = Fetch(session.fetch_budget, read_batches, limit_bytes)
     if isinstance(request, FetchMatching):
         record_filter = filter_from(request.filter)

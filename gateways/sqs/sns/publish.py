@@ -135,6 +135,7 @@ def _send(request: Request, topic: Topic, notification: Notification) -> Promise
     If only some copies are stored, those queues are remembered, and the SDK's retry of the same call skips
     them.
     """
+    # AWS's SDKs send the same invocation id with every retry of a call.
     invocation = request.http.headers.get(b"amz-sdk-invocation-id", b"").hex()
     failures = request.context.state(PartialPublishes)
     call = (request.principal.user, topic.name, invocation)
@@ -189,7 +190,7 @@ def _copy(
     message = Message(request.context.new_id(), notification.body, notification.attributes)
     message.sender = request.principal.user
     message.trace_header = request.trace_header
-    # The ids are passed on, except from a FIFO topic to a standard queue.
+    # The group id and the deduplication id are passed on, except from a FIFO topic to a standard queue.
     if subscriber.topic.name.endswith(FIFO_SUFFIX) or not notification.dedup_id:
         message.group_id = notification.group_id or ""
         message.dedup_id = notification.dedup_id or ""

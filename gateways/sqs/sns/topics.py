@@ -42,7 +42,7 @@ DELIVERY_POLICY_DEFAULT = (
     '"disableSubscriptionOverrides":false,'
     '"defaultRequestPolicy":{"headerContentType":"text/plain; charset=UTF-8"}}}'
 )
-"""What AWS reports for every new topic. It applies to no queue."""
+"""What AWS reports for every new topic. It concerns only HTTP endpoints, so it has no effect here."""
 OWNER_ACTIONS = (
     "GetTopicAttributes",
     "SetTopicAttributes",
@@ -84,7 +84,7 @@ class AddPermission(TopicParams):
 async def create_topic(request: Request, params: CreateTopic) -> Result:
     name = request.stored_name(params.name)
     given = dict(params.attributes)
-    request.context.regions.note_create(request.region)
+    request.context.regions.note_create(request.region)  # warns if several regions share the same names
     is_fifo = boolean("FifoTopic", given.pop("FifoTopic", "false")) == "true"
     if not NAME.fullmatch(params.name) or is_fifo != name.endswith(FIFO_SUFFIX):
         raise invalid("Topic Name")
@@ -146,7 +146,7 @@ async def add_permission(request: Request, params: AddPermission) -> Result:
         raise invalid("Policy statement action out of service scope!")
     statement = allow_statement(params.label, params.accounts, SNS, params.action_name, request.arn(SNS, name))
     document, labelled, others = _split_policy(request, name, params.label)
-    if labelled not in ([], [statement]):  # a retry succeeds
+    if labelled not in ([], [statement]):  # an identical statement is accepted, so that a retry succeeds
         raise invalid("Statement already exists")
     return await _set_policy(request, name, None if labelled else document | {"Statement": [*others, statement]})
 

@@ -2,7 +2,7 @@
 
 Only administrators may use it, except that users manage their own credentials, monitors see the status, and a
 Kafka ACL on the cluster allows some actions. `Guard.administer` checks this and begins an audit entry, whose `was`
-field has the values before the change.
+field has the values before the change. `audited.follow` completes the entry with the outcome of a promise.
 """
 
 from __future__ import annotations

@@ -44,7 +44,7 @@ class SessionExchanges(MeteredService):
         self._namespace = guard.names.name
         self._catalogue = guard.catalogue
         self._plans: dict[tuple[str, str], Plan] = {}
-        self._version = -1  # the catalogue version of the plans, which covers permissions too
+        self._version = -1  # the catalogue version of the plans; a change of permissions also raises it
 
     def declare(self, exchange: ExchangeInfo) -> Promise[None]:
         self.require("configure", exchange.name)
@@ -53,6 +53,7 @@ class SessionExchanges(MeteredService):
             if alternate and isinstance(alternate, str):
                 self.require("read", exchange.name)
                 self.require("write", alternate)
+        # Declaring an existing exchange changes nothing, so it is not audited.
         if find_exchange(self._catalogue, self._namespace, exchange.name) is not None:
             return self._broker.exchanges.declare(self._namespace, exchange)
         with self._guard.log(

@@ -72,13 +72,14 @@ class Guard:
         self.catalogue = control.catalogue
         self._control = control
         self._monitoring = monitoring
+        """Whether the user's monitoring tag counts in this session, as it does in RabbitMQ's management API."""
         self._allowed: dict[Right, dict[str, str]] = defaultdict(dict)
         """For each right, the keys that have passed the check, by name."""
         self._groups: dict[str, str] = {}  # keys by name
         self._transactions: dict[str, tuple[str, str | None]] = {}
         """The latest result of `transaction_owner`, by name."""
         self.checks_routes = True
-        """False once the user is known to have no deny rule for writes, which saves publishes a call."""
+        """Whether publishes must call `check_routed`. False once that has found no deny rule for writes."""
         self.mirror_run = ""
         """If the client is `plait mirror`, the id of its run."""
         self._producer_tag = owner_tag(who.user)  # marks the producer ids that were issued to this user
@@ -188,13 +189,17 @@ class Guard:
             self.refuse(f"read permission on every topic of group {group!r}", resource=resource)
 
     def subscription_key(self, name: str, operation: str = "describe") -> str:
-        """Return the key of a group or subscription. The caller checks its topic, so only deny rules count."""
+        """Return the key of a group or subscription, unless an ACL denies `operation` on it.
+
+        The user needs no grant on the group, because the caller checks the user's right on the topic.
+        """
         key = self.names.qualify(name)
         if key:
             self.check_acl("group", operation, key)
         return key
 
     def hides_group(self, key: str) -> bool:
+        """Return whether an ACL forbids the user to describe a group."""
         return bool(key) and self.acl("group", "describe", key) is False
 
     def transaction_key(self, name: str, operation: str = "write") -> str:
@@ -218,7 +223,7 @@ class Guard:
         """Return whether the user may use a transactional id that belongs to the user `owner`.
 
         An ACL decides first. Otherwise the owner needs write permission on any name in the namespace, and other
-        users need it on the id itself. With None, the user is not taken to be the owner.
+        users need it on the id itself. With `owner=None`, the user is checked as one of those others.
         """
         allowed = self.acl("transactional_id", operation, key)
         if allowed is not None:
@@ -512,7 +517,7 @@ class Guard:
         return None
 
     def _split_key(self, key: str) -> tuple[str, str]:
-        """Split a key into its namespace and its name, without the topic id that it may be pinned to."""
+        """Split a key into its namespace and its name. A *pinned* key also has a topic id, which is dropped."""
         pinned = parse_pinned(key)
         return self.names.owner(key if pinned is None else pinned.name)
 
@@ -540,8 +545,9 @@ class Guard:
         if namespace:
             return f"namespace {namespace!r}"
         if self.names.name:
-            # The key counts as one of the default namespace. But the client sees the name without its prefix,
-            # and a grant of that short name would not help.
+            # The session's namespace is not registered, so the whole key is checked in the default namespace.
+            # Saying "default" would mislead: the client sees the name without its prefix, and a grant of that
+            # short name would not help.
             return f"the unregistered namespace {self.names.name!r}"
         return "the default namespace"
 

@@ -227,6 +227,11 @@ class SessionReceiver(MeteredService):
         items: Sequence[tuple[int, int, int]],
         text: str = "",
     ) -> Promise[Settled]:
+        """Ack, requeue, reject or extend leased records; see `Attachment.settle`.
+
+        `source` is the (cluster id, topic id) that they were received from. Each item is (lease id, first offset,
+        last offset).
+        """
         key = self._guard.key("read", name)
         subscription = self._guard.group_key(subscription)
         return self._broker.receiver.settle(key, subscription, source, partition, action, span_ms, items, text)

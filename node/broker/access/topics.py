@@ -49,6 +49,7 @@ class SessionAdmin(GuardedService):
             return guard.localized(self._broker.admin.create(kind, key, settings, guard.user))
         if not (guard.may(key, "create") and _may_dead_letter(guard, key, settings)):
             return guard.localized(self._broker.when_current(lambda: self._declare(kind, key, settings)))
+        # A redeclaration or an exclusive queue is routine work, which is audited only at a limited rate.
         is_routine = guard.catalogue.topic(key) is not None or bool(settings.get("exclusive"))
         logged = {} if is_routine else _logged(settings)
         with guard.log(f"create {kind}", key, settings=logged, routine=is_routine) as audited:
@@ -67,6 +68,7 @@ class SessionAdmin(GuardedService):
             _require_dead_letter(guard, key, settings)
             with guard.log(f"create {kind}", key, settings=_logged(settings)) as audited:
                 return audited.follow(self._broker.admin.create(kind, key, settings, guard.user))
+        # This only compares the settings, and raises if they differ.
         guard.catalogue.check_create(CreateTopic(kind, key, settings, log_time_ms=0))
         return self._broker.admin.describe(key, local=True)
 

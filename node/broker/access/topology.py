@@ -109,7 +109,7 @@ class SessionTopology(GuardedService):
         return None if topic is None or topic.internal else _view(name, topic)
 
     def listed(self, name: str, right: Right = "any") -> TopicView | None:
-        """Look up a topic or queue. One that `topics` omits is reported as missing."""
+        """Like `topic`, but return None instead of raising if the user may not list the name."""
         topic = self._guard.catalogue.topic(self._guard.names.qualify(name))
         return None if topic is None else self._if_visible(topic, right)
 
@@ -213,6 +213,7 @@ class SessionTopology(GuardedService):
         """Return the id and the name of each node's host."""
         self._guard.require_login()
         nodes = self._guard.catalogue.nodes()
+        # A host has the id and the name of one of its nodes.
         names = {node.node_id: node.name for node in nodes}
         return {node.node_id: (node.host_id, names.get(node.host_id, "")) for node in nodes}
 
@@ -251,6 +252,7 @@ class SessionTopology(GuardedService):
         return {node: topology.is_up(node) for node in topology.replicas(topic.groups[partition])}
 
     def unavailable(self, topic: TopicView) -> list[int]:
+        """Return the unavailable partitions, which a request may skip. If all are unavailable, return none."""
         return self._broker.topology.skippable(topic.groups)
 
     def replication_factor(self, topic: TopicView, partition: int) -> int:

@@ -96,7 +96,7 @@ class DeclaredQueues(BrokerService):
             is_own = _owner_of(self._catalogue.topic(name)) == own
             if not (is_known or is_own):
                 await self._metadata.read_barrier()
-            is_known = False  # a further round means that the queue is being deleted
+            is_known = False  # the loop repeats only to await a deletion, which needs current metadata
             topic = self._catalogue.topic(name)
             if topic is None or topic.internal:
                 return None
@@ -153,6 +153,7 @@ class DeclaredQueues(BrokerService):
     async def _count(self, topic: Topic, touch: bool, exact: bool) -> QueueStatus | None:
         """Ask the partitions' leaders. Return None if the queue is about to be deleted."""
         settings = settings_to_mapping(topic.settings)
+        # The first `needed` partitions must answer. The others are left out if they are unavailable.
         if exact:
             needed = len(topic.groups)
         elif settings.get("auto_delete") or settings.get("expires_ms"):
