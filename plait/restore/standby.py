@@ -1,6 +1,6 @@
-"""A standby: a restore that keeps loading each checkpoint's batches, and the rest when it is promoted.
+"""A standby: a restore that loads each new checkpoint's messages, and the remaining state when it is promoted.
 
-The archive may be a replica whose objects arrive in any order. The follower and the promotion therefore check a
+The archive may be a copy whose objects arrive in any order. The follower and the promotion therefore check a
 checkpoint before they change anything, and use an earlier one if it is incomplete.
 
 A `Survey` compares what the standby holds with a checkpoint. Its *misfits* are the queues and topics that must be
@@ -208,6 +208,7 @@ class Follower:
                 await self._cluster.run(operation)
 
     async def _set_problem(self, problem: str) -> None:
+        """Tell the cluster why loading fails, if that has changed. An empty `problem` means that it works."""
         if problem != self._problem:
             self._problem = problem
             await self._report(None)
@@ -224,7 +225,7 @@ class Follower:
 
 
 async def trim_operations(backup: ArchivedBackup, saved: SavedPart, name: str) -> list[TrimImport]:
-    """Return the operations that show a partition its snapshot, so that it frees what the source has freed."""
+    """Return the operations that send a partition its archived state, which tells it what it can free."""
     state = await backup.state_of(saved)
     return [
         TrimImport(name, saved.part.partition, backup.origin, len(state), start, state[start : start + PAGE_BYTES])
@@ -296,7 +297,7 @@ async def _find_complete(
 async def _examine(
     restore: Restore, archive: Archive, number: int, *, is_named: bool
 ) -> tuple[ArchivedBackup, Survey]:
-    """Read all that the standby lacks of a checkpoint. Raises Damaged if it is incomplete.
+    """Verify the parts of a checkpoint that the standby lacks. Raises Damaged if it is incomplete.
 
     If the operator named the checkpoint (`is_named`), it may replace newer data, or that of another archive.
     """

@@ -166,7 +166,7 @@ async def _shut_down(
 def _set_up_archive(
     settings: Settings,
 ) -> tuple[Callable[[Node, MetricsCollector], Awaitable[None]], ObjectStore | None]:
-    """Return the task that runs the continuous backup, and its store. Without --archive, the task only waits."""
+    """Return the continuous backup's task, and a reader of its archive. Without --archive, the task only waits."""
     if not settings.archive:
         return (lambda node, metrics: node.removed.wait()), None
     from plait.archive.reader import StoredBlobs

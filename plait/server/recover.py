@@ -180,6 +180,7 @@ def _check_stopped(running_nodes: Sequence[str]) -> None:
 
 
 def _check_writable(disk: RealDisk, needed_bytes: int) -> None:
+    """Raise RecoveryFailed if the new files would not fit, or if root would own them in place of the broker."""
     root = Path(disk.root)
     existing = [root / name for name in EXCHANGED if (root / name).exists()]
     sample = existing[-1] if existing else root  # the broker's own files tell which user it runs as

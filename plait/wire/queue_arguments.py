@@ -58,10 +58,11 @@ _CHOICES = {
 _TEXTS = ("x-dead-letter-exchange", "x-dead-letter-routing-key", "x-max-age", "x-fair-by")
 _BOOLEANS = ("x-single-active-consumer", "x-strict-priorities")
 ARGUMENTS = (*_CHOICES, *_INTEGERS, *_TEXTS, *_BOOLEANS)
-"""The arguments that are validated. Of the others, only those of delayed retry have an effect."""
+"""The arguments that are validated. Of the others, only delayed retry and the group size have an effect."""
 _EXTENSIONS = {"x-fair-by": "fair_by", "x-strict-priorities": "strict_priorities"}
 """Plait's own arguments, with their settings. They are set only if given, because they need feature level 9."""
 _GROUP_SIZE_OF = {"quorum": "x-quorum-initial-group-size", "stream": "x-initial-cluster-size"}
+"""By queue type, the argument that gives the number of replicas."""
 _STREAM_ARGUMENTS = ("x-queue-type", "x-max-age", "x-max-length-bytes", "x-consumer-timeout")
 _NEVER_COMPARED = ("x-consumer-timeout", "x-dead-letter-strategy", *_EXTENSIONS)
 """Arguments that may differ in a repeated declaration.

@@ -5,6 +5,9 @@ A single-replica group uses the same code and commits each entry as soon as the 
 To *fence* a replica is to take it out of service. A *quiesced* (asleep) replica has stopped its heartbeats because
 its group is idle. The *disk budget* limits how much background work may delay a write. A log that `defers` does
 not wait for its syncs, which is allowed only while the group has no other replica.
+
+A node's groups share a *gate*. While a backup keeps it closed, they commit entries but apply none. The gate's
+`observer` lets the backup act before a group's state changes.
 """
 
 from __future__ import annotations
@@ -148,14 +151,15 @@ class Group(Actor):
         self._settings = settings or RaftSettings()
         self._observer = observer
         self._throttle = throttle or Throttle(host.clock)
-        self._loader: CatchUp | None = None
+        self._loader: CatchUp | None = None  # reads entries for followers that are behind
         self._gate = gate or ApplyGate()
         self._retired = False  # the node is shutting down, so the replica must not become leader
         self._raft_log = ReplicaLog(log, self._on_synced)
         self.core: RaftCore | None = None
         self._reported_role = RoleState(0, Role.FOLLOWER, 0, ready=False)
         self.prepare_entry: Prepare | None = None
-        self._catching_up = False
+        """Returns steps that make a costly entry quick to apply, or None for an ordinary entry."""
+        self._catching_up = False  # whether the `_catch_up` task is applying entries
         self._applied_ns = 0  # when the last batch was applied
         self._apply_deferred = False  # see FOLLOWER_APPLY_NS
         self.readers_until_ns = 0
@@ -201,6 +205,7 @@ class Group(Actor):
         if not self._is_alone():
             self._log.defers = False  # other replicas rely on this one's syncs
         known = self.membership if memberships else initial
+        # A group's only replica has no other copy from which to repair its damage.
         if self._log.damage is not None and known is not None and list(known.members()) == [self.replica]:
             self.lost = True
             self.fence(self._log.damage.error(self.group).message)
@@ -346,6 +351,7 @@ class Group(Actor):
         return self.core is not None and replica in self.core.throttled
 
     def expect_readers(self, node_id: int, until_ns: int) -> None:
+        """Keep the follower on a node up to date without delay, because clients read from it."""
         if self.core is not None:
             expect_readers(self.core, node_id, until_ns)
 
@@ -393,6 +399,7 @@ class Group(Actor):
         )
 
     def _live_entries(self) -> Sequence[Range]:
+        """Return the ranges of message offsets that the state machine or a backup still needs."""
         live = self._machine.live_entries()
         observer = self._gate.observer
         return live if observer is None else observer.with_pinned(self, live)
@@ -489,6 +496,7 @@ class Group(Actor):
         has_tick = False
         for message in messages:
             if type(message) is Append:
+                # An essential group never counts as behind, so its appends are never dropped here.
                 is_behind = message.commit > core.stable_index and not self._transport.essential
                 if is_behind and message.commit > message.previous_index + len(message.entries):
                     self._throttle.on_catch_up(now_ns)  # even this append leaves committed entries missing

@@ -164,6 +164,7 @@ class GroupTransport:
     def may_campaign(self, core: RaftCore) -> bool:
         """Return False if the replica has to wait because too many elections are running on this node."""
         is_limited = not self.essential and core.role is Role.FOLLOWER
+        # This `may_campaign` is the one from elections.py: it tests whether the replica is an intact voter.
         if self._links is not None and is_limited and may_campaign(core):
             self._campaigning = True
             self._due_ns = core.election_ns

@@ -162,8 +162,8 @@ class Channels:
         self._pending: dict[int, _PendingRequest] = {}
         self._pending_bytes = 0
         self._deadlines: list[tuple[int, int]] = []  # heap of (deadline_ns, request id), pruned lazily
-        self._small: deque[_Outgoing] = deque()
-        self._large: deque[_Outgoing] = deque()
+        self._small: deque[_Outgoing] = deque()  # queued payloads that fit into one chunk
+        self._large: deque[_Outgoing] = deque()  # the others, which take turns to send a chunk
         self._partial_responses: dict[int, _Incoming] = {}
         self._partial_requests: dict[int, _Incoming] = {}
         self._serving: dict[int, int] = {}  # request id -> bytes charged until its response is sent
@@ -425,6 +425,7 @@ class Channels:
         except (PlaitError, TypeError, ValueError) as error:
             self._send_error(request_id, InternalError(f"the response cannot be sent: {error}"))
             return
+        # Until it is sent, the response counts against the limit in place of its request.
         self._served_bytes += outgoing.total_bytes - self._serving[request_id]
         self._serving[request_id] = outgoing.total_bytes
         self._queue(outgoing)

@@ -116,6 +116,7 @@ class Connection:
         while True:
             while not self._handle_frames(handler, self._clock.monotonic_ns()):
                 await trio.lowlevel.checkpoint()
+            # This returns True when `on_data` has left frames for later, and False at the end of the stream.
             if not await self._stream.receive_each(on_data):
                 return
 

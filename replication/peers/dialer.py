@@ -69,6 +69,7 @@ class DialerOwner(Protocol):
     environment: Environment
     identity: Identity
     process: int
+    """A random id of this process, by which a peer notices a restart."""
     settings: PeerSettings
 
     def authenticator(self, role: str) -> Authenticator: ...

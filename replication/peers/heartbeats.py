@@ -94,7 +94,7 @@ class QuiescedGroups:
 
     def __init__(self, peer: int = 0) -> None:
         self.peer = peer
-        self.terms: dict[int, int] = {}
+        self.terms: dict[int, int] = {}  # by group id
         self.changes = 0
         """Change counter, used to skip comparisons when nothing changed."""
         self.counts = [0] * BUCKETS

@@ -11,6 +11,7 @@ and groups that recently sent appends are notified that those may be lost.
 If servers run several nodes (shards), an idle link can be *quiet*: it has no heartbeats, and silence means
 nothing. Heartbeats resume with a Raft message, a request that gets no prompt response, a broken connection, or a
 *doubt*, which is a report that the peer may be down (host_watch.py). An *incarnation* is one startup of a node.
+`hosts.is_on` says whether links may be quiet at all.
 """
 
 from __future__ import annotations
@@ -112,13 +113,14 @@ class PeerLink(Actor):
         self._interrupted_ns = 0  # when the control connection was last replaced
         self._paused_ns = 0
         self._busy_until_ns = 0  # the peer has announced that it may be silent until then
+        # When the last few heartbeats arrived, oldest first.
         self._heartbeats_received_ns = deque([0] * PROMPT_HEARTBEATS, maxlen=PROMPT_HEARTBEATS)
         self._peer_process: tuple[Incarnation, int] | None = None  # (incarnation, process) that last connected
         self._heartbeat_due_ns = 0
         self._bulk_heartbeat_due_ns = 0
         self._heartbeats_to_send = dict.fromkeys(KINDS, False)
         self._tick_ns = 0  # when the current alarm is due
-        self._unreachable: dict[int, None] = {}
+        self._unreachable: dict[int, None] = {}  # groups to be told that the full queue dropped their messages
         # Groups that sent appends in the current period and in the previous one.
         self._current_senders: dict[int, None] = {}
         self._previous_senders: dict[int, None] = {}
@@ -168,6 +170,7 @@ class PeerLink(Actor):
                 self._called_ns = now_ns
             if self.is_quiet:
                 deadline_ns = min(deadline_ns, self._response_due_ns())
+            # The alarm ends the request at its timeout, and ends a quiet period if the response is late.
             if self.alarm_ns is None or deadline_ns < self.alarm_ns:
                 self._set_alarm()
         return promise
@@ -193,7 +196,7 @@ class PeerLink(Actor):
         """Return whether the peer is connected, but fewer than PROMPT_HEARTBEATS have arrived after `since_ns`.
 
         Heartbeats share a connection with Raft messages, so a backlog or a stall on either node delays both alike.
-        The call also keeps the link from being quiet for a while, since that would look the same.
+        The call also keeps heartbeats running for a while, because a quiet link would be taken for a slow one.
         """
         self.watch(self._settings.silence_ms)
         return self.connections[CONTROL] is not None and self._heartbeats_received_ns[0] <= since_ns
@@ -437,6 +440,7 @@ class PeerLink(Actor):
         self.is_quiet = has_declined_heartbeats and not self._wants_heartbeats and not self._peer_wants_heartbeats
 
     def _is_in_use(self) -> bool:
+        """Return whether a request, a reconnect, a change of idle groups or `watch` still needs heartbeats."""
         if self._called_ns or self.connections[BULK] is None or not self._heartbeats.is_settled:
             return True
         return self._heartbeats_received_ns[-1] <= self._watched_until_ns

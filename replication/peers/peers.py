@@ -187,6 +187,7 @@ class Peers:
         self.hosts.set_late(node, False)
 
     def _watch(self, node: int) -> None:
+        """Resume heartbeats on the link to a node, if it is quiet."""
         link = self._links.get(node)
         if link is not None and link.is_quiet:
             link.watch()
@@ -226,7 +227,8 @@ class Peers:
     def interrupted_ns(self, node_id: int) -> int:
         """Return the last time at which a peer may have taken this node to be down.
 
-        For a node without a link, such as this one, return the earliest such time among the always watched peers.
+        For a node without a link, such as this one, return the earliest such time among the links that are never
+        quiet.
         """
         if node_id not in self._links:
             watched = [link for node, link in self._links.items() if self.hosts.always_watches(node)]
@@ -264,7 +266,7 @@ class Peers:
 
     @contextmanager
     def _notifying_groups(self) -> Iterator[None]:
-        """Report the nodes that the block takes out of replication as down, and those that it takes in as up."""
+        """After the `with` block, tell the groups which nodes have left replication (down) or rejoined it (up)."""
         before = {node: self._replicates_with(node) for node in self._links}
         yield
         for node, replicated in before.items():
@@ -338,7 +340,7 @@ class Peers:
 
         Nodes compare these records and wake any group that only one of them considers idle.
         """
-        self.on_woken(group)
+        self.on_woken(group)  # removes any earlier record of the group
         mine = self.identity.node_id
         if leader_node == mine:
             sets = [self._quiesced_with(node).led_here for node in follower_nodes if node != mine]
@@ -455,6 +457,7 @@ class Peers:
         return self.settings.backoff_max_ms * (len(shards) - 1)
 
     def _on_host_returned(self, node: int) -> None:
+        """Redial a host's further shards at once, since `backoff_max_ms` has slowed their attempts."""
         for shard in self.hosts.shards_beside(node):
             if shard in self._links and not self.hosts.is_first_shard(shard):
                 for dialer in self._links[shard].dialers.values():
@@ -660,7 +663,7 @@ class Peers:
     def _new_link(self, node: int) -> PeerLink:
         link = PeerLink(self._host, node, self, *self._quiesced_with(node))
         self._links[node] = link
-        self.hosts.set_late(node, True)
+        self.hosts.set_late(node, True)  # until it connects
         return link
 
     def _link_unknown_node(self, node: int) -> PeerLink:

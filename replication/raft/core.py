@@ -163,6 +163,7 @@ class RaftCore:
         self.now_ns = now_ns
         """The time passed with the most recent message, tick or other event."""
         self.observer: Callable[[str, tuple[Any, ...]], None] | None = None
+        """For simulations: called after each input with the method's name and arguments."""
 
         self.term = vote.term
         """Current term. Never decreases, and is durable before any vote or acknowledgement in it is sent."""
@@ -188,11 +189,11 @@ class RaftCore:
         """(index, membership) pairs: the latest committed membership, then the uncommitted ones."""
         self.installing: SnapshotOffer | None = None
         self.damaged = damaged
-        self.removed = False
+        self.removed = False  # whether this replica was told that it is no longer a member
 
         self.heard_ns = now_ns
         """When this follower last heard from its leader."""
-        self.election_ns: int | None = None
+        self.election_ns: int | None = None  # the election deadline, or None while that timer is off
         self.asleep = False
         self.down: dict[int, None] = {}
         """Nodes that the peer links report as down."""
@@ -225,6 +226,7 @@ class RaftCore:
         self.readers_until_ns = 0
         """Until this time, clients read from some follower."""
         self.first_of_term = 0
+        """Index of the no-op entry with which this leader began its term."""
         self.heartbeat_due_ns: int | None = None
         self.heartbeat_index = 0
         """The last log index when heartbeats were last due."""
@@ -232,9 +234,9 @@ class RaftCore:
         """Whether the leader may have entries or probes to send on the next `take`."""
         self.uncommitted: list[tuple[int, int]] = []  # (last index, bytes) of each proposal
         self.uncommitted_bytes = 0
-        self.transferring_to = 0
-        self.transfer_ns = 0
-        self.idle_heartbeats = 0
+        self.transferring_to = 0  # the replica that is to take over the leadership, or 0
+        self.transfer_ns = 0  # when that transfer times out
+        self.idle_heartbeats = 0  # heartbeat intervals for which the group has been idle
         self.leaving: list[int] = []
         """Replicas that the current membership change removes. They are notified when it commits."""
         self.reads = PendingReads()

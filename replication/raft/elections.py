@@ -169,6 +169,7 @@ def on_higher_term(core: RaftCore, now_ns: int, message: Message) -> bool:
 
 
 def _would_vote(core: RaftCore, now_ns: int, request: VoteRequest) -> bool:
+    """Return whether to grant a vote or pre-vote. A pre-vote carries the term that its sender would start."""
     if request.last_term < core.log.last_term:
         return False
     if request.last_term == core.log.last_term and request.last_index < core.log.last_index:

@@ -9,6 +9,9 @@ progress.py has each follower's state and modes. A *probe* is a single append th
 Appends carry a *sequence* number, which tells stale responses from current ones. The *spare* is a follower that
 commits do not need, and that gets its entries in batches (spare.py). A *damaged* replica cannot read part of its
 log. Setting `core.dirty` makes the next `flush` look for something to send.
+
+Responses up to a follower's `paused_sequence` are stale: they answer appends from before it last fell back to
+probes or a snapshot. While its `probed_ns` is set, a follower gets no further probe, so clearing that allows one.
 """
 
 from __future__ import annotations
@@ -502,6 +505,8 @@ def _push_commit(core: RaftCore) -> None:
 
 
 def _confirm_reads(core: RaftCore) -> None:
+    """Release the reads whose round of heartbeats a quorum has answered."""
+
     def confirmed(voter: int) -> int:
         if voter == core.replica:
             return core.reads.round

@@ -123,7 +123,7 @@ class Stream(trio.abc.HalfCloseableStream):
         return 0
 
     def certificate_names(self) -> tuple[str, ...]:
-        """Return the names that the user of the other end's verified certificate may have, if any."""
+        """Return the candidate user names from the other end's verified TLS certificate, if any."""
         return ()
 
     @abstractmethod

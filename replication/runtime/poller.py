@@ -105,7 +105,7 @@ class Poller:
         is_cheaper = mean_s < HANDOFF_S
         if not is_cheaper and mean_s < FAST_S_MAX:
             ready_sockets = len(self._selector.select(0))
-            is_cheaper = ready_sockets < 2
+            is_cheaper = ready_sockets < 2  # blocking then delays at most one waiting connection
         if is_cheaper and not self._trio_is_busy():
             self._may_block = False
             done(self._timed(work))

@@ -51,6 +51,7 @@ class TlsNetwork:
         self.requires_tls = accept is not None and not allow_plaintext
         self.port_name = port_name
         self.user_names = user_names
+        """Derives candidate user names from a certificate, which it gets both parsed and as DER."""
         self.failures = 0
         self._inner = inner
         self._dial = dial

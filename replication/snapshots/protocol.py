@@ -20,7 +20,7 @@ from replication.snapshots.messages import StateChunk
 
 CHANNEL = "snapshot"
 
-_ROW = Struct("<QQBIqII")
+_ROW = Struct("<QQBIqII")  # index, term, kind, record count, base offset, payload size, CRC
 
 Response = tuple[list[Any], Sequence[Buffer]]
 """A response as the sender builds it: header and payload parts."""
@@ -109,8 +109,8 @@ def decode_entries(data: memoryview) -> list[Entry] | None:
 class TransferSlots:
     """Limits concurrent transfers. Waiters are admitted in arrival order.
 
-    A waiter or a slot's holder that stops asking is dropped. Its receiver may have restarted or given up, and a
-    Raft group that needs the next transfer for its quorum accepts no writes meanwhile.
+    A transfer loses its slot or its place in the queue when its requests stop, because its receiver may have
+    restarted or given up. Otherwise it could hold up a transfer that a Raft group needs to regain its quorum.
     """
 
     def __init__(self, active_max: int, waiting_max: int, idle_timeout_ns: int) -> None:

@@ -158,7 +158,7 @@ class SnapshotSender:
         return Wait(self._settings.wait_ms).to_response()
 
     def _upload_for(self, key: tuple[int, int], log: GroupLog) -> _Upload:
-        """Find or start the transfer for a request. Starting one pauses compaction of the log."""
+        """Find or start the transfer for a request, and restart its idle timeout. Starting one pins the log."""
         now_ns = self._clock.monotonic_ns()
         upload = self._uploads.get(key)
         if upload is None or upload.log is not log:

@@ -133,6 +133,7 @@ class GroupLog:
         self.extents = NO_EXTENTS
         """Locations of the entries stored in segments."""
         self.truncated_ranges: list[TruncatedRange] = []
+        """Indexes that were removed from the log, but may still be stored in segment files."""
         self.live: Sequence[Range] | None = None
         """The offsets last reported as still needed. None means all offsets."""
         self.live_version = 0
@@ -154,7 +155,7 @@ class GroupLog:
         self._touched = 0  # the last WAL file that was reported to `touch`
         self.truncation_count = 0
         """Counts truncations and installs, so that a read can detect that its result is stale."""
-        # the last batch, cached for replication until the WAL writer takes it
+        # The last appended batch, cached for replication until the WAL writer takes it.
         self._newest: EntryBatch | None = None
 
     # ---- state
@@ -484,7 +485,7 @@ class GroupLog:
         added = list(parts)
         for part in added:
             for cut in self.truncated_ranges:
-                if part.origin <= cut.through:  # it comes from WAL files written before the truncation
+                if part.origin <= cut.through:  # WAL file numbers: the part predates the truncation
                     part.hide(cut.index + 1, cut.last)
         self._segments.changed = True
         self.extents = self.extents.plus(added)
@@ -552,6 +553,7 @@ class GroupLog:
     # ---- helpers
 
     def _extend(self, entries: Sequence[Entry]) -> int:
+        """Advance the last index, term and offset past the entries, and return the new last index."""
         index = self.last_index
         last_offset = self.last_offset
         for entry in entries:  # inlines `advance_offset`, because a call per entry would double the cost
@@ -674,6 +676,7 @@ Touch = Callable[[int, GroupLog], None]
 
 
 def _without_gaps(entries: list[Entry], first_index: int, last_index: int) -> list[Entry]:
+    """Return the leading entries that are consecutive from `first_index`, up to `last_index`."""
     for at, entry in enumerate(entries):
         if entry.index != first_index + at or entry.index > last_index:
             return entries[:at]

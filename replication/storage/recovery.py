@@ -219,7 +219,7 @@ def _chain(contents: list[_LogContent], covered: int, result: RecoveredFiles) ->
     A file that the links skip was empty when its successor was created and has not been deleted yet.
     """
     chain: list[_LogContent] = []
-    expected: int | None = None
+    expected: int | None = None  # the number that the last chained file links back to, if known
     for content in reversed(contents):
         if expected is not None and content.number > expected:
             result.empty.append(content.number)
@@ -241,11 +241,12 @@ def _report_missing(content: _LogContent, result: RecoveredFiles) -> None:
 
 def _scan_wal_file(content: _LogContent, successor: _LogContent | None, result: RecoveredFiles) -> None:
     """Scan one WAL file and add its blocks and end position to the recovery result."""
-    after = result.next_header
+    after = result.next_header  # so far, it links back to the end of the file before this one
     header = content.header
     if header is None:
         damage = Damage(content.name, 0, "the header of a write-ahead log file is damaged")
         result.lost.append((content.number, damage))
+        # The blocks cannot be read, so assume the most that fit. No sequence number is then used twice.
         most_blocks = content.size_bytes // SECTOR_BYTES
         scan = Scan(end=content.size_bytes, last_seq=after.previous_seq + most_blocks)
     else:

@@ -33,6 +33,7 @@ class _UnchangedDisk:
     def __init__(self, disk: Disk) -> None:
         self._disk = disk
         self.hidden: set[str] = set()
+        """The files that `list` leaves out, so that recovery can run without them."""
 
     def open(self, name: str) -> File:
         try:

@@ -4,7 +4,8 @@ A *part* is one Raft group's section of a segment file. An offset is *live* whil
 file is deleted only when each of its parts is dead or has been durably copied.
 
 A segment part is dead if its group is deleted, or if a durable snapshot covers it and none of its offsets is live.
-A rewritten part keeps its key; if both copies survive a crash, the higher file number wins.
+A rewritten part keeps its identity (`Part.key`); if both copies survive a crash, the higher file number wins.
+A *retired* file is marked for deletion. Setting `SegmentFiles.changed` asks for another pass.
 
 `GroupLog.compact_entry`, if set, also removes dead records within entries. Each part stores how many records were
 live when it was written, and is rewritten only after most of those die. This bounds write amplification.
@@ -146,7 +147,7 @@ class SegmentCleaner:
     async def _survey(self) -> dict[int, int]:
         """Mark unneeded segment files for deletion and return the estimated bytes still needed in the rest."""
         live_bytes: dict[int, int] = {}
-        dense_bytes: dict[int, int] = {}  # size of the parts that are not worth rewriting
+        dense_bytes: dict[int, int] = {}  # by file: the `wal_bytes` of the parts that are not worth rewriting
         self._used_bytes = {}
         percent = self._settings.compact_below_percent
         time_slice = TimeSlice(self._environment.clock)
@@ -194,7 +195,7 @@ class SegmentCleaner:
                     self._files.changed = True  # look again later
 
     async def _estimates(self, log: GroupLog) -> list[tuple[Part, int]]:
-        """Return the estimated bytes still needed for each segment section of a log."""
+        """Return the estimated bytes still needed for each part of a log."""
         count = partial(_estimates, log.parts, log.live, log.snapshot_index, damaged=bool(log.damages))
         if log.live is None or len(log.live) < SURVEY_RANGES:
             return count()
@@ -361,7 +362,10 @@ def _add(
     live: Sequence[Range] | None,
     compact_entry: CompactEntry | None,
 ) -> None:
-    """Write the entries that are still needed to a new segment, without their dead records if possible."""
+    """Write the entries that are still needed to a new segment, without their dead records if possible.
+
+    `keep_above` is the snapshot's index. Raft needs all later entries unchanged.
+    """
     kept = [entry for entry in entries if is_needed(entry, keep_above, live)]
     dead_records = 0
     for at, entry in enumerate(kept):
@@ -389,7 +393,7 @@ def is_dead(log: GroupLog, part: Part) -> bool:
 def _estimates(
     parts: Sequence[Part], live: Sequence[Range] | None, snapshot_index: int, *, damaged: bool
 ) -> list[tuple[Part, int]]:
-    """Return the estimated bytes still needed for each segment section, given the needed offsets."""
+    """Return the estimated bytes still needed for each part, given the needed offsets."""
     estimates: list[tuple[Part, int]] = []
     for part in parts:
         size_bytes = part.stored_bytes

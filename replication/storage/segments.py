@@ -92,6 +92,7 @@ class Part(msgspec.Struct):
     size_bytes: int = 0
     """Total size of entry headers and the payloads that follow them."""
     index_position: int = 0
+    """File position of the part's sparse index, which has `index_points` points and the checksum `index_crc`."""
     index_points: int = 0
     index_crc: int = 0
     terms: list[tuple[int, int]] = field(default_factory=list)
@@ -144,6 +145,7 @@ class SegmentWriter:
     """Writes a segment file part by part. All calls block and may raise OSError."""
 
     def __init__(self, file: File, number: int, salt: int, index_bytes: int, kept: KeptWal | None = None) -> None:
+        """`index_bytes` is the spacing of index points. `kept` describes the WAL file that `file` was, if any."""
         self._file = file
         self._kept = kept
         self._number = number

@@ -143,9 +143,9 @@ class SnapshotInstall:
         self.staged_bytes += size_bytes
 
     def _runs(self, entries: list[Entry], *, begin: bool) -> list[tuple[int, list[Entry]]]:
-        """Split received entries into numbered segment sections, breaking wherever local entries lie between.
+        """Split received entries into parts wherever local entries lie between. Return (sequence, entries) pairs.
 
-        With `begin`, the first entry starts a new section in any case.
+        With `begin`, the first entry starts a new part in any case.
         """
         runs: dict[int, list[Entry]] = {}
         last = self.last_staged
@@ -153,7 +153,7 @@ class SnapshotInstall:
             if begin or not self._part_starts or overlaps(self.present, last + 1, entry.index - 1):
                 self._part_starts.append(entry.index)
                 begin = False
-            # Received sections have odd numbers, so that the local ones between them get even ones.
+            # Received parts have odd numbers, so that the local ones between them get even ones.
             number = 2 * len(self._part_starts) - 1
             runs.setdefault(number, []).append(entry)
             last = entry.index
@@ -264,7 +264,7 @@ class SnapshotInstall:
         return surviving
 
     def sequence_of(self, entry: Entry) -> int:
-        """Return the segment section number for a kept local entry. It is even; received entries get odd ones."""
+        """Return the `Part.sequence` for a kept local entry. It is even; received entries get odd ones."""
         return 2 * bisect_right(self._part_starts, entry.index)
 
     def row(self, through: int) -> SnapshotRow:
@@ -303,7 +303,10 @@ class SnapshotInstall:
         self._on_installed()
 
     def _truncated_ranges(self, through: int) -> tuple[TruncatedRange, ...]:
-        """Return the index ranges to ignore in older segments because they were truncated or replaced."""
+        """Return the index ranges to ignore in older segments because they were truncated or replaced.
+
+        A range begins after its `index`, and applies to the parts flushed from WAL files up to its `through`.
+        """
         cuts = list(self._log.truncated_ranges)
         if not self.keeps_suffix:
             cuts = [cut for cut in cuts if cut.through > through or cut.index < self._matches_through]
@@ -376,6 +379,8 @@ class InstallCoordinator:
             raise InstallRefused("another snapshot is being installed")
         if index < log.snapshot_index or (index == log.snapshot_index and log.damage is None):
             raise InstallRefused(f"the log has a snapshot at {log.snapshot_index}, which is not before {index}")
+        # If damage hides the local term at `index`, the install would discard the later entries. Refuse that while
+        # they may match the leader's log, because this replica may have acknowledged them.
         is_unverifiable = log.term_at(index) is None and agreed_index < index < log.last_index
         if is_unverifiable and term <= log.last_term and log.damage_kind != "lost":
             raise InstallRefused(

@@ -9,8 +9,9 @@ A group's newest row is the current one. A file with few current rows is deleted
 file. A deleted group keeps a tombstone row while any file has its data. Group ids are never reused, and data is
 never deleted just because its metadata is missing.
 
-A flush may leave a large snapshot and its row in an older file (`storage.snapshot_schedule`). Every later
-directory then ends with a copy of that row which has the log's new end. The header does not count these copies.
+A flush may leave a large snapshot and its row in an older file (`storage.snapshot_schedule`), although the log
+has grown. Every later directory then ends with a copy of that row, updated with the log's last index, term and
+offset. The header's row count leaves out these copies.
 Older versions of Plait ignore the copies and find the log's end in the segments. If a segment is lost, they cannot
 tell how far the log reached.
 """
@@ -48,15 +49,16 @@ AHEAD_CHUNK_BYTES = 256 << 10
 READ_TRIES = 2
 """Attempts to read a snapshot state before its group is marked as damaged."""
 
+# Flags of a row, and of a damage record in it.
 DELETED = 1
 HAS_STATE = 2
 HAS_EXTENSION = 4
 DAMAGE_LOST = 1
 DAMAGE_HIDDEN = 2
 
-_ROW = Struct("<QIQQQQqQQIII")
-_OLD_CUT = Struct("<QQ")
-_EXTENSION = Struct("<QQIII")
+_ROW = Struct("<QIQQQQqQQIII")  # see `encode_row`
+_OLD_CUT = Struct("<QQ")  # a TruncatedRange of the old format, without `last`
+_EXTENSION = Struct("<QQIII")  # last index and term; counts of truncations, damages and repaired segments
 _CUT = Struct("<QQQ")  # a TruncatedRange
 _NUMBER = Struct("<Q")
 _DAMAGE = Struct("<QQQQQIII")
@@ -77,6 +79,7 @@ class SnapshotRow(msgspec.Struct):
     hard_state: HardState
     deleted: bool = False
     has_state: bool = False
+    """Whether the group has a snapshot. `index` and `term` are those of the last entry that it covers."""
     index: int = 0
     term: int = 0
     last_offset: int = 0

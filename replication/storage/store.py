@@ -205,6 +205,7 @@ class Store:
         self._scrubber = Scrubber(environment, settings, self._segment_files, self._logs, self.throttle)
 
     def _finish(self, recovered: RecoveredFiles) -> None:
+        """Cut off the WAL's torn end, rebuild the groups' logs and count this start (blocking)."""
         truncate_wal_tail(self._environment.disk, recovered)
         builder = LogBuilder(recovered, self._snapshot_files, self._segment_files, self._new_log)
         builder.build()
@@ -414,6 +415,7 @@ class Store:
         await self._scrubber.scrub(group)
 
     async def _guarded(self, work: Callable[[], Awaitable[None]]) -> None:
+        """Run background work. If storage fails, raise the WAL's first failure, or nothing after a clean close."""
         try:
             await work()
         except StorageFailed:
@@ -457,6 +459,7 @@ class Store:
             self._quarantine.forget(unneeded)
 
     def _many_recovered(self) -> bool:
+        """Return whether the previous process left enough unflushed data to be worth an early flush."""
         entries = sum(log.tail.entries for log in self._logs.values())
         return (
             len(self._recovered) > self.settings.wal_files_waiting_max or entries > self.settings.wal_file_entries

@@ -75,7 +75,7 @@ class Throttle:
         """`step_bytes` is the size of a host's smallest step. The `shards` that share its disk divide it."""
         self.move_bytes_per_s: Callable[[], int | None] = lambda: None
         """Returns the rate limit for new replicas, or None for no limit."""
-        self.rate = RateLimiter(lambda: self.move_bytes_per_s())
+        self.rate = RateLimiter(lambda: self.move_bytes_per_s())  # `move_bytes_per_s` is replaced later
         self.delay_ms: Callable[[], int | None] = lambda: None
         """Returns the budget: the delay that background work may add to a write, or None for no limit."""
         self.wal_bytes: Callable[[], int] = lambda: 0
@@ -187,7 +187,7 @@ class Job:
         self._wal_bytes_at_write = throttle.wal_bytes()
         self._read_floor_bytes = 0
         self.boost = 1
-        """Factor for the size of writes."""
+        """Factor for the size of writes. A snapshot's receiver raises it if it is not catching up."""
 
     @property
     def is_paced(self) -> bool:

@@ -86,12 +86,14 @@ class Append(Struct, eq=False):
     """Records that are written to the WAL atomically."""
 
     log: Log | None
+    """None for a barrier, which writes nothing."""
     table: list[bytes]
     """The encoded headers of its records, which a block stores before all payloads."""
     records: int
     payloads: Sequence[Buffer] = ()
     payload_bytes: int = 0
     last_index: int = 0
+    """The log index of its last entry, or 0 if it has no entries."""
     done: Done | None = None
     deletes: bool = False
     """Whether it deletes the Raft group."""
@@ -140,7 +142,7 @@ class Wal:
         self._save_manifest = save_manifest
         self._pending: deque[Append] = deque()
         self._deferred: list[Append] = []  # these follow the pending appends
-        self._deferred_bytes = 0  # since the last write began, so on a hung disk it reaches DEFERRED_BYTES_MAX
+        self._deferred_bytes = 0  # reset only when a write begins, so that a hung disk soon ends the deferring
         self._wake = trio.Event()
         self._ended = trio.Event()
         self._closing = False
@@ -157,18 +159,18 @@ class Wal:
         self._sealed = True  # no block needs a seal yet
         self._file: File | None = None
         self._header = next_header
-        self._seed = 0
+        self._seed = 0  # the current file's initial value for checksums
         self._position = 0
         self._size_bytes = 0
         self._entries = 0
         self._seq = next_header.previous_seq
         self._spare: tuple[File, str] | None = None
-        self._spares = 0
+        self._spares = 0  # counts the spare files, to give each a new name
         self._spare_taken = trio.Event()
-        self._rotate_from = 0
-        self._large_blocks: list[Block] = []  # of the current file
+        self._rotate_from = 0  # the highest file number for which `rotate` was called
+        self._large_blocks: list[Block] = []  # this file's blocks whose payloads a flush may leave in place
         self.layouts: dict[int, WalLayout] = {}
-        """The closed files by number, until their flush removes them."""
+        """Where each closed file's large payloads are, by file number, until its flush (kept_wal.py)."""
         self.on_disk_full: Callable[[], None] = lambda: None
         """Called when the disk is too full to preallocate the next file."""
         self.failed: StorageFailed | None = None
@@ -569,7 +571,8 @@ class Wal:
         self._file, self._size_bytes = await self._environment.tasks.offload("wal", start)
         self._header = header
         self.allocated_bytes = self._size_bytes
-        # the header seals earlier blocks, and the rename proves that the first block is synced
+        # No seal is needed. The header records where the previous file ends, and this file got its final name
+        # only after `first` was synced.
         self._sealed = True
 
     def _first_parts(self, first: FirstBlock) -> list[Buffer]:

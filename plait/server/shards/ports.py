@@ -164,6 +164,7 @@ class Ports:
             if error.errno == errno.EADDRINUSE and port in self._owners:
                 flags = f"{self._owners[port]} and {owner}"
                 raise SettingsError(f"{flags} both use port {port}; change one of them") from None
+            # `filename` carries the setting's name and `filename2` the address, for the error message.
             raise OSError(error.errno, error.strerror, setting, None, join_address(*address)) from error
         self.reserved[host, port] = sockets
         self._owners[port] = owner

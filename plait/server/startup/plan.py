@@ -106,9 +106,11 @@ class StartupPlan:
     client_certificate: Certificate | None
     peer_certificate: Certificate | None
     admin_hash: str = field(default="", repr=False)
+    """The hashes of the password in --admin-password-file, or "" without that flag."""
     has_gateway: bool = False
     """Whether the host serves another protocol than Plait's own."""
     previous_secret: bytes = field(default=b"", repr=False)
+    """The cluster secret that a rotation replaces, if any."""
 
 
 def plan_startup(settings: Settings) -> StartupPlan:

@@ -74,7 +74,7 @@ def retain_records(
     """Rewrite a batch with only the records in `kept`, or return None if no record would be removed.
 
     `kept` holds sorted, disjoint, inclusive offset ranges. The result may have no records. `max_bytes` limits
-    decompression. Raises BatchInvalid, also if the result would be larger than any published batch.
+    decompression. Raises BatchInvalid, also if recompression exceeds ENCODED_RECORD_BYTES_MAX.
     """
     header = read_header(buffer)
     if header.is_control:

@@ -212,6 +212,6 @@ class FrameReader:
         (length,) = _LENGTH.unpack_from(self._data, self._at)
         if length > self._max_bytes:
             raise _malformed(f"it has {length} bytes, the limit is {self._max_bytes} (max_frame_bytes)")
-        if length < 3:
+        if length < 3:  # two bytes for the head length, and one for an empty array
             raise _malformed(f"it has {length} bytes, the minimum is 3")
         return int(length)
