@@ -540,8 +540,8 @@ class Node:
     def _record_peer_starts(self) -> None:
         """Give the links each peer's registered start count, so that they reject a stale data directory."""
         for node in self.metadata.catalogue.nodes():
-            # Do not demand a later start of a node that is marked dead. It may only be cut off, and return without
-            # a restart.
+            # The links refuse a peer whose start count is below `later`. They accept the registered count itself,
+            # because a peer that was only cut off returns without a restart.
             start = node.incarnation
             seen = self.peers.last_incarnation(node.node_id)
             if start > seen.number and node.node_id != self.node_id:
@@ -639,6 +639,7 @@ class Node:
         await self.replicas.open_all()
         environment.tasks.spawn("catalogue", self.replicas.follow_catalogue)
         self._on_assignment(METADATA_GROUP)
+        # A partition's "home" is the host near its clients, which should lead it.
         homes = Homes(
             self.peers,
             metadata.catalogue,
@@ -685,6 +686,7 @@ class Node:
         consumer_router = ConsumerRouter(
             rpc, replicas, deleted, cleanup.enqueue, peers, environment.tasks, environment.clock
         )
+        # This object registers its handlers with `peers`, which keeps it alive.
         RemoteConsumers(self.host, peers, replicas)
         status = self._make_status_service()
         self._resolver = NameResolver(metadata, environment.tasks)
@@ -729,6 +731,7 @@ class Node:
         )
 
     def _context(self) -> PartitionContext:
+        """Build the partitions' context. Some of its lambdas use services that `_make_broker` creates later."""
         environment = self._environment
         catalogue = self.metadata.catalogue
         return PartitionContext(

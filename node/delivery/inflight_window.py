@@ -94,12 +94,14 @@ class InflightWindow:
         """The first offset not yet checked against the subscription's filter. Leasing stops here."""
         self.lost_several: dict[str, None] = {}
         """The consumers that have lost the lease of one record and still hold others. A lost lease normally counts
-        toward `max_deliveries` only if its record was held alone, and such a consumer's last record only seems so.
+        toward `max_deliveries` only if its record was held alone. Records are requeued one run at a time, so
+        without this set a consumer's last record would appear to have been held alone.
         Part of the snapshot. A dict serves as the set, because an empty one is smaller.
         """
         self.cancelled: dict[str, None] = {}
         """Consumers that were cancelled and still hold records. Replicated in the partition's snapshot."""
         self.attributes = NO_ATTRIBUTES
+        """The delays, TTLs, priorities, message groups and body sizes of the records that have any."""
         self.states: RunMap[RecordState] = RunMap()
         # Offsets that the leader's lease selector has reserved for consumers. Not replicated.
         self.reserved = RangeSet()

@@ -171,6 +171,7 @@ class Rules(NamedTuple):
         return list(self[: self._fields.index(last_field) + 1])
 
 
+# The reason codes for dead-lettering or discarding a record.
 OVERFLOW = 1
 EXPIRED = 2
 DELIVERIES = 3

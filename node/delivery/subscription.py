@@ -193,7 +193,8 @@ class SharedSubscription:
 
         The leader chose the ranges, all below the next offset. Records that are no longer available or do not fit
         in the window are skipped. Each run is (first, last, deliveries including this one). A lease id that still
-        holds records gets nothing, unless `make_durable` sets `late`. `large` selects the window's limits.
+        holds records gets nothing, unless `late` is set: `make_durable` may write one lease in several parts.
+        `large` selects the window's higher limits (LARGE_WINDOW_MAX).
         """
         window = self.window
         if lease_id in window.leases.by_id and not late:
@@ -651,8 +652,8 @@ class SharedSubscription:
         # a record that was held alone, or has been a suspect too often.
         if self.leased_by(state.consumer) > 1:
             window.lost_several[state.consumer] = None
-        # Unless the blame is SOLE, the consumer may have held records of other partitions. Only a suspect is
-        # delivered without those.
+        # The consumer must also have held no records of other partitions. Blame.SOLE says so, and a record that
+        # was already a suspect was delivered alone.
         alone_elsewhere = loss.blame == Blame.SOLE or state.suspicion > 0
         alone = alone_elsewhere and state.consumer not in window.lost_several
         count_delivery = consumer_failed and (alone or state.suspicion >= SUSPICION_MAX)

@@ -144,19 +144,22 @@ class Dispatcher:
         self.on_window_full: Callable[[], object] = lambda: None
         """Called when a subscription's in-flight limit begins to hold back records."""
         self.tiered: TieredLog | None = None
+        """A topic's log, whose oldest records may be only in the archive. None for a queue."""
         self._behind = False  # whether leasing is paused until disk reads have caught up
         self._in_flight: dict[Grant, None] = {}  # grants that have neither been leased nor failed
         self._ranges_left = ENTRY_RANGES_MAX  # the remaining work budget of this turn
         self._room = 0  # how many more records the rate limit allows the current subscription in this turn
         self._last_attach_ms = 0
-        self._timed_out: dict[str, Consumer] = {}
+        self._timed_out: dict[str, Consumer] = {}  # by id, the consumers yet to be told of a lease timeout
         self.allows_large_windows: Callable[[], bool] = lambda: False
         self.large = False
         """Whether the last `choose` used the higher in-flight limits. Its lease commands must then say so too."""
         self.now_ms = 0
         """The leader's current time, set before each call of `choose`."""
         self.retry_ms: int | None = None
-        """When to retry deliveries that are paused by a full window, or to isolate a suspected poison message."""
+        """When to call `choose` again, if deliveries wait for room in a window, a scan of tenants, a download
+        from the archive, or the isolation of a suspected poison message.
+        """
         self.delivered_records = 0
         self.redelivered_records = 0
 
@@ -634,7 +637,7 @@ class Dispatcher:
                 self._pending.popleft()
                 continue
             # A paused consumer's records are held back unread, so they take no memory. A suspected poison message
-            # is still sent, so that it is requeued without counting as a delivery.
+            # is still sent: the consumer's node then requeues it, without counting the delivery.
             if consumer.paused and (
                 consumer.consumer_id in self._held_back or not self._isolation_ms(consumer, self._pending[0].first)
             ):

@@ -37,7 +37,7 @@ SOFT_MS = 1_000
 SOFT_RANGES_MAX = 1_000
 """Maximum offset ranges in a partition's in-memory leases, since all may have to be written to the log at once."""
 PIECE_RECORDS = 1_000
-"""Maximum records per log entry while many acks are in flight. Those may fragment a range before the entry is
+"""Maximum records per log entry while many acks are in flight. The acks may fragment a range before the entry is
 applied, so its cost cannot be estimated from the current state.
 """
 
@@ -53,6 +53,7 @@ class SoftLease(Struct, eq=False):
     lease_ms: int
     leased_ms: int
     unacked: int
+    """How many of the lease's records have no applied ack yet."""
     lease_id: int = 0
     """0 until leadership is confirmed and the lease begins."""
 

@@ -55,6 +55,7 @@ class ControllerSettings:
     dead_after_ms: int | None = None
     """Time until an unreachable node is declared dead and its replicas move. None uses the cluster setting."""
     survey_ms: int = 30_000
+    """Interval between surveys of the hosts' disk and CPU load."""
 
 
 class Controller(Actor):
@@ -80,7 +81,7 @@ class Controller(Actor):
         self._take_survey = take_survey
         self._survey = no_survey()
         self._surveyed_ns: int | None = None
-        self._surveyed_hosts: set[tuple[int, int]] = set()
+        self._surveyed_hosts: set[tuple[int, int]] = set()  # `_hosts_wholly_up` when the last survey began
         self._is_surveying = False
         self._leads = False
         self._in_flight = 0

@@ -221,7 +221,10 @@ class Metadata:
     async def change(
         self, name: str, settings: dict[str, Any], record_limit_bytes: int, expected: Expected | None = None
     ) -> Topic:
-        """Change the settings of a topic or queue. Raises PlaitError."""
+        """Change the settings of a topic or queue. Raises PlaitError.
+
+        With `expected`, the change applies only if the topic still has that id and those attributes.
+        """
         await self.create_deferred(name)
         known = self.catalogue.topic(name)
         if known is not None:
@@ -525,7 +528,7 @@ class Metadata:
 
 
 def _declarable(settings: dict[str, Any]) -> dict[str, Any]:
-    """Remove the attributes that policies added, which a client sends back when it changes another one."""
+    """Remove the attributes that policies added. A client that changes one attribute sends all of them back."""
     attributes = settings.get("attributes")
     is_valid = isinstance(attributes, dict) and all(isinstance(name, str) for name in attributes)
     return settings | {"attributes": without_policy(settings["attributes"])} if is_valid else settings

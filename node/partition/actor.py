@@ -4,7 +4,8 @@ Every replica applies committed entries, takes snapshots and serves follower rea
 mailbox to a `PartitionLeader`; otherwise it redirects clients to the leader. A "turn" is one call of `handle`,
 which processes every message in the mailbox.
 
-A replica is "fenced" when it has been taken out of service after an error.
+A replica is "fenced" when it has been taken out of service after an error. `retention.release_pending` says that
+some log entries may no longer be needed, so storage should be told which ones it can free.
 """
 
 from __future__ import annotations
@@ -74,7 +75,7 @@ class Partition(Actor):
         self.topic = topic
         self.number = number
         self.failure: PlaitError | None = NotLeader(f"{self.name} is starting; nothing was done; try again")
-        """Why this replica does not serve as the leader, or None while it does. Every follower has one."""
+        """Why this replica does not serve as the leader, or None while it does. It is set on every follower."""
         self.settled = trio.Event()  # set once the replica serves, is fenced or is closed
         context = context.for_partition(self)
         self._context = context
@@ -458,6 +459,7 @@ class Partition(Actor):
             self.fetches.fail(self.refusal())
         self._context.on_leadership(self.group, self.leader is not None)
         if change.ready or change.role is Role.FENCED:
+            # Set the event, and replace it with a shared one that is already set, to save memory.
             self.settled = set_and_share(self.settled)
 
     def _not_serving_error(self, change: RoleChange) -> PlaitError:

@@ -138,6 +138,7 @@ class PartitionContext:
     clock_status: ClockStatus = field(default_factory=ClockStatus)
     tap: Tap | None = None
     objects: ObjectStore | None = None
+    """The object store that holds the archive, or None if this node has none."""
     archive: ArchiveCache = field(init=False)
     validator: BatchValidator = field(init=False)
     discard_log: DiscardLog = field(init=False)

@@ -29,7 +29,7 @@ ARCHIVE_WAIT_S = 0.05
 REDELIVERIES = 5
 """The delivery count at which the oldest message is reported."""
 OF_SUBSCRIPTION = "of_subscription"
-"""An extra item in `stuck`, after "paused", if a topic's subscription is paused and not a queue."""
+"""An extra item in `stuck`, after "paused". It tells a paused subscription of a topic from a paused queue."""
 PROGRESS = "progress"
 """Not a problem, but listed in `stuck` if a consumer has settled a message recently. When the partitions' reports
 are combined, it overrides the stalls that other partitions report.
@@ -44,7 +44,7 @@ class DeliveryReport(NamedTuple):
     delayed: int
     consumers: int
     oldest_age_ms: int | None
-    """None if the oldest record was trimmed while it was pending."""
+    """None if a Redis group's oldest unacknowledged entry has been trimmed from the stream."""
     stuck: list[str]
     """Codes from node/broker/overview/stuck.py. A space and a cause may follow a code."""
     dead_letters: int = 0

@@ -82,7 +82,7 @@ def partition_stats(partition: Partition) -> PartitionStats:
 def leader_stats(partition: Partition) -> PartitionStats:
     """Return the statistics, together with the reasons why messages are not moving."""
     stats = partition_stats(partition)
-    if partition.failure is not None:
+    if partition.failure is not None:  # this replica does not serve as the leader
         return stats
     if is_disk_full(partition):
         stats.partition["disk_full"] = True

@@ -474,7 +474,7 @@ class PartitionLeader:
             # The single active consumer is the one that attached first, by log time. Propose a harmless command to
             # replicate the current time, so that later leaders rank new consumers after this one.
             self.proposals.add(self._expiry.due_command(self._publishes.log_time_ms))
-        shared.gaps = self._state.compaction
+        shared.gaps = self._state.compaction  # the offsets that compaction has removed
         self._dispatcher.add(message.consumer, shared, message.delivered, self._publishes.log_time_ms)
         if self._state.topic_subscriptions:
             self._replica.subscription_sync.poll()
@@ -605,6 +605,7 @@ class PartitionLeader:
         deadlines = [
             self._replica.admission.next_deadline_ns(),
             self._ack_delay.due_ns,
+            # The rate limit matters only while the dispatcher has consumers.
             self._policy.next_ns if self._policy.next_ns is not None and self._dispatcher else None,
         ]
         deadlines_ms = [

@@ -99,7 +99,7 @@ def length_limit_of(settings: Settings, features: int) -> LengthLimit | None:
     def limit(declared: int | None, setting: int | None) -> int | None:
         if declared is None:
             return None
-        return 0 if declared == 0 and setting == 1 else setting  # a setting cannot be 0, so it holds 1
+        return 0 if declared == 0 and setting == 1 else setting  # the settings store a declared 0 as 1
 
     rules = settings.rules
     records = limit(rules.max_length, settings.max_backlog_records)

@@ -122,7 +122,9 @@ class Publish(Struct):
     entry_node: int = 0
     """For an SDK client that has connected here only to reach the leader, the node of its main connection."""
     permit: Permit | None = None
+    """The in-flight capacity that admission has reserved, until the publish commits or fails."""
     throttle_ms: int = 0
+    """How long the response asks the producer to pause."""
     retries: list[tuple[Promise[Published], bool]] = field(default_factory=list)
     """Retries that arrived while this publish was in flight, each with the `duplicate` flag for its result."""
     header_options: list[OptionRun] | None = None
@@ -201,8 +203,8 @@ class PublishHandler:
         self.is_in_grace_period = False
         """Whether the time has recently jumped forward (node/clock/monitor.py)."""
         self.is_loading = False
-        """Whether the catalogue says that a restore is loading this topic, which may not have reached this
-        partition.
+        """Whether the catalogue says that a restore is loading this topic. Unlike `is_importing`, it is set even
+        before the restore reaches this partition.
         """
         self.cluster_is_restoring: Callable[[], bool] = lambda: False
         self.has_sqs_groups = False
@@ -231,7 +233,7 @@ class PublishHandler:
         self._newest_expiry_ms = 0  # with a length limit: when the first TTL in the newest batch ends, or 0
         self.proposals: list[tuple[Proposal, Publish]] = []
         self.openings: Openings | None = None
-        """Created for the term's first Kafka transaction."""
+        """The Kafka transactions that may open here with their first batch. None until the term has one."""
         self.stream_ids = IdAssigner(state)
         self.appends: dict[tuple[int, int], Promise[list[int]]] = {}
         """The outcomes of the stream append requests in flight, which their retries wait for."""
@@ -515,6 +517,7 @@ class PublishHandler:
         if publish.appends is not None:
             self._propose_appends(publish, publish.appends, now_ns)
             return
+        # Once Redis clients use the topic as a stream, the records of other clients need stream IDs too.
         needs_ids = self.stream_ids.is_active
         error = self._check_ids_left(publish) if needs_ids else None
         if error is not None:
@@ -572,9 +575,7 @@ class PublishHandler:
         return zero_ttl_indexes(attributes, self.log_time_ms)
 
     def _propose_appends(self, publish: Publish, appends: AppendRequest, now_ns: int) -> None:
-        """Give Redis XADDs their stream IDs, which the batch stores as its "stamp", and propose those that got
-        one.
-        """
+        """Assign stream IDs to Redis XADDs, and propose the XADDs that got one. The "stamp" stores the IDs."""
         if appends.after and not self.stream_ids.is_next(appends):
             self.on_failed(publish, behind_refused_error(), now_ns)
             return

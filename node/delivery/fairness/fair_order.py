@@ -10,8 +10,8 @@ Within a priority, tenants take turns, and each gets its oldest records. Two rul
 Delivery "by age" is the normal order of a queue, oldest first. A record "overtakes" when it is delivered before
 older ones. A "suspect" is a record that may have crashed its consumer, and is therefore delivered alone.
 
-A tenant is "new" until its first turn after having had no backlog. Its listed offsets are "stale" if those records
-are no longer available.
+A tenant is "new" until its first turn after having had no backlog. A record is "listed" once its offset is in its
+tenant's backlog. A listed offset is "stale" if the record is no longer available.
 """
 
 from __future__ import annotations
@@ -96,6 +96,7 @@ class FairOrder:
         """A new leader delivers nothing before this time, unless it has read the tenants of its backlog."""
         self._takes_suspect = False  # whether the next selection may include a suspect
         self._has_announced = False  # whether `select` must begin with the record that `next_suspicion` saw
+        # A tenant is "noisy" while it holds its share of the records in flight, and so misses turns.
         self._noisy = NoisyTenants(self.backlogs.index)
         self._read_cost_us = read_cost_us
         self._by_age_until_ms = 0
@@ -142,7 +143,7 @@ class FairOrder:
             if tenant is None:
                 return
             records = min(turn_records, selection.records_left)
-            if tenant.was_served:
+            if tenant.was_served:  # it got records by age, which counts as its turn
                 has_had_turn = self._spend(PASS_US, tenant, selection)
             elif (tenant.offsets.first or 0) >= selection.end:  # older records must go first
                 selection.oldest_records += records
@@ -157,8 +158,8 @@ class FairOrder:
     def next_suspicion(self, priority: int, end: int) -> int | None:
         """Return how many leases in a row the next record has lost, which is above 0 for a suspect.
 
-        Returns None if delivery is by age, so that the caller must look at the oldest record itself. The following
-        `select` may take a suspect only if this call has not returned 0.
+        Returns None if delivery is by age, so that the caller must look at the oldest record itself. After a
+        result of 0, the caller expects ordinary records, so the next `select` stops before any suspect.
         """
         selection = Selection(priority, records_left=1, end=end, budget=1)
         self._takes_suspect = True

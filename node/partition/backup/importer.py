@@ -176,7 +176,10 @@ class Importer:
 
     @asynccontextmanager
     async def _exclusive(self, catalogue_version: int) -> AsyncIterator[PartitionLeader]:
-        """Confirm this replica's leadership, and admit one request at a time. Raises PlaitError."""
+        """Confirm this replica's leadership, and admit one request at a time. Raises PlaitError.
+
+        The request is refused until this node's catalogue has reached `catalogue_version`.
+        """
         await self._partition.read_index().wait()
         if self._context.catalogue_version() < catalogue_version:
             raise self._overloaded("has not received the latest definitions")

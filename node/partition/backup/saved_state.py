@@ -72,7 +72,9 @@ class SavedState:
         self._convert = convert
         self.live = paged(live)
         self.end = end
+        """The log's next offset when the state was saved."""
         self.tier = tier
+        """The offsets that were only in the archive at that time."""
 
     async def encoded(self, clock: Clock) -> tuple[bytes, int]:
         """Return the encoded state, and how many messages, committed offsets or Redis strings it has."""

@@ -1,6 +1,9 @@
 """Cursor, paging and message formatting for peek requests. Does no I/O.
 
 Settled records, and records whose state does not match the query, are skipped without being read.
+
+A record that waits for delivery has the kind RETURNED, even before its first delivery. Records from `window.end`
+on were never delivered, and have no stored state.
 """
 
 from __future__ import annotations

@@ -105,7 +105,7 @@ class DeliveryPolicy:
         self._offered_next = publishes.leasable_next
         if (leases or soft) and length.credit():  # the consumers take more in the next turn
             return commands + leases, soft
-        # Only committed records can get a soft lease, so uncommitted ones have not been offered then.
+        # Evict only among the records that consumers were offered. With soft leases, those are the committed ones.
         offered = state.next_offset if self.soft else publishes.leasable_next
         return commands + leases + length.evict(offered), soft
 
@@ -135,8 +135,8 @@ class DeliveryPolicy:
             lease_ms = consumer.lease_ms or settings.lease_ms
             records += grant.records
             if softly:
-                # Only an attached consumer gets one. A pull request's lease, such as an SQS receipt, must survive
-                # a leader change.
+                # Only an attached consumer gets a soft lease. A pull request's lease, such as an SQS receipt, must
+                # survive a leader change.
                 is_soft = is_connection(consumer.consumer_id)
             else:
                 is_soft = _is_soft_share(grant, dispatcher, state)
@@ -175,7 +175,7 @@ class DeliveryPolicy:
 
 
 def _expire_missed(grant: Grant, publishes: PublishHandler, state: PartitionState) -> list[QueuedCommand]:
-    """Return a command that expires the granted records with AMQP's TTL of 0 that preceded their consumer.
+    """Return a command that expires granted records with a TTL of 0, if they arrived before their consumer.
 
     Such a record may go only to a consumer that was already waiting. Its TTL is stored as 1 ms, so it must be kept
     from a consumer that attached later in that millisecond, and from basic.get, which never waits.

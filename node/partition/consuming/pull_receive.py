@@ -80,6 +80,7 @@ class Receive(Struct):
     wait_ms: int
     promise: Promise[ReceiveResult] = field(default_factory=Promise)
     whole_groups: bool = False
+    """Whether to lease as many records of one message group as possible, instead of only its oldest."""
 
 
 class CancelReceive(Struct):

@@ -11,7 +11,8 @@ dead-letter target does not expire while any partition has pending dead letters.
 "sealed" before its deletion: every partition stops serving, so that no further dead letter can appear.
 
 `usage.counted_ms` is the log time up to which idle time has been counted. Every registration, detach and `touch`
-sets it, so an unchanged value shows that the queue has not been used since.
+sets it, so an unchanged value shows that the queue has not been used since. `usage.unused_ms` is the idle time
+counted so far, and `usage.consumed` says that the queue has had a consumer.
 """
 
 from __future__ import annotations
@@ -120,6 +121,7 @@ class QueueLifecycle:
     def apply_settings(self, topic: Topic) -> None:
         settings = topic.settings
         if isinstance(settings, QueueSettings) and self._is_first_partition:
+            # `topic.restore` is set from the start of a restore until expiry is resumed after it.
             expires_ms = settings.expires_ms if topic.restore is None else None
             if expires_ms != self._expires_ms:
                 self._expiry_changed = True

@@ -49,8 +49,8 @@ SUBSCRIPTION_ID_SHIFT = 32
 Queues use their plain Raft group id, so the two cannot collide.
 """
 LATE_START_MS = 1_000
-"""If a partition learns of a subscription that starts at the "end" this long after its creation, it starts it at
-the time of the creation instead. The subscription would otherwise miss what was published in between.
+"""A partition may learn of a new subscription late. From this delay on, a start at the "end" means the log's end
+when the subscription was created. The subscription would otherwise miss what was published in between.
 """
 
 
@@ -142,7 +142,7 @@ class SubscriptionSync:
     def _needs_configure(self, subscription: Subscription) -> bool:
         """Return whether the replicated settings are outdated, or dead letters wait although they have no target.
 
-        Each `configure` command discards only some of those.
+        Each `configure` command discards only some of those dead letters, so several may be needed.
         """
         subscribed = self._state.topic_subscriptions.get(subscription.name)
         if subscribed is None or subscribed.subscription_id != subscription.subscription_id:

@@ -38,8 +38,9 @@ from replication.runtime.environment import NS_PER_MS, Buffer
 from replication.storage.log import GroupLog
 
 TENANTS_MAX = 100_000
+"""The scan pauses when this many tenants have records waiting."""
 RUNS_MAX = 10_000_000
-"""The scan pauses at this many waiting tenants, or changes of tenant between consecutive records."""
+"""The scan pauses when the index has this many runs. Each change of tenant between records begins a run."""
 TIGHT_MEMORY_RUNS_MAX = 10_000
 """Replaces RUNS_MAX while the node is short of memory."""
 TENANT_LIMIT = "tenants"

@@ -119,8 +119,8 @@ class ExchangeMover:
             return False
         if key != ROUTING:
             return key in outbox.routed.pending
-        # If the exchange has replaced a dead-letter queue, that queue may have the next batch already. It must
-        # first store or refuse it.
+        # `former` is a dead-letter queue that the exchange has replaced. The next batch may have been sent there
+        # already, so routing waits until that queue has stored or refused the batch.
         if outbox.former:
             return False
         has_room = outbox.routed.copies < PENDING_COPIES_MAX

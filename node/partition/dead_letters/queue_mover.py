@@ -4,7 +4,8 @@ Rule: the mover removes a dead letter from the outbox only after its target has 
 
 The dead-letter queue can be changed while a batch is in flight, and the batch must not end up in both. So the
 leader "pins" a target, by writing it to the log, before it sends anything there. After a change, the pinned queue
-is the "former" target. It is sent the oldest batch once more, and only if it refuses does that go to the new one.
+is the "former" target. The mover sends the oldest batch there once more. That batch goes to the new target only if
+the former one refuses it.
 """
 
 from __future__ import annotations

@@ -9,6 +9,9 @@ Rule: a redrive removes a record only after its target has taken it. A record wi
 
 A redrive with `spec.id_header` is an SQS move task, which gives each message a new id and timestamp. One with
 `spec.keeps_schedule` moves ordinary messages, such as restored ones, with their delays and TTLs.
+
+If the partitions share one message limit, they redrive one after the other. Each "passes on" the rest of the limit
+to the next.
 """
 
 from __future__ import annotations
@@ -77,6 +80,7 @@ class _DeadLetter(NamedTuple):
     subscription: str
     """The shared subscription that last dead-lettered it, or an empty string."""
     original_offset: int
+    """Its offset in the queue or topic that last dead-lettered it, or -1 if it is not a dead letter."""
     producer_id: int
     """The producer that stored it here."""
     headers: Headers
