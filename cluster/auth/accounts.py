@@ -76,7 +76,7 @@ class OldPassword(NamedTuple):
     """A password that a rotation has replaced."""
 
     hashes: dict[str, str]
-    """By SCRAM mechanism."""
+    """By SCRAM mechanism. A hash is empty if the user had none, or if the rotation did not change it."""
     kept_ms: int
     """For how long after the rotation it stays valid."""
     until_ms: int
@@ -135,7 +135,7 @@ class Accounts:
         old = self.old_passwords.get(name)
         if user.password_sha512:
             sha512 = parse_hash(user.password_sha512, SHA_512).salting
-        elif old is not None and old.hashes[SHA_512]:  # an older client has rotated only the first hash
+        elif old is not None and old.hashes[SHA_512]:  # an older client has rotated only the SHA-256 hash
             sha512 = parse_hash(old.hashes[SHA_512], SHA_512).salting
         else:
             sha512 = Salting(derived_salt(self.decoy_key, f"{SHA_512} {sha256.salt.hex()}"))
@@ -278,6 +278,7 @@ class Accounts:
         valid_old = old if old is not None and now_ms < old.until_ms else None
         if not _is_new_password(user, sha256, sha512):
             gained_sha512 = self._pair_with(user.name, sha512)
+            # Repeating a rotation with the same duration does not extend the old password's deadline.
             if valid_old is None or valid_old.kept_ms == command.keep_old_ms:
                 return gained_sha512
             old_hashes = valid_old.hashes

@@ -77,8 +77,8 @@ def entries_of(catalogue: Catalogue, *, with_loading: bool) -> Iterator[Entry]:
     """Capture the catalogue as it is now, and convert it lazily. An entry follows those that it refers to.
 
     Redis strings are left out, and so is what belongs to a connection: exclusive queues, their bindings and
-    ephemeral subscriptions. Unless `with_loading`, so are topics that are still being restored, because their
-    copies would look complete.
+    ephemeral subscriptions. Topics that are still being restored are included only with `with_loading`, because
+    their partial data would look complete in a backup.
     """
     topics = [topic for topic in catalogue.topics() if not topic.internal and not is_exclusive(topic)]
     if not with_loading:
@@ -160,7 +160,9 @@ def _account_entries(catalogue: Catalogue) -> Iterator[Entry]:
     for key_id, user, secret, created_ms in catalogue.accounts.keys.to_snapshot():
         yield AccessKeyEntry(user, key_id, secret, created_ms)
     yield from (
-        IssuerEntry(row["name"], row | {"revision": 0}) for row in catalogue.accounts.issuers.to_snapshot()
+        # `revision` is a version of this cluster's catalogue, so it means nothing in a restored cluster.
+        IssuerEntry(row["name"], row | {"revision": 0})
+        for row in catalogue.accounts.issuers.to_snapshot()
     )
 
 
@@ -181,6 +183,7 @@ def _routing_entries(catalogue: Catalogue, queues: set[str]) -> Iterator[Entry]:
     for exchange in exchanges.declared():
         if (exchange.host, exchange.name) in dropped:
             continue
+        # Attributes hold SNS's settings, by (host, exchange, queue). The queue "" means the exchange itself.
         attributes = dict(exchanges.attributes.get((exchange.host, exchange.name, "")))
         yield ExchangeEntry(
             exchange.host,
@@ -232,7 +235,7 @@ def restore_commands(entry: Entry, catalogue: Catalogue, now_ms: int, avoid: lis
             return [ChangeClusterSettings({name: value}, [], now_ms)]
         case NamespaceEntry(name, host, dict(fields)):
             put = PutVirtualHost(str(fields.get("given_name", host)), name, fields, now_ms)
-            # A host that PutVirtualHost creates always gets a `given_name`, so one without it is created first.
+            # If PutVirtualHost created the host, it would set `given_name`. CreateVirtualHost leaves that empty.
             return [put] if "given_name" in fields else [CreateVirtualHost(host, name, now_ms), put]
         case NamespaceEntry(name, host):
             return [CreateVirtualHost(host, name, now_ms)]
@@ -287,7 +290,7 @@ def _permission_commands(entry: PermissionEntry, base: SetPermissions, now_ms: i
     """Return `base`, which grants configure, write and read, with the commands for the entry's other rights."""
     needs_level_8 = not fits_level_7(split_rules(entry.acls))
     add_acls = ChangeAcls(base.host, base.user, remove=False, acls=entry.acls, log_time_ms=now_ms)
-    if base.user == EVERYONE:
+    if base.user == EVERYONE:  # Kafka's `User:*`, which has only ACLs
         return [add_acls]
     commands: list[Command] = []
     if needs_level_8:  # such ACLs may deny, so they must be in place before anything is granted

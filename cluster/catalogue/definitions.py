@@ -47,7 +47,7 @@ from plait.wire.errors import InUse, NotFound
 EMPTY_DEFINITIONS: tuple[list[Any], ...] = ([], [[], []], [[], []])
 """What `Definitions.to_snapshot` returns before anything is defined. Used to restore older snapshots."""
 AffectsSettings = PutPolicy | PutPolicies | DeletePolicy | CreateVirtualHost | PutVirtualHost | DeleteVirtualHost
-"""The commands after which other policies may apply to any number of topics."""
+"""The commands that can change which policies apply, and with that the settings of any number of topics."""
 
 
 class Definitions:
@@ -58,7 +58,7 @@ class Definitions:
         self.hosts = topics.hosts
         policies = topics.policies
         self.policies = policies
-        """Like `group_configs`, `quotas` and `owners`, this is not in `to_snapshot`: the catalogue stores it."""
+        """The catalogue stores this, `group_configs`, `quotas` and `owners` in separate snapshot sections."""
         self._has_dropped_policies = False
         """Whether topics may still have settings from a deleted host's policies. If so, the next change of any
         policy recomputes all topics.

@@ -184,6 +184,7 @@ class Catalogue:
 
     @property
     def restore_markers(self) -> list[str]:
+        """The names of the marker topics. A restore of a whole cluster keeps one until it has finished."""
         return sorted(self._topics.restore_markers)
 
     def count_paused_expiry(self) -> int:
@@ -359,7 +360,7 @@ class Catalogue:
 
     def consumer_is_live(self, consumer: str) -> bool:
         """Return whether a consumer's node is alive and has not restarted since the consumer attached."""
-        node_id, incarnation, _ = map(int, consumer.split("."))
+        node_id, incarnation, _ = map(int, consumer.split("."))  # the id is "node.incarnation.number"
         node = self._members.get(node_id)
         return node is not None and not node.dead and node.incarnation == incarnation
 
@@ -429,6 +430,7 @@ class Catalogue:
         assert index > self.applied_index, f"index {index} is not after {self.applied_index}: applied twice"
         command = decode_command(payload)
         self.applied_index = index
+        # If `prepare` has computed the topics' new settings, the topic table uses them for this command.
         self._topics.planned = self._plans.pop(index, None)
         before = self.version
         try:
@@ -542,6 +544,7 @@ class Catalogue:
         if existing is not None:
             return existing
         self._check_version(command.features)
+        # The new shard replaces any earlier shard with its number, whose data is then lost.
         if isinstance(command, AddShard):
             for earlier in self.shards_of(command.host):
                 if earlier.shard == command.shard:
@@ -576,6 +579,7 @@ class Catalogue:
         assert assignment is not None, "the metadata group is assigned at bootstrap"
         if assignment.replica_on(node.node_id) is None:
             places = [*assignment.placements, Placement(node.node_id, False)]
+            # With `numbered`, the new replica's id is its node's id.
             self._assignments.put(METADATA_GROUP, assignment.reassigned(places, numbered=True))
 
     def _change_node(self, command: ChangeNode) -> Node:
@@ -638,6 +642,7 @@ class Catalogue:
         else:
             settings = settings_from(topic.kind, command.settings)
             if settings != topic.declared:
+                # This call only validates the new partition count.
                 self._topics.check_resize(ResizeTopic(topic.name, settings.partitions, replicas=0, log_time_ms=0))
                 self._bump_version(command.log_time_ms)
                 added_groups = self._new_groups(topic.groups, settings, command)
@@ -774,6 +779,7 @@ class Catalogue:
         self.definitions.users.sorts_tags = self.features_used < LEVEL_8
         if isinstance(command, ChangeClusterSettings):
             changed = self.shared_settings.change(command.values, command.reset)
+            # The `kafka_*` settings are defaults for the topics of Kafka clients.
             self._topics.inherit(self.shared_settings.to_snapshot())
         elif isinstance(command, AccountCommand):
             self.accounts.next_epoch = self.version + 1 if self.features_used >= LEVEL_8 else 0
@@ -845,6 +851,7 @@ class Catalogue:
             check_features(feature_to_apply(command), self.features)
             changed = assignment.reassigned(places, reason=command.reason)
         else:
+            # With `numbered`, a new replica's id is its node's id.
             changed = assignment.reassigned(places, command.renew, numbered=command.group == METADATA_GROUP)
         self._bump_version(command.log_time_ms)
         self._assignments.put(command.group, changed)

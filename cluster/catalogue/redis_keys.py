@@ -29,12 +29,14 @@ STRINGS_BYTES_MAX = 32 * 1_048_576
 OUTCOMES_BYTES_MAX = 4 * 1_048_576
 """Maximum size of the outcomes that are kept for repeated requests, with ENTRY_BYTES each."""
 ENTRY_BYTES = 256
+"""The overhead that each string and each outcome counts against these limits."""
 
 
 class KeyOutcome(NamedTuple):
     matched: int
     """How many keys met the conditions."""
     previous: bytes | None
+    """The first key's value before the command, if it had one and the command has `wants_previous`."""
 
 
 class Keys:
@@ -155,6 +157,7 @@ class Keys:
             exists = not self.is_expired(name, now_ms)
         else:
             exists = value is not None
+        # `token` is the value that the condition "equal" expects.
         holds = conditions_hold(command.conditions, exists, value == command.token, current, deadline)
         return (exists or command.action == "set") and holds
 

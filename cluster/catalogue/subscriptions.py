@@ -62,7 +62,7 @@ class Subscription(Struct, frozen=True):
     consumers: tuple[str, ...] = ()
     """Consumers in registration order. Tracked only for ephemeral subscriptions."""
     registrations: int = 0
-    """Number of consumers ever registered."""
+    """Number of consumers ever registered. An ExpireSubscription with an older count is ignored."""
     settings_version: int = 0
     """The catalogue version that last changed the settings, or 0 if none has."""
 
@@ -208,6 +208,7 @@ class Subscriptions:
         if subscription is None or command.consumer not in subscription.consumers:
             return 0
         remaining = tuple(consumer for consumer in subscription.consumers if consumer != command.consumer)
+        # A consumer that only lost its connection may return, so the subscription then stays until it expires.
         if command.cancelled and not any(map(is_live, remaining)):
             return self._remove(subscription)
         return self._store(replace(subscription, consumers=remaining))

@@ -45,6 +45,7 @@ SESSION_MS_MAX = 1_800_000
 SNAPSHOT_FORMAT = 2
 """Newest format, stored as the first element of a snapshot. Format 1 is written if there is no Kafka member."""
 _CBOR_ARRAY = 4
+"""CBOR's major type for an array."""
 
 
 class MemberAssignment(Struct, frozen=True):
@@ -152,7 +153,9 @@ class GroupMembership:
         self._members = 0
         self._partitions = 0
         self._profiles_bytes = 0
+        """The total size of the members' `KafkaProfile`s. Like the two counts above, it covers all groups."""
         self._generation = 0
+        """The latest generation given to any member. All groups share this counter."""
         self._views: TableViews[str] = TableViews()
         self.log_time_ms = 0
         """The highest command timestamp so far."""
@@ -286,8 +289,8 @@ class GroupMembership:
         With its current epoch, the member may commit any partition. With an earlier epoch, it may commit the
         partitions that it has owned since then, and topics that the group does not read, such as a recreated one.
 
-        The second case is for librdkafka. Deleting a topic raises the epoch, but a closing client sends no
-        heartbeat that would tell it so. It would retry a refused commit for a whole session timeout.
+        The exception for such topics is for librdkafka. Deleting a topic raises the epoch, but a closing client
+        sends no heartbeat that would tell it so. It would retry a refused commit for a whole session timeout.
         """
         group_state = self._groups.get(group)
         state = group_state.members.get(member) if group_state is not None else None
@@ -432,6 +435,7 @@ class GroupMembership:
         group.target_counts = Counter(group.targets.values())
         after = group.assignees(group.owners)
         losing = {owner for partition, owner in before.items() if after.get(partition) != owner}
+        # An owner regains a partition if this rebalance cancels the partition's pending revocation.
         regaining = {owner for partition, owner in after.items() if before.get(partition) != owner}
         changed = losing | regaining
         changed.update(also)

@@ -198,7 +198,7 @@ class Exchanges:
         host = command.host
         name = command.exchange
         queue = command.queue
-        owner = (host, name, queue)
+        owner = (host, name, queue)  # an empty `queue` means the exchange itself
         values = self.attributes.merged(owner, command.attributes, self.scale)
         binding = Binding(host, name, "queue", queue, "")
         if command.create and not queue:
@@ -265,7 +265,7 @@ class Exchanges:
         """Remove an exchange with its bindings. The caller must remove those that lead to it."""
         key = exchange.host, exchange.name
         del self._declared[key], self._encoded[key]
-        self.attributes.drop((*key, ""))
+        self.attributes.drop((*key, ""))  # the exchange's own attributes
         self._remove_source(*key)
 
     def _remove_source(self, host: str, exchange: str) -> None:

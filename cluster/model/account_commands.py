@@ -93,6 +93,7 @@ class PutAccount(SecretCommand, frozen=True):
     password_hash: str
     """A SCRAM verifier, a hash from RabbitMQ, or "" for no password."""
     keep_password: bool
+    """Whether to keep the existing password and ignore `password_hash`."""
     tags: list[str]
     log_time_ms: int
 
@@ -106,6 +107,7 @@ class UpgradePassword(SecretCommand, frozen=True):
 
     name: str
     imported_hash: str
+    """A hash from RabbitMQ, or a SCRAM verifier that lacks one spelling (see cluster/auth/passwords.py)."""
     password_hash: str
     log_time_ms: int
 
@@ -190,6 +192,7 @@ class SetIssuerKeys(Struct, frozen=True):
 
     name: str
     revision: int
+    """The issuer's `revision` when the fetch began."""
     keys: list[dict[str, str]]
     log_time_ms: int
 

@@ -50,8 +50,10 @@ class AddNode(Struct, frozen=True):
     peer: str
     """The node's peer address, as host:port."""
     native: str
+    """The node's client address, as host:port."""
     rack: str
     features: int
+    """The highest feature level the node supports."""
     log_time_ms: int
 
 
@@ -169,8 +171,11 @@ class RestoreTopic(CreateOwnedTopic, frozen=True):
     """
 
     source: str = ""
+    """Identifies what the topic is loaded from. A repeated command with the same source updates the topic."""
     deadline_ms: int = 0
+    """When the topic expires as a Redis key, or 0."""
     scope: str = ""
+    """What is being restored: a whole "cluster", a "standby", or "single" queues and topics."""
 
 
 @command(CATALOGUE, 411, since=8)

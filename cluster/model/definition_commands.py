@@ -1,6 +1,7 @@
 """Catalogue commands for virtual hosts, exchanges, bindings, users, policies, quotas and cluster settings.
 
-They are encoded by `cluster.model.commands`.
+They are encoded by `cluster.model.commands`. `@command` takes the number under which a command is logged, and in
+`since` the feature level that it needs. A `host` is a virtual host.
 """
 
 from __future__ import annotations
@@ -158,6 +159,7 @@ class ReplacePermissions(Struct, frozen=True):
     granted: Mapping[str, Mapping[str, str]]
     """The fields of `Permissions`, by user."""
     cleared: list[str]
+    """The users whose permissions in the virtual host are removed."""
     log_time_ms: int
 
 

@@ -233,6 +233,7 @@ class Nodes:
         """Store a host's first shard, and give the others its state. Surplus and replaced shards are leaving."""
         self.put(first)
         shards = self.of_host(first.node_id)
+        # Two nodes have the same shard number while one replaces the other. The one that joined last stays.
         newest = {node.shard: node for node in shards}
         for node in shards:
             stays = node.shard < first.shards and newest[node.shard] is node

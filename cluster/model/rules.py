@@ -71,17 +71,20 @@ class Rules(Struct, frozen=True, kw_only=True):
     message_ttl_ms: int | None = None
     consumer_timeout_ms: int | None = None
     highest_priority: int = PRIORITY_MAX
+    """AMQP's `x-max-priority`, but at least PRIORITY_MAX, which is the limit of the setting `max_priority`."""
     has_strict_priorities: bool = False
     delayed_retry: DelayedRetry = NO_DELAYED_RETRY
     dead_letters_rejected: bool = False
     """Whether the overflow policy is `reject-publish-dlx`."""
     dead_letters_at_least_once: bool = False
     dead_letters_at_most_once: bool = False
-    """Both flags are false if AMQP did not declare the queue, or if Plait 0.1 may not have recorded its strategy.
+    """These two give RabbitMQ's `x-dead-letter-strategy`. Both are false if AMQP did not declare the queue, or if
+    its strategy is unknown because Plait 0.1 did not record it.
     """
     keeps_unmoved: bool = False
     """Whether messages at `max_deliveries` stay in the queue if its dead-letter queue is gone or unset."""
     segments: SegmentRules | None = None
+    """Kafka's segment configs, if the topic's retention and compaction follow them."""
     max_message_bytes: int | None = None
     timestamp_behind_ms: int | None = None
     """How far a producer's timestamp may be behind the node's clock."""
@@ -96,7 +99,7 @@ class Rules(Struct, frozen=True, kw_only=True):
         return min(amqp_priority, max_priority)
 
     def scaled_priority_level(self, amqp_priority: int, max_priority: int) -> int:
-        """Like `priority_level`, for a cluster with nodes that know only ten levels."""
+        """Like `priority_level`, but scaled to 0 to 9, for a cluster with nodes that know only those levels."""
         highest = self.highest_priority
         scaled = min(amqp_priority, highest) * PRIORITY_MAX // highest
         return min(scaled, max_priority)
@@ -149,8 +152,10 @@ def topic_rules(attributes: Attributes, is_compacted: bool, keeps_timestamps: bo
 def _delayed_retry(attributes: Attributes) -> DelayedRetry:
     """Read the `x-delayed-retry-*` arguments. If a policy sets a delay too, the lower one applies.
 
-    As in RabbitMQ, these arguments are not validated or compared, and invalid ones turn the delay off.
+    As in RabbitMQ, a declaration never fails because of these arguments. Invalid ones turn the delay off.
     """
+    # The client's retry arguments have no attributes of their own: they are in the JSON of OTHER_ARGUMENTS. So
+    # `given` has the client's values, and `_argument` finds only a policy's.
     given = given_arguments(attributes) if OTHER_ARGUMENTS in attributes else {}
     retry_type = _argument(attributes, "x-delayed-retry-type") or given.get("x-delayed-retry-type")
     if retry_type not in RETRY_TYPES:

@@ -481,7 +481,7 @@ def settings_to_store(settings: Settings) -> dict[str, Any]:
 
 
 def without_newest_defaults(mapping: Mapping[str, Any]) -> dict[str, Any]:
-    """Leave out the settings of LEVEL_9 that have their defaults, so that LEVEL_8 is enough."""
+    """Leave out the LEVEL_9 settings that have their defaults. A cluster at LEVEL_8 refuses even their names."""
     defaults = {
         setting.name: setting.default for setting in fields(QueueSettings) if setting.metadata["since"] == LEVEL_9
     }

@@ -60,6 +60,7 @@ LOOKAROUNDS = ("(?=", "(?!", "(?<=", "(?<!")
 """How the groups open that look ahead or behind."""
 _BOUNDS = {"*": "{0,}", "+": "{1,}", "?": "{0,1}"}
 _UNSUPPORTED = ("(", r"\g", r"\k", r"\G", r"\K", r"\L", r"\R", r"\X")
+""""(" is an atom only if it opens a kind of group that _TOKEN does not know, such as `(?R)`."""
 _RESPELLED = {"{": r"\{", r"\C": "(?s:.)", r"\z": r"\Z"}
 """The library's way to write these atoms."""
 
@@ -104,6 +105,7 @@ class Part(Struct, eq=False):
             return math.prod(inner, start=1.0)
         ways_per_round = inner[0]
         most_rounds = int(min(self.high, length))
+        # A round is one match of the repeated part. `a{2,5}` can stop after four different numbers of rounds.
         round_counts = min(self.high - self.low, length) + 1
         # The product is `ways_per_round ** most_rounds`, but it overflows to infinity instead of raising an error.
         return round_counts * math.prod([ways_per_round] * most_rounds)

@@ -88,6 +88,7 @@ class ClusterLoad:
         return replace(assignment, target=tuple(target)), narrowed
 
     def replica_counts(self, replicas: int | None, nodes: int) -> tuple[int, int]:
+        """Return (voters, learners) for a replication factor and a node count."""
         return replica_counts(replicas, nodes, self._default_replicas)
 
     def may_keep(self, node: int) -> bool:
@@ -191,7 +192,7 @@ def _choose_nodes(assignment: Assignment, count: int, cluster: ClusterLoad) -> l
 def _is_safe(
     assignment: Assignment, placements: Sequence[Placement], replicas: int | None, cluster: ClusterLoad
 ) -> bool:
-    """Return whether a move keeps the module's rule."""
+    """Return whether a move keeps a live majority, and enough live voters and copies (see the module's rule)."""
     chosen = {placement.node for placement in placements}
     # The wanted counts include the nodes that are down, since they may return.
     voters, learners = cluster.replica_counts(replicas, len(cluster.absent | chosen))
@@ -229,7 +230,7 @@ def _best_metadata_placement(assignment: Assignment, cluster: ClusterLoad) -> tu
 def _keeps_votes(
     assignment: Assignment, placements: Sequence[Placement], wanted: int, cluster: ClusterLoad
 ) -> bool:
-    """Return whether a move keeps a live majority, and as many live voters as the group has or should have."""
+    """Return whether a move keeps a live majority, and either `wanted` live voters or as many as before."""
     if cluster.has_majority(assignment.placements) and not cluster.has_majority(placements):
         return False
     before = sum(1 for node, votes in assignment.placements if votes and node in cluster.up)
@@ -319,6 +320,7 @@ class _Swap(NamedTuple):
     """A pseudo-random tie-breaker."""
     recipient: int
     donor_position: int
+    """The donor's index in the group's list of nodes."""
 
 
 def _best_swap(chosen: list[int], cluster: ClusterLoad) -> tuple[list[int], Reason | None]:
@@ -361,7 +363,10 @@ def _rack_overlap_delta(recipient: NodeLoad, donor: NodeLoad, rack_counts: Mappi
 def _ordered(
     assignment: Assignment, chosen: Sequence[int], voters: int, cluster: ClusterLoad
 ) -> tuple[list[Placement], Reason | None]:
-    """Choose the voters and the leader preference order, keeping the current ones where possible."""
+    """Choose the voters and the leader preference order, keeping the current ones where possible.
+
+    Also return the reason if the preferred leader changes only to improve the balance.
+    """
     order = {node: number for number, node in enumerate(assignment.nodes)}
     current_voters = {replica.node for replica in assignment.target if replica.votes}
     # Healthy nodes come first, then current voters. Otherwise the order stays, with new nodes last.
@@ -406,6 +411,7 @@ def _leader(assignment: Assignment, voters: Sequence[int], cluster: ClusterLoad)
 
 
 def _preferred(cluster: ClusterLoad, node: int) -> int:
+    """Return how many groups have the node as their preferred leader."""
     return cluster.loads[node].preferred if node in cluster.loads else 0
 
 

@@ -154,7 +154,7 @@ class _Merge:
         self.values: dict[str, Any] = {}
         self.sources: dict[str, str] = {}
         self.arguments: dict[str, Any] = {}
-        """Attributes for RabbitMQ's rules that no setting expresses."""
+        """The `x-` arguments that the policies set, for behaviour that no setting expresses. See `_record`."""
         self._declared = declared
         self._policies = policies
         self._definition = policies.definition
@@ -180,6 +180,7 @@ class _Merge:
                 current = getattr(self._declared, setting)
                 if current is None or value <= current:
                     self._set(setting, value, key)
+                # RabbitMQ allows a limit of 0, which `value` has raised to 1, so record the exact number too.
                 if self._is_amqp:
                     self.record_number(key)
 
@@ -198,7 +199,7 @@ class _Merge:
             and declared.dead_letter_routing_key is None
         ):
             self._set("dead_letter_routing_key", self._definition[routing_key], routing_key)
-        # The policy wins over a declared "at-most-once", which is also stored if the client named no strategy.
+        # A stored "at-most-once" may be the default and not the client's choice, so the policy overrides it.
         if self._is_quorum and self._definition.get(strategy) == "at-least-once":
             self._record(strategy, "at-least-once")
 
@@ -248,6 +249,7 @@ class _Merge:
             mode = "drop-head"
         else:
             return
+        # A quorum queue has no "reject-publish-dlx", and treats it as "drop-head".
         evicts = mode == "drop-head" or (self._is_quorum and mode == "reject-publish-dlx")
         # A queue without a limit of its own gets the cluster's default limit, which must never drop messages.
         has_limit = bool(lengths or declared.max_backlog_records or declared.max_backlog_bytes)

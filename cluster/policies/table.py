@@ -102,6 +102,7 @@ class _Chooser:
         attributes = repr(declared.attributes)  # unlike ==, this tells 1 from True
         key = (chosen.policy, chosen.operator_policy, dead_letter, attributes)
         cached = self._overlays.get(key)
+        # `key` has only part of the declaration, so a cached overlay may belong to other settings.
         # The identity test is for speed: most queues share one object for their declaration.
         if cached is None or (cached.declared is not declared and cached.declared != declared):
             if len(self._overlays) >= CACHED_MAX:

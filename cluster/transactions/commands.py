@@ -99,6 +99,8 @@ class SettleOffsets(Struct, frozen=True):
     epoch: int
     committed: bool
     until_ms: int
+    """The transaction's deadline. At least until then, the coordinator remembers that the transaction has ended.
+    """
     log_time_ms: int
     supersedes: bool = False
     """Whether Kafka offsets replace those that others staged earlier. Encoded only if set; needs level 7."""
@@ -152,6 +154,7 @@ class OpenOffsets(Struct, frozen=True):
     producer_id: int
     epoch: int
     until_ms: int
+    """Deadline for this command, as in StageOffsets."""
     log_time_ms: int
 
 

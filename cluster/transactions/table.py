@@ -130,7 +130,7 @@ class Transaction(Struct):
     """Counts a Kafka producer's transactions, across epochs. 0 for a native transaction."""
     previous: ProducerEpoch | None = None
     """A Kafka producer's id and epoch from before the epoch was last raised. The producer may not know the new
-    epoch yet, so it can still ask for it with these. Cleared when its next transaction begins.
+    epoch yet, so InitProducer still accepts the old pair. Cleared when its next transaction begins.
     """
     successor: ProducerEpoch | None = None
     """The id and epoch for the next transaction, after a commit or abort in protocol 2. `producer_id` and `epoch`
@@ -271,7 +271,8 @@ class TransactionTable:
         else:
             producer_id = previous.producer_id
             epoch = previous.epoch + 1
-            # After a Kafka producer, the id must change too: a native serial would be lower than its serials.
+            # A native transaction that follows a Kafka producer needs a new producer id. Its serial would be lower
+            # than that producer's serials, so partitions would reject it as already ended.
             was_kafka = previous.number > 0
             has_new_user = replaces(command.producer_id, producer_id)  # a producer id includes a hash of its user
             if epoch > EPOCH_MAX or was_kafka or has_new_user:
@@ -423,7 +424,7 @@ class TransactionTable:
             transaction.previous = held
         elif transaction.decision.committed != command.committed:
             # Report the broker's abort as fencing: Kafka Streams recovers from that, but not from a state error.
-            if transaction.epoch > command.epoch:
+            if transaction.epoch > command.epoch:  # `_fence` has raised it
                 raise _fenced_error(command.name, transaction, command.epoch)
             raise _state_error(command, transaction)
         if transaction.successor is None:
@@ -456,6 +457,7 @@ class TransactionTable:
             )
         is_current = transaction.current == (command.producer_id, command.epoch)
         is_kafka = transaction.number > 0
+        # `_fence` can raise the epoch above EPOCH_MAX. The producer must then initialize again, for a new id.
         if not (is_current and is_kafka and command.epoch <= EPOCH_MAX):
             raise _fenced_error(command.name, transaction, command.epoch)
         return transaction
@@ -463,7 +465,10 @@ class TransactionTable:
     # Helpers
 
     def _fence(self, transaction: Transaction, reason: str, previous: ProducerEpoch | None) -> None:
-        """Abort an ongoing transaction that its producer has not ended."""
+        """Abort an ongoing transaction that its producer has not ended, and raise a Kafka producer's epoch.
+
+        `previous` is the id and epoch with which that producer may ask for the new epoch, or None if it may not.
+        """
         self._decide(transaction, ABORTING, reason)
         is_kafka = transaction.number > 0
         if is_kafka:
@@ -596,6 +601,7 @@ def _from_row(*fields: Any) -> Transaction:
 
 
 def _same_epoch(transaction: Transaction, command: JoinTransaction | EndTransaction | FinishTransaction) -> bool:
+    """Return whether the command is for this transaction. Its `epoch` field holds a serial."""
     return (transaction.producer_id, transaction.serial) == (command.producer_id, command.epoch)
 
 

@@ -35,10 +35,14 @@ class Source(Protocol):
     timeout_ms: int
     """The consumer timeout, or 0 for none."""
     has_own_timeout: bool
+    """Whether basic.consume set `x-consumer-timeout`, which overrides the queue's timeout."""
     queue: str
 
     def settle(self, partition: int, action: str, items: Sequence[Item]) -> Promise[None] | None:
         """Apply "ack", "nack", "return" or "reject". A returned promise resolves once that has committed.
+
+        "reject" dead-letters or drops the messages. "return" and "nack" both requeue them, but only "return"
+        counts as a failure for the queue's retry delay.
 
         The leader may delay the commit of an "ack" (node/partition/consuming/ack_delay.py). An "ack" with no
         items tells it to commit the delayed ones now.

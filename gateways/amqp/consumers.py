@@ -37,6 +37,7 @@ class Consumer:
         self.prefetch = consumers.prefetch
         """The limit that basic.qos set for this consumer, or 0."""
         self.default_prefetch = PREFETCH_DEFAULT
+        """The limit if basic.qos has set none. A consumer of a classic queue raises it as needed."""
         self.timeout_ms = integer_argument(
             method.arguments, CONSUMER_TIMEOUT, 0, consumers.unacked.default_timeout_ms
         )

@@ -93,17 +93,17 @@ class Session:
         """For the handshake and the connection's lifecycle. Methods use `broker`, which checks permissions."""
         self.client = client
         self.limits = limits
-        self.refused_protocol = ""
+        self.refused_protocol = ""  # the protocol of a client whose header was refused, for the log
         self.login = node.auth.new_login(driver.peer_host(), self._on_login_revoked, "amqp")
         self.certificate_names = driver.certificate_names()
         self._init_handshake()
         self.delivering = True
         """False while the write buffer is full or the connection is closing."""
-        self.transaction_bytes = 0
+        self.transaction_bytes = 0  # held by the open transactions of all channels
         self.established = False
         self.closing = False
         self.reading_paused = False
-        self.has_confirmed_close = False
+        self.has_confirmed_close = False  # whether the broker has sent connection.close-ok
         self.throttle_ms = 0
         self.bytes_received = 0
         self.heartbeat_timeout_s = 0.0
@@ -121,7 +121,7 @@ class Session:
         """None until the client first exceeds its publish quota."""
         self._client_left = False
         self._input_ended = False
-        self._is_flushing = False
+        self._is_flushing = False  # while set, commands run even if reading is paused
         self._parse_error: AmqpError | None = None
         """Reported after the commands that precede it."""
         self._channels: dict[int, SessionChannel] = {}
@@ -132,8 +132,8 @@ class Session:
         """The size of the waiting commands and uncommitted publishes."""
         self._held = HeldInput(node.pressure.input, HELD_BYTES_MAX)
         self._is_stalled = False
-        """Whether the connection held much at the last tick, and has released nothing since."""
-        self._output_bytes_max = 0
+        """Whether the connection held over half of HELD_BYTES_MAX at the last tick, and released none since."""
+        self._output_bytes_max = 0  # the size of a full write buffer above which reading pauses
         self._exclusive: trio.CancelScope | None = None
         """Set while a handler of `run_exclusively` runs."""
         self._blocked: dict[object, None] = {}
@@ -241,12 +241,12 @@ class Session:
         return self._input_ended
 
     def tick(self) -> None:
-        """Send two heartbeats per timeout, and limit the waits of `finish` and `fail`. Runs every TICK_S."""
+        """Send heartbeats, adjust the limits on input, and time out `finish` and `fail`. Runs every TICK_S."""
         if self._finishing is not None:
             self._finishing_s += TICK_S
             if self._finishing_s > FINISH_S:
                 self.end(self._finishing)
-        # This client drops messages if the broker stops reading, so let it exceed its quota a little.
+        # Celery's client drops messages if the broker stops reading, so let it exceed its quota a little.
         if self._throttle is not None and self.product == IMPATIENT_CLIENT and self._pause.is_full:
             self._throttle.overflow_bytes = OVERFLOW_BYTES_PER_TICK
             self.proceed()
@@ -260,7 +260,8 @@ class Session:
         else:
             self._is_stalled = True  # `unhold` clears this, unless nothing completes before the next tick
         self._since_heartbeat_s += TICK_S
-        interval_s = self.heartbeat_timeout_s / 4  # the timeout here is twice the negotiated one
+        # Send two heartbeats per negotiated timeout. `heartbeat_timeout_s` is twice that timeout.
+        interval_s = self.heartbeat_timeout_s / 4
         if self.established and interval_s > 0 and self._since_heartbeat_s >= interval_s:
             self._since_heartbeat_s = 0.0
             if not (self.closing or self.write_buffer.size_bytes):
@@ -491,7 +492,8 @@ class Session:
         if not self.reading_paused:
             self._driver.reading_resumed()
             if self._pause.deferred:
-                # Schedule `proceed` with an empty pause, since the driver may be waiting for further input.
+                # The driver may be waiting for input, and then does not call `proceed`. A pause of 0 ms calls it
+                # when it ends.
                 self._pause.extend(0)
 
     def _drain(self, then: Callable[[], None]) -> None:

@@ -102,6 +102,7 @@ class Connection:
         self._reader_wake: trio.Event | None = None
         self._writer_wake: trio.Event | None = None
         self._writer_idle = False
+        """Whether the writer task is waiting and no send is scheduled, so that new output must schedule one."""
         self._is_aborted = False
         self._unsent = False
         """Whether the stream holds output that the writer task must send."""
@@ -407,6 +408,7 @@ class Connection:
         try:
             while not self._is_aborted:
                 data = buffer.take()
+                # Even with empty `data`, `_send` sends what the stream has kept from an incomplete write.
                 if data or self._unsent:
                     self._unsent = False
                     await self._send(data)

@@ -68,11 +68,13 @@ class Listener(ABC):
         self._handshake_begun = trio.Event()
         self._last_number = 0
         self._refusing = 0
+        """How many connections over the limit are being sent their refusal."""
         self._accept_failing = False
         self._running = False
         self._stopping = trio.Event()
         self._stopped = trio.Event()
         self._empty: trio.Event | None = None
+        """During a shutdown, this event is set when the last connection has closed."""
         self._log = structlog.get_logger(self.logger_name)
 
     async def start(self) -> tuple[str, int]:

@@ -71,6 +71,7 @@ class PipelinedSession(ABC, Generic[W, R]):
         self._held = HeldInput(node.pressure.input, self.HELD_BYTES_MAX)
         self._states: dict[object, Any] = {}
         self._dispatching = False
+        """Keeps a subclass's `proceed` from being reentered when a handler responds at once."""
         self._finishing = False
         self._pauses = 0
         """How many writes `pause_until` is waiting for."""
@@ -222,7 +223,10 @@ class PipelinedSession(ABC, Generic[W, R]):
         return False
 
     def _is_input_full(self) -> bool:
-        """Return whether the session holds too many bytes or requests. Before the login, one is the limit."""
+        """Return whether the session holds too many bytes or requests to read more.
+
+        Until the session is established, a single request pauses reading.
+        """
         requests = len(self._waiting) + len(self._running)
         is_full = self._held.update(0 if self.closing else self._held_bytes)
         return is_full or requests > (self.REQUESTS_MAX if self.established else 0)

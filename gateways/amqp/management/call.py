@@ -34,6 +34,7 @@ class Surroundings(msgspec.Struct, frozen=True):
     listeners: Sequence[Listener]
     connections_max: int
     certificate_expiry_s: Callable[[], float | None]
+    """Returns when the TLS certificate expires, in Unix time, or None without TLS."""
 
 
 class ApiError(Exception):

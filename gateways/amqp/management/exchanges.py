@@ -1,4 +1,4 @@
-"""Exchanges and bindings."""
+"""The handlers of RabbitMQ's management API for exchanges and bindings."""
 
 from __future__ import annotations
 
@@ -89,6 +89,7 @@ async def delete(call: Call, vhost: str, name: str) -> None:
 
 
 def declaration(scope: Scope, exchange: ExchangeInfo) -> Json:
+    # No client declared this argument: earlier versions stored an imported policy's alternate exchange in it.
     arguments = {name: value for name, value in exchange.arguments.items() if name != POLICY_ALTERNATE_EXCHANGE}
     return msgspec.structs.asdict(exchange) | {"vhost": scope.virtual_host, "arguments": json_value(arguments)}
 
@@ -192,7 +193,7 @@ def _binding_row(vhost: str, binding: BindingInfo) -> Json:
 
 
 def _properties_key(binding: BindingInfo) -> str:
-    """Name a binding among those between the same two ends."""
+    """Return the id that tells bindings with the same source and destination apart in a URL."""
     key = quote_plus(binding.routing_key).replace("~", "%7E")
     if not binding.arguments:
         return key or "~"

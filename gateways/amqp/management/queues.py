@@ -1,4 +1,7 @@
-"""Queues and their figures. A topic appears as a stream."""
+"""The handlers of RabbitMQ's management API for queues. A topic appears as a stream.
+
+A queue's *figures* are its message counts and rates. They come from the *overview*, a cached cluster-wide report.
+"""
 
 from __future__ import annotations
 
@@ -35,6 +38,7 @@ class Queue(NamedTuple):
     vhost: str
     name: str
     key: str
+    """The full name in the catalogue, which includes the namespace."""
     view: TopicView
 
 
@@ -137,6 +141,7 @@ def declaration(queue: Queue) -> Json:
     else:
         default_type = "quorum"
     queue_type = arguments.setdefault("x-queue-type", default_type)
+    # AMQP's `durable` flag is stored among the arguments.
     durable = arguments.pop("durable", not exclusive)
     return {
         "name": queue.name,

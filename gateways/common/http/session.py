@@ -54,6 +54,7 @@ class HttpSession:
         self.write_buffer = WriteBuffer(high, low, driver.output_ready, self.proceed, self.proceed)
         self.user_agent = b""
         self.closes_after_response = False
+        """Set by the listener of a slow host, so that the client reconnects and may reach another host."""
         self._last_user = ""
         self._application = application
         self._driver = driver
@@ -61,6 +62,7 @@ class HttpSession:
         self._parser = RequestParser(application.body_bytes_max)
         self._running: HttpRequest | None = None
         self._dispatching = False
+        """Keeps `proceed` from being reentered when a handler responds at once."""
 
     @property
     def user(self) -> str:
@@ -123,7 +125,10 @@ class HttpSession:
             self._running.keep_alive = False
 
     def end(self, error: PlaitError) -> None:
-        """Close an idle connection silently, or the client would take the error for its next response."""
+        """Respond with the error and close.
+
+        An idle connection closes silently, or the client would take the error for its next response.
+        """
         if self._running is not None or self._parser.mid_request or not self.established:
             self._refuse(status_of(error), error.message)
         else:
