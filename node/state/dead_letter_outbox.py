@@ -41,7 +41,10 @@ OUTBOX_PRODUCERS = 1 << 62
 REDIRECTED = 1 << 61
 """Bit set in an outbox's producer id once its dead-letter queue has been changed."""
 ROUTED_PRODUCERS = OUTBOX_PRODUCERS + REDIRECTED
-"""The first producer id for dead letters that an exchange routed. `producer_of` never returns one of these."""
+"""The first producer id for dead letters that an exchange routed.
+
+These ids have REDIRECTED set, but a target number of 0. `producer_of` never returns that combination.
+"""
 GROUP_BITS = 32
 """The bits of an outbox's producer id that hold the Raft group number."""
 MOVE_RECORDS = 256
@@ -94,10 +97,10 @@ class Outbox:
     __slots__ = ("_error_bytes", "_waiting", "epoch", "former", "moved", "pinned", "records", "routed", "target")
 
     def __init__(self) -> None:
-        self.epoch = 0  # incremented when records that may have been sent are dropped
-        self.moved = 0  # records moved in this epoch
+        self.epoch = 0  # the producer epoch; raised to restart the sequence numbers, as in `drop_before`
+        self.moved = 0  # records moved in this epoch, which gives the head's sequence number
         self.target = NO_TARGET
-        self.pinned = ""  # the queue that the leader sends to, from level 8 on
+        self.pinned = ""  # the queue that the leader sends to; recorded only from feature level 8 on
         self.former: FormerTarget | None = None  # gets the head until it stores or refuses it
         self.records = 0  # total records in `_waiting` and `routed`
         self.routed = RoutedDeadLetters()
@@ -218,7 +221,10 @@ class Outbox:
         return True
 
     def take(self, first: int, last: int) -> OutboxEntry | None:
-        """Remove and return records for `routed`, if the outbox starts with them. They still count as pending."""
+        """Remove and return the records first..last, or return None unless the outbox starts with them.
+
+        The caller moves them to `routed`, so they still count in `records`.
+        """
         head = self._waiting[0] if self._waiting else None
         if head is None or not self.complete(first, last, sent=False):
             return None
@@ -280,7 +286,7 @@ class Outbox:
         return cancelled
 
     def snapshot(self) -> list[Any]:
-        """Encode the outbox. Unused fields at the end of it and of each entry are omitted, for older nodes."""
+        """Encode the outbox. Unused trailing fields are omitted, also in entries, so older nodes can read it."""
         waiting = [list(entry if entry.error else entry[:-1]) for entry in self._waiting]
         routed = self.routed.snapshot()
         if self.pinned or self.former:
@@ -348,7 +354,10 @@ def _is_valid_header(header: tuple[str, bytes | None]) -> bool:
 
 
 def producer_of(group: int, target: DeadLetterTarget | FormerTarget) -> int:
-    """Return the producer id that a Raft group's outbox uses for its current target."""
+    """Return the producer id that a Raft group's outbox uses for a target.
+
+    The group is in the low GROUP_BITS, and the target's number is in the bits above them.
+    """
     redirected = REDIRECTED + (target.number << GROUP_BITS) if target.number else 0
     return OUTBOX_PRODUCERS + redirected + group
 
@@ -372,7 +381,10 @@ def is_outbox_of_queue(producer_id: int) -> bool:
 
 
 def unseen_queues(source: RecordCache, record: Record, origin: DeadLetterSource, state: RecordState) -> list[str]:
-    """Return the queues that have dead-lettered a record since its last delivery, starting with `origin`."""
+    """Return the queues that a record has left unseen since its last delivery, starting with `origin`.
+
+    The list is empty if `origin` itself has delivered the record.
+    """
     if state.deliveries > 0 or origin.subscription:  # only consumers dead-letter a topic's records
         return []
     queues = [origin.queue]

@@ -81,15 +81,16 @@ class PartitionState:
         self.log_time_ms = 0  # the highest log time applied; only a rewind after a clock error lowers it
         self.rewound: TimeShift | None = None  # the last such rewind, until it is undone
         self.barrier_version = 0  # the catalogue version a leader needs to serve; never decreases
-        self.has_exact_priorities = False  # see node/partition/priority_upgrade.py
+        # Whether old AMQP messages have got their unscaled priorities back (node/partition/priority_upgrade.py).
+        self.has_exact_priorities = False
         self.producers = ProducerTable()
         self.forward_dedup = ForwardDedupTable()  # recognizes retries of publishes that other nodes forward
         self.time_index = TimeIndex()
         self.outbox = Outbox()  # a queue's dead letters that have yet to reach their target
         self.dedup = DedupTable()  # the messages' own deduplication ids
-        self.redrive = Redrive()
+        self.redrive = Redrive()  # the progress of moving dead letters out of this queue
         self.usage = QueueUsage()  # consumers and idle time, for exclusive use, auto-delete and expiry
-        self.discards = DiscardCounts({})
+        self.discards = DiscardCounts({})  # how many messages were discarded, and why
         self.compaction = CompactionState()
         self.stream_marks = StreamMarks()  # the counters of a Redis stream
         self.stream_groups = StreamGroups()
@@ -97,12 +98,16 @@ class PartitionState:
         self.tier = NO_TIER  # the old offset ranges ("spans") that are only in the archive
         self.mirror = NOT_MIRRORED  # the copying of this partition from or to another broker
         self.shared: dict[str, SharedSubscription] = {}
+        """The delivery state of each shared subscription, by name. A queue has only QUEUE_SUBSCRIPTION."""
         self.topic_subscriptions: dict[str, TopicSubscription] = {}
         """For a topic, the additional state of each subscription in `shared`."""
         self.subscriptions_changed = False
         """Set when a subscription is created, replaced or deleted. The partition clears it after reacting."""
         self.may_be_fair = False
-        """Set when a subscription's rules change. The leader clears it unless one has `fair_by`."""
+        """Whether a subscription may have `fair_by`, which makes its tenants take turns.
+
+        A change of a subscription's rules sets this, and the leader clears it if none has `fair_by`.
+        """
         if is_queue:
             self.shared[QUEUE_SUBSCRIPTION] = SharedSubscription(0)
         self.transactions = Transactions(self.is_queue, self.shared, self.dedup)
@@ -123,11 +128,13 @@ class PartitionState:
         if entry.kind == KIND_COMMANDS:
             entry_time_ms, commands = decode_commands(entry.payload)
             log_time_ms = self._advance_time(entry_time_ms)
+            # Each command gets a unique id from its place in the log. A new lease takes that id as its own.
             first_id = entry.index * LEASE_POSITIONS
             results = []
             for position, command in enumerate(commands):
                 results.append(apply_command(self, first_id + position, log_time_ms, command))
                 self._after_command(log_time_ms)
+            # Entries in an older format do not add to the replicated counts of discards.
             self.discards.collect(self.shared, replicated=counts_discards(entry.payload))
             self._check_counts()
             return results
@@ -149,7 +156,7 @@ class PartitionState:
         return max(0, self.backlog_bytes() - local_bytes)
 
     def retained_entries(self) -> Sequence[Range]:
-        """Like `live_entries`, with the offsets that are only in the archive."""
+        """Like `live_entries`, but also include the offsets that are only in the archive."""
         if self.start_offset >= self.next_offset:  # empty, except for the batches of an unfinished import
             return self.imported.live_entries() if self.imported.end else []
         if self.is_queue:
@@ -361,7 +368,7 @@ class PartitionState:
         return self.log_time_ms
 
     def _apply_batch(self, entry: Entry) -> tuple[int, int]:
-        if self.imported.is_active:  # the exported snapshot already accounts for this batch
+        if self.imported.is_active:  # a restore; the snapshot that follows its batches accounts for them
             self.imported.end = entry.base_offset + entry.record_count
             return entry.base_offset, self.log_time_ms
         envelope = read_envelope(entry.payload)
@@ -370,6 +377,8 @@ class PartitionState:
         header = read_header(batch)
         if not header.base_offset == entry.base_offset == self.next_offset:
             raise AssertionError(f"the batch does not start at the next offset, {self.next_offset}")
+        # Both flags limit what the tables that recognize retries may evict. The first keeps producers and
+        # forwarding nodes that may still retry. The second keeps producers that a clock jump makes look idle.
         keeps_senders = (envelope.flags & KEEPS_SENDERS) != 0
         keeps_idle = (envelope.flags & KEEPS_PRODUCERS) != 0
         if header.producer_id >= 0:
@@ -386,7 +395,7 @@ class PartitionState:
         elif envelope.flags & HAS_PRODUCERS:  # each record has its own producer, and counts as a batch of 1
             for offset, producer in enumerate(read_producers(entry.payload), header.base_offset):
                 self.producers.record(*producer, 1, offset, log_time_ms, keeps_senders, keeps_idle)
-        if envelope.forward_incarnation:
+        if envelope.forward_incarnation:  # another node forwarded this publish, and may retry it
             forward_id = envelope.forward_incarnation, envelope.forward_request
             self.forward_dedup.record(forward_id, header.base_offset, log_time_ms, keeps_senders)
         offsets = header.last_offset_delta + 1  # more than its records, if a mirror's batch has gaps

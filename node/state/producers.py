@@ -29,7 +29,7 @@ REMEMBERED_BATCHES = 5
 PRODUCERS_MAX = 10_000
 """Maximum producers remembered per partition. The least recently active is evicted first."""
 RETRYING_PRODUCERS_MAX = 100_000
-"""The maximum from LEVEL_7 on, for producers that have been active within RETRY_MS."""
+"""From feature level 7 on, the table grows up to this size before it evicts a producer that may still retry."""
 RETRY_MS = 15 * 60_000
 """How long a producer may still retry a batch. Kafka's delivery.timeout.ms is 2 minutes by default."""
 PRODUCER_IDLE_MS_MAX = 24 * 3600 * 1000
@@ -170,7 +170,10 @@ class ProducerTable:
         self.expire(now_ms)
 
     def _evict(self, log_time_ms: int, keeps_retrying: bool) -> None:
-        """Evict up to two producers beyond the limit. Two per new producer shrink the table after a burst."""
+        """Evict up to two producers if the table is over its limit.
+
+        This runs once for each new producer, so evicting two lets the table shrink again after a burst.
+        """
         producers = self._producers
         for _ in range(min(2, len(producers) - PRODUCERS_MAX)):
             oldest = next(iter(producers.values()))

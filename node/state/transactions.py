@@ -43,6 +43,7 @@ class Limits:
     """What one partition allows. All replicas must check the same values, so released ones can never change."""
 
     open: int
+    """Transactions that are open at the same time."""
     ranges: int
     """Separate offset ranges of one transaction. A topic needs up to 32 bytes for each."""
     aborted_ranges: int
@@ -50,7 +51,7 @@ class Limits:
     fences: int
     """Ended transactions that are remembered in order to fence their delayed requests."""
     held_records: int | None = None
-    """Uncommitted records. One transaction may have this many, and none may begin while all together do."""
+    """Uncommitted records. One transaction may have this many. None may begin while the total is this high."""
     held_ranges: int | None = None
     """No transaction may begin while the open ones together have this many offset ranges."""
 
@@ -264,7 +265,10 @@ class Transactions:
     def ack(
         self, producer_id: int, epoch: int, subscription: str, items: Sequence[Sequence[int]]
     ) -> Settled | PlaitError:
-        """Acknowledge leased records in a transaction, idempotently: all, or none if any lease is lost."""
+        """Acknowledge leased records in a transaction, idempotently: all, or none if any lease is lost.
+
+        Each item is (lease id, first offset, last offset).
+        """
         transaction = self._find(producer_id, epoch)
         if transaction is None:
             return _not_open(producer_id, epoch)
@@ -322,7 +326,10 @@ class Transactions:
         return self._find(producer_id, epoch) is not None
 
     def check(self, name: str, header: BatchHeader, attribute_runs: int = 0) -> None:
-        """Check that a batch can be stored. Raises TransactionAborted, ProducerFenced or LimitReached."""
+        """Check that a batch can be stored. Raises TransactionAborted, ProducerFenced or LimitReached.
+
+        `name` is only for error messages. `attribute_runs` counts the batch's ranges with delivery attributes.
+        """
         transaction = self._find(header.producer_id, header.producer_epoch)
         if transaction is None:
             if fences_epoch(self.newest_serial(header.producer_id), header.producer_epoch):
@@ -417,6 +424,7 @@ class Transactions:
         while budget > 0 and transaction.records:
             first, last, deliver_at_ms = transaction.next_records()
             for shared in self._shared.values():
+                # Shorten the range to what this subscription can update within the budget.
                 last = min(last, shared.chunk_end(first, budget) - 1)
             budget -= max(1, sum(shared.cost(first, last) for shared in self._shared.values()))
             transaction.forget_records(first, last)

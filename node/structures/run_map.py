@@ -54,7 +54,7 @@ class FrozenRuns(Generic[V]):
     def __init__(
         self, starts: list[int], keys: list[list[int]], values: list[list[V | None]], gaps: list[int], count: int
     ) -> None:
-        self._ends = [*starts[1:], HIGHEST_OFFSET]
+        self._ends = [*starts[1:], HIGHEST_OFFSET]  # the exclusive end of each block
         self._keys = keys
         self._values = values
         self._gaps = gaps
@@ -352,6 +352,7 @@ class RunMap(Generic[V]):
 
     def assign(self, first: int, last: int, value: V | None) -> None:
         """Set every offset of the non-empty range first..last to `value`."""
+        # `_append` looks at the last two boundaries, so both must be in the last block.
         if first >= self._keys[-1][-1] and value is not None and len(self._keys[-1]) > 1:
             self._append(first, last + 1, value)
             return
@@ -364,6 +365,7 @@ class RunMap(Generic[V]):
         keys = self._keys[block]
         values = self._values[block]
         low = bisect_left(keys, first)
+        # Find `high`, the index after the last boundary up to `stop`, and `after`, the value after the range.
         end_block = block
         if block + 1 < len(starts) and starts[block + 1] <= stop:
             end_block = bisect_right(starts, stop) - 1
@@ -383,7 +385,7 @@ class RunMap(Generic[V]):
             new_values.append(after)
         if end_block != block:
             self._cut(block, low, end_block, high)
-            high = low
+            high = low  # the old boundaries are gone, so the slices below only insert
         elif low != high:
             self._uncount(block, values[low:high])
         keys[low:high] = new_keys

@@ -31,7 +31,10 @@ SETTLE_MS = 60_000
 WRITES_MS = 2_000
 """How long a step waits for a partition's pending writes. With a busy publisher they might never end."""
 EXACT_STEPS = 200
-"""This many steps stop exactly at a deadline. Each later one covers at least 1/EXACT_STEPS of the duration."""
+"""How many steps of one `advance` stop exactly at a deadline.
+
+Each later step covers at least 1/EXACT_STEPS of the duration, which bounds the number of steps.
+"""
 OFFSET_MS_MAX = 100 * 365 * 86_400_000
 
 
@@ -40,13 +43,14 @@ class AskProgress(Message):
 
     IGNORES_EXTRA = True
     now_ms: int
+    """The moved time with which the peer must catch up."""
 
 
 class Progress(Message):
     """How far one node has caught up with the time."""
 
     busy: str
-    """The name of a partition that is still catching up, or ""."""
+    """What the step still waits for, usually the name of a partition, or ""."""
     deadlines_ms: list[int]
     """The next deadline of each partition that dead-letters."""
     led: list[str]
@@ -96,11 +100,11 @@ class MovableClock:
 def _step(partition: Partition, step_ms: int, pauses_delivery: bool) -> None:
     """Resume a partition's deliveries, or else pause them and have it process what the step has made due."""
     if not pauses_delivery:
-        partition.policy.apply_settings(partition.topic.settings)
+        partition.policy.apply_settings(partition.topic.settings)  # resets `paused` to its configured value
         partition.schedule_turn()
         return
     partition.policy.paused = True  # on followers too, because one may be elected meanwhile
-    partition.retention.next_trim_ns = 0
+    partition.retention.next_trim_ns = 0  # lets retention trim at once
     if partition.leader is not None:
         partition.log_clock.reset()
         partition.leader.postpone_polls(step_ms)
@@ -212,7 +216,7 @@ async def _ask_peers(node: Node, now_ms: int) -> list[Progress]:
             reports.append(Progress.from_head(head))
         except PlaitError:
             reports.append(Progress(f"node {peer}", [], [], []))
-    # Without a majority, report that as busy and so keep waiting. This node may just have been reconnected.
+    # Keep the caller waiting until this node and its reachable peers are a majority. It may just have reconnected.
     if 2 * len(reports) < len(node.peers.nodes_known()):
         reports.append(Progress("a majority of the nodes", [], [], []))
     return reports

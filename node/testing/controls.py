@@ -37,6 +37,7 @@ POLL_MS = 20
 It must be drained in two checks in a row, which gives a publish without a confirmation time to arrive.
 """
 UNACKED_LISTED = 5
+"""The most messages that `Controls.unacked` returns."""
 
 
 class Controls:
@@ -107,6 +108,7 @@ class Controls:
         self.journal.add(topic, partition, entry)
 
     def split_ack(self, key: str, group: int, command: list[Any]) -> tuple[list[Any], list[Any]] | None:
+        """Split an ack into a smaller ack and a requeue if an injected fault hits it. Otherwise return None."""
         return self._duplicates.split_ack(key, group, command)
 
     async def advance_time(self, duration_ms: int) -> None:
@@ -114,6 +116,7 @@ class Controls:
             await clock.advance(self.node, self.clock, duration_ms)
 
     async def reset(self, namespaces: Collection[str] | None) -> None:
+        """Reset the faults, the clock and the journal, and delete the given namespaces, or all if None."""
         self.faults.reset()
         await contents.delete(self.node.broker, namespaces)
         async with self._moving_time:

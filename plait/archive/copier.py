@@ -64,6 +64,7 @@ class Copier:
         for blob in blobs_of(self.index):
             live_bytes[blob.pack] += blob.stored_bytes
         sizes = {pack: size for pack, size in self._findings.pack_bytes.items() if pack in live_bytes}
+        # Keep only the sizes of packs that the index still uses.
         self._findings.pack_bytes = sizes
         unwanted = {pack for pack, size in sizes.items() if live_bytes[pack] * SPARSE_FACTOR < size}
         unwanted |= self._findings.damage.keys() & live_bytes.keys()
@@ -120,7 +121,7 @@ class Copier:
         # tier of the whole partition.
         start = chunk.start
         if serves_nodes:
-            start = max(start, chunk.tier.end)
+            start = max(start, chunk.tier.end)  # this archive already has the tier's records
         extents = await self._reusable(cut, part, chunk, before.extents, start)
         gaps = _uncovered(extents, start, chunk.end)
         live_counts = await self._count_live(cut, part, chunk, gaps)
@@ -169,7 +170,7 @@ class Copier:
         async for page in batch_pages(self._cluster, cut, part, first, end):
             batches = count_batches(page.data)
             if page.end < end and len(page.data) > PAGE_BYTES // 2:
-                is_busy = True
+                is_busy = True  # this page is large, and another follows
             if not part.local_retention:
                 kind = UNTIERED
             elif is_busy:

@@ -84,7 +84,7 @@ class Delta(Struct, array_like=True):
     removed: list[int]
     """The Raft groups that are gone."""
     changed: list[tuple[SavedPart, list[int]]]
-    """For each changed group: its entry with only the new extents, and the first offsets of those removed."""
+    """For each changed group: its entry with only the new extents, and the first offset of each removed extent."""
 
     @classmethod
     def between(cls, old: Index, new: Index) -> Delta:
@@ -124,20 +124,26 @@ class Checkpoint(Struct, frozen=True):
     cluster_id: str
     plait_version: str
     series: int
-    """The number of the latest full copy. Offsets and ids are comparable only if this is equal."""
+    """The number of the latest full copy. Offsets and ids are comparable only within one series."""
     reported: int
     """How many checkpoints had been reported to the cluster. A lower count later reveals rolled-back disks."""
     interval_ms: int
+    """The archiver's time between checkpoints, or 0 for a one-off backup."""
     pause_ms: float
+    """The longest time for which a node applied no log entries while this checkpoint was taken."""
     messages: int
     stored_bytes: int
     """The stored size of all blobs that this checkpoint needs."""
     uploaded_bytes: int
     omitted: list[Omitted]
+    """The partitions that were unavailable. Each keeps its entry from the previous index, if it had one."""
     deltas: list[Blob]
-    """Applied in order, they give its index."""
+    """Each blob holds a `Delta`. Applied in order to an empty index, they give this checkpoint's index."""
     lent: dict[int, int] = {}
-    """Only version 0.3 reads this, to decide on deletions. Format 2 copies it, to allow a downgrade."""
+    """By Raft group: the last checkpoint in which a restored topic used that group's tier packs.
+
+    Only version 0.3 uses this, to keep those packs. In format 2, the writer carries it over to allow a downgrade.
+    """
     archive_id: str = ""
     """A random id that changes only with `--take-over`. This and the next two ids are empty in format 2."""
     id: str = ""
@@ -146,9 +152,12 @@ class Checkpoint(Struct, frozen=True):
     unproven_ms: int = 0
     """The sum of all changes of `time_ms` that no monotonic clock has confirmed: jumps and downtime."""
     rewinds: list[int] = []
-    """The checkpoints whose time is earlier than that of the previous one."""
+    """The numbers of the checkpoints whose time is earlier than their own predecessor's."""
     anchors: list[int] = []
-    """The checkpoints that may use old packs which the previous one did not use (upkeep/deletion.py)."""
+    """The numbers of the checkpoints that may use old tier packs which their own predecessor did not use.
+
+    That happens when a deleted topic is restored. Deletion must read their indexes too (upkeep/deletion.py).
+    """
     packs: list[UploadedPack] = []
     """The packs that were uploaded for this checkpoint."""
     damage: dict[str, str] = {}

@@ -46,7 +46,7 @@ from plait.wire.errors import InUse, PlaitError
 
 PROBE = b"probe"
 AFTER_ANY_STATE = 1 << 40
-"""A `ReadState` at this position returns only the description of the state."""
+"""A position past the end of any state. `ReadState` then returns the part's offsets and tier, but no data."""
 
 
 class History:
@@ -69,6 +69,7 @@ class History:
         self._settings = settings
         self._random = random
         self._last_number = last_number
+        """The highest checkpoint number in the archive, even if that checkpoint is damaged, or 0."""
         self._takes_over = settings.takes_over
         self._is_admitted = False
         """Whether `admit` has succeeded at least once. Some checks run only the first time."""
@@ -111,6 +112,7 @@ class History:
         try:
             await self._admit(cut, index)
         except WrongHistory as error:
+            # Another cluster owns the archive now, but this cluster's nodes still read tiered records from it.
             if self._names_another_history(error.message) and self.serves_nodes:
                 await self._hold_tiers(cut)
             raise

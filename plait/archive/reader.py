@@ -104,6 +104,7 @@ class Archive:
         Stores list only forward. So this jumps ahead in growing strides until a listing is empty, and then
         bisects.
         """
+        # The last number is at least `highest_seen`, and at most `upper_bound` once a listing has been empty.
         highest_seen = 0
         upper_bound = None
         stride = PAGE_NAMES

@@ -71,6 +71,7 @@ class Writer:
         self._history = history
         self._packs = packs
         self.findings = Findings()
+        """What is known about the stored objects, such as their sizes and damage. The upkeep adds to it too."""
         self.lists = SpanLists(archive, packs, self.findings)
         self._copier = Copier(cluster, packs, self.findings)
         self._offers = Offers(cluster, archive, packs, self.lists, self.findings)
@@ -140,7 +141,7 @@ class Writer:
 
     async def _look_up_packs(self, blobs: list[Blob]) -> None:
         """Find out which of the reused packs are mostly dead, or missing."""
-        # An archiver that keeps running learns the rest from its upkeep.
+        # A continuous archiver lists only a few pages here, because its upkeep checks the other packs later.
         pages_max = LOOKUP_PAGES if self._settings.interval_ms else math.inf
         sizes = await self._archive.pack_sizes((blob.pack for blob in blobs), pages_max)
         for pack, size_bytes in sizes.items():
@@ -267,8 +268,8 @@ class Writer:
     def _steady_ms(self, cut: Cut, cut_s: float) -> int:
         """Return how much of the time since the last checkpoint may count toward expiry.
 
-        The wall clock may jump, so this uses the process's monotonic clock. Its first checkpoint relies on
-        `cut.steady_ms`: how long the node's clock has run without a jump.
+        The wall clock may jump, so this uses the process's monotonic clock. A process's first checkpoint has no
+        earlier reading, and relies on `cut.steady_ms`: how long the node's clock has run without a jump.
         """
         if self._last_cut_s is not None:
             return round((cut_s - self._last_cut_s) * 1_000)

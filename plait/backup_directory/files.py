@@ -48,6 +48,7 @@ class Section(msgspec.Struct, frozen=True):
 class Manifest(msgspec.Struct, frozen=True):
     format: int
     id: str
+    """A random id by which a resumed restore recognizes this backup."""
     plait_version: str
     cluster_id: str
     started: str
@@ -56,6 +57,7 @@ class Manifest(msgspec.Struct, frozen=True):
     """The number of entries of each type, and of messages."""
     partitions: list[Section]
     omitted: list[Omitted] = []
+    """The partitions that `--skip-unavailable` left out."""
 
 
 @contextmanager
@@ -66,7 +68,7 @@ def new_backup(directory: Path) -> Iterator[None]:
         _check_empty(directory)
     directory.mkdir(0o700, parents=True, exist_ok=True)
     try:
-        _create(directory / MANIFEST)
+        _create(directory / MANIFEST)  # serves as a lock, because only one process can create it
     except FileExistsError:
         raise BackupInvalid(f"another backup is writing to {directory}; choose a new directory") from None
     try:

@@ -57,12 +57,16 @@ class UserEntry(_Entry, tag="user", omit_defaults=True):
     password_hash: str
     tags: list[str]
     namespace: str = ""
+    """The namespace of the user's Kafka, SQS and Redis clients."""
     password_sha512: str = ""
+    """A second hash, for Kafka clients that log in with SCRAM-SHA-512."""
     is_paired: bool | msgspec.UnsetType = msgspec.UNSET
     """Whether both hashes were set together. Written only if true, because 0.3 refuses the field."""
 
 
 class PermissionEntry(_Entry, tag="permission", omit_defaults=True):
+    """A user's permissions in a virtual host, as name patterns for each right. `acls` has its Kafka ACLs."""
+
     user: str
     host: str
     configure: str
@@ -114,7 +118,7 @@ class PolicyEntry(_Entry, tag="policy"):
 
 
 class QuotaEntry(_Entry, tag="quota"):
-    kind: str
+    kind: str  # "user" or "namespace"
     name: str
     limits: dict[str, int]
 
@@ -126,6 +130,8 @@ class SubscriptionEntry(_Entry, tag="subscription"):
 
 
 class GroupConfigsEntry(_Entry, tag="group_configs"):
+    """The configs of a Kafka group."""
+
     name: str
     values: dict[str, str]
 

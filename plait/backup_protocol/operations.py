@@ -51,6 +51,7 @@ class Part(Struct, array_like=True, frozen=True, gc=False):
     partition: int
     group: int
     node: int
+    """The node from which the part's data is read."""
     version: int
     """`applied_index`, negated unless `is_exact`. Released formats fix this encoding; use the properties."""
     local_retention: tuple[int | None, int | None] | None = None
@@ -62,7 +63,10 @@ class Part(Struct, array_like=True, frozen=True, gc=False):
 
     @property
     def is_exact(self) -> bool:
-        """Whether the applied index alone determines the state. A cut may add the outcomes of transactions."""
+        """Whether the applied index alone determines the state.
+
+        It does not if the cut has added outcomes of transactions that the group had yet to apply.
+        """
         return self.version >= 0
 
     def has_same_state(self, other: Part) -> bool:
@@ -76,7 +80,7 @@ class Omitted(Struct, frozen=True):
     partition: int
     nodes: list[str]
     """Those of its nodes that were down."""
-    group: int = 0
+    group: int = 0  # its Raft group, or 0 if unknown
 
     def __str__(self) -> str:
         cause = f"down: {', '.join(self.nodes)}" if self.nodes else "no leader answered"
@@ -104,6 +108,7 @@ class Cut(Struct):
 
     @property
     def has_histories(self) -> bool:
+        """Whether the cluster accepts `ClaimCheckpoint`, which needs version 0.4 on every node."""
         return self.archives is not None and self.archives.has_histories
 
 
@@ -143,6 +148,8 @@ class StateChunk(Struct):
 
 
 class ReadState(PartRead[StateChunk]):
+    """Read the chunk of a part's state that begins `position` bytes into it."""
+
     position: Count
 
 
@@ -219,6 +226,7 @@ class Target(Struct):
     is_upgraded: bool
     """Whether all nodes know these operations."""
     limits: dict[str, int]
+    """The node's size limits by name, such as `max_record_bytes`."""
     markers: list[str]
     """The ids of the backups whose restore has begun and not finished."""
     loading: dict[str, str]
@@ -244,6 +252,8 @@ class FindStrings(Operation[list[str]]):
 
 
 class PutEntry(Operation[None]):
+    """Restore one encoded `Entry` (entries.py)."""
+
     entry: bytes
 
 

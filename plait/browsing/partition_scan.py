@@ -40,10 +40,11 @@ class Found(Struct, frozen=True):
 
 
 class Match(Struct, frozen=True):
-    """A matching message, and how many records, matching or not, its window or scan had before it."""
+    """A message that matches the search."""
 
     message: Found
     records_before: int
+    """How many records, matching or not, precede it: in its window, or after `_accept` in the whole scan."""
 
 
 class Cost(Struct):
@@ -163,6 +164,7 @@ class PartitionScan:
         """Choose the width for a retry, after a backward window got only from `first` to `end`."""
         covered = end - first
         missed = self._high - end
+        # The retry ends at `high`. It asks for the missed offsets, but for no more than this attempt could cover.
         self._width = max(1, min(covered, missed))
 
     def _widen_if_cheap(self, window: _Window, chunk: Chunk) -> None:

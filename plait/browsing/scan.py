@@ -32,7 +32,7 @@ SCAN_RECORDS_MAX = 50_000
 SCAN_BYTES_MAX = 32 << 20
 SCAN_READS_MAX = 2_000
 SCAN_S = 3.0
-"""A page ends once it has taken this many records, decompressed bytes, reads or seconds."""
+"""A page ends when its scan reaches one of these four limits: records, decompressed bytes, reads or seconds."""
 CONCURRENT_READS_MAX = 16
 SEARCH_WIDTH = 125
 """Offsets in the first window of a search."""
@@ -63,7 +63,7 @@ class ScanPage(Struct, frozen=True):
     remaining: int
     """The offsets left to scan, which in a queue or compacted topic include messages that are gone."""
     tail: str
-    """The cursor with which the order "tail" continues at the present end."""
+    """A cursor for the order "tail", which returns the messages that are published from now on."""
     unavailable: list[int]
     """The partitions that the page leaves out, because they have no leader."""
 
@@ -153,6 +153,7 @@ async def _range(source: Source, partition: int, query: Query, resume_at: int | 
     since_ms = query.search.since_ms
     until_ms = query.search.until_ms
     is_backward = query.order == "newest"
+    # `since_ms` gives the lower bound, except in a resumed forward scan, whose cursor is already past that time.
     if since_ms is not None and (is_backward or resume_at is None):
         bounds = await source.locate(partition, max(0, since_ms))
     else:

@@ -30,6 +30,7 @@ BLOCK_ENTRIES = 100
 REQUESTS_KEPT = 16
 """The append requests per node whose outcomes a stream remembers. Replicas must agree on it."""
 _NO_TOKENS = Idempotence().dump()
+"""The encoded form of an unused `Idempotence`."""
 
 
 class StreamMarks(Struct):
@@ -46,7 +47,10 @@ class StreamMarks(Struct):
 
     @property
     def idempotence(self) -> Idempotence:
-        """Created on first use, because most partitions are not Redis streams."""
+        """The tokens by which the stream recognizes a client's retry of an idempotent XADD.
+
+        The table is created on first use, because most partitions are not Redis streams.
+        """
         if self._idempotence is None:
             self._idempotence = Idempotence()
         return self._idempotence
@@ -150,13 +154,15 @@ class StreamState:
         marks.last_id = stamp.last_id
         if stamp.request:
             incarnation, number, *after = stamp.request
-            # A request that names no predecessor was not pipelined, so the node will retry no earlier one.
+            # `after` has the number of the preceding request if this one was pipelined. Otherwise the node will
+            # retry no earlier request, so their outcomes are dropped.
             earlier = self.recent_requests(incarnation) if after else ()
             outcomes = Stamp(stamp.runs, [incarnation, number], stamp.skipped)
             node = incarnation >> NODE_BITS
             marks.requests[node] = [*earlier, outcomes][-REQUESTS_KEPT:]
         for producer, token, entry_id in stamp.tokens:
             marks.idempotence.record(producer, token, entry_id, self._log.log_time_ms)
+        # Each trim came after the first `records` of the batch, so it must ignore the entries that follow them.
         for records, trim in stamp.trims:
             later_entries = self.count(base_offset + records, self._log.next_offset)
             self._log.trim(self.trim_point(trim, None, later_entries))

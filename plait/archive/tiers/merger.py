@@ -77,6 +77,7 @@ class Merger:
         try:
             for window_group in window_groups:
                 for batch in _batches(await self._plan(window_group)):
+                    # The deadline applies only after the first batch, so that every call makes progress.
                     if replacements and trio.current_time() > until_s:
                         return replacements
                     await self._merge_batch(batch, replacements)
@@ -113,6 +114,7 @@ class Merger:
         return summary.is_fragmented or uses_sparse_pack or self._must_move_list(span)
 
     def _must_move_list(self, span: Span) -> bool:
+        """Return whether the span's list of extents is itself stored in a sparse or damaged pack."""
         return span.blob.pack in self._findings.sparse_tier_packs or span.blob.pack in self._findings.damage
 
     def _count_extents(self, spans: list[Span]) -> int:

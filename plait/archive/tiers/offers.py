@@ -4,7 +4,7 @@ A partition drops its records when it accepts an offer. So an offer is committed
 
 1. a stored and confirmed checkpoint has it, which protects its packs from deletion;
 2. its new blobs were read back from the store;
-3. every reachable node has read one of them from its own archive.
+3. every reachable node has read one of those blobs from its own archive.
 
 A *pack* is a stored object that holds many compressed *blobs*. An *extent* is a blob with the messages of one
 range of offsets. A partition's *tier* is its old records, which only the archive has. It is divided into *spans*,
@@ -153,7 +153,8 @@ class Offers:
                     continue
                 for extent in decode_extents(outcome):
                     is_added = extent.end > saved.tier.end
-                    # A pack has the number of the checkpoint that wrote it. With the list's number, it is new.
+                    # A pack has the number of the checkpoint that wrote it. So equal numbers mean that the extent
+                    # was written together with this list.
                     is_rewritten = number_of(extent.blob.pack) == number_of(span.blob.pack)
                     if is_added or is_rewritten:
                         groups[extent.blob] = group

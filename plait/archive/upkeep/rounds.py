@@ -37,7 +37,7 @@ from plait.wire.errors import PlaitError
 ROUND_CHECKPOINTS = 60
 ROUND_S_MAX = 3_600
 ROUNDS_PER_RETENTION = 10
-"""The last of three bounds on the time between rounds.
+"""With the two constants above, this bounds the time between rounds.
 
 A round is due after ROUND_CHECKPOINTS backup intervals, after ROUND_S_MAX, or after `keep_ms` divided by this,
 whichever is shortest.
@@ -49,13 +49,18 @@ READ_ATTEMPTS = 3
 An outage is an unlikely cause, because each read comes right after a checkpoint was stored.
 """
 FRESH_HOLD_CHECKPOINTS = 2
-"""A hold that is no older than this comes from a cluster that is still running."""
+"""A hold that is at most this many checkpoints old comes from a cluster that is still running."""
 
 
 class _Round(Struct):
     expiry: Expiry | None
+    """Which checkpoints are kept. None if this round deletes no packs, and only looks for damage."""
     no_restore_after: int | None
-    """The latest checkpoint when the round began. None if a restore was running, or nothing has expired."""
+    """The latest checkpoint's number when the round saw that no restore was running.
+
+    A restore may be about to use old tiered records, so deleting those requires a checkpoint after that moment.
+    None if a restore was running, or `expiry` is None.
+    """
     references: References | None = None
     sweep: Sweep | None = None
 

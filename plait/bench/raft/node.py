@@ -28,7 +28,7 @@ from replication.storage.store import Store
 
 CLUSTER = "bench"
 KIND = 1
-"""The type of every proposed entry. The state machine ignores it."""
+"""The type of every proposed entry. The state machine ignores it, and the base offset and record count of 0."""
 DIFFERENT_BATCHES = 16
 """Number of random batches that the throughput benchmark builds in advance and reuses."""
 OPENS_PER_YIELD = 8
@@ -124,7 +124,7 @@ class RequestHandlers:
     async def open(self, first: int, count: int, nodes: list[int]) -> float:
         """Create or reopen groups, spreading leaders across `nodes`. Return the elapsed seconds."""
         started = time.perf_counter()
-        members = Membership({node: node for node in nodes})
+        members = Membership({node: node for node in nodes})  # each replica takes the id of its node
         known = set(self._store.groups())
         for group in range(first, first + count):
             await self._open(group, group in known, members, nodes[group % len(nodes)])

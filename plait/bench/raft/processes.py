@@ -43,7 +43,7 @@ class NodeProcess:
         self._process: trio.Process | None = None
         self._send_lock = trio.Lock()
         self._request_ids = count(1)
-        self._waiting: dict[int, Any] = {}
+        self._waiting: dict[int, Any] = {}  # by request ID, the event that wakes the caller
         self._responses: dict[int, Response] = {}
         self._ended = trio.Event()
 

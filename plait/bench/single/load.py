@@ -139,7 +139,7 @@ class Drain:
         """Called after every `WORKLOAD.refill` acknowledgements."""
 
     async def run(self) -> Result:
-        """Consume until `job.records` messages are acknowledged or the time limit passes."""
+        """Consume until `job.records` messages are acknowledged. After a timeout, return an empty result."""
         result = Result(0, 0.0)
         with anyio.move_on_after(self.job.seconds_max):
             async with anyio.create_task_group() as group:

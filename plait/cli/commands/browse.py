@@ -155,7 +155,7 @@ def trace(name: QueueName, offset: int, /, *, partition: int = 0, options: Optio
 async def show_trace(
     client: Client, open_target: OpenTarget, name: str, partition: int, offset: int, options: Options
 ) -> None:
-    """Run `trace` on a queue or shared subscription and return the exit code."""
+    """Run `trace` on a queue or shared subscription."""
     target = await open_target(client)
     history = await target.trace(partition, offset)
     if options.json:

@@ -109,6 +109,7 @@ async def revoke(
             name, read=read, write=write, configure=configure, view=view, group=group, create=create
         )
     else:
+        # This request is only for the dry run. Its empty lists are the read, write and configure patterns.
         request = RevokePermissions(0, name, client._connection.namespace, [], [], [], everything=True)
         effects = await _effects_on_others(client, request)
         held = await client.revoke(name)

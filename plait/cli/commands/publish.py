@@ -186,7 +186,7 @@ class FilePublisher:
         self._sent_line = 0
         """The number of the last line that was passed to the producer."""
         self._stored_line = 0
-        """The number of the line up to which the broker has confirmed all."""
+        """The broker has confirmed every line up to this number."""
         self._longest_valid_bytes = -1
 
     async def run(self) -> int:

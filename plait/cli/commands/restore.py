@@ -120,7 +120,8 @@ class Choices:
             return When(age_ms=min(parse_age_ms(self.at), TIME_MS_MAX))
         if moment.tzinfo is not None:
             return When(time_ms=_to_ms(moment))
-        # A time without a zone is UTC. It is also passed as local time, to detect that the operator meant that.
+        # A time without a zone is UTC. Its reading as local time is passed too, so that the restore can refuse
+        # if the operator may have meant local time.
         return When(time_ms=_to_ms(moment.replace(tzinfo=UTC)), local_time_ms=_to_ms(moment))
 
 
