@@ -22,9 +22,10 @@ REFUSALS_LOGGED = 10
 """Maximum refusals of one kind that a node logs in REFUSALS_WINDOW_S. The next entry counts the others."""
 REFUSALS_WINDOW_S = 10
 KINDS_MAX = 10_000
+"""Maximum kinds that are tracked. Denials have one kind per user, and failed logins one per client and reason."""
 REQUESTS_KEPT = 1_000
 REFUSALS_KEPT = 200
-"""Entries in memory, for the console. They are kept apart, so that refusals cannot displace changes."""
+"""How many entries stay in memory for the console. Refusals have their own limit, so they displace no request."""
 TEXT_CHARACTERS_MAX = 300
 RUNNING = "running"
 DONE = "done"

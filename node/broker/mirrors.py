@@ -36,6 +36,7 @@ T = TypeVar("T")
 CALLS_MAX = 256
 """The most requests to partitions that one claim or finish has in flight."""
 FULL_QUEUE_WAIT_MS = 200
+"""How long a mirrored batch waits under backpressure before the mirror is told that it failed."""
 
 
 class MirrorOperations(BrokerService):

@@ -65,7 +65,7 @@ class Publisher(BrokerService):
         With partition -1 the broker chooses. Under backpressure, capacity is shared fairly by `client`, and the
         batch waits up to `wait_ms`, capped at PUBLISH_WAIT_MS. -1 selects that cap. With `flow`, this node
         resends a refused batch, and the client's later batches wait for it. `is_alone` says that the client's
-        earlier publishes have ended, so that this one may be merged with those of other clients.
+        earlier publishes have completed, so that this one may be merged with those of other clients.
         """
         wait_ms = min(wait_ms, PUBLISH_WAIT_MS) if wait_ms >= 0 else PUBLISH_WAIT_MS
         request = partial(self._publish, name, partition, batch, client, wait_ms, flow, is_alone)
@@ -126,8 +126,8 @@ class Publisher(BrokerService):
             return rejected(error)
         timestamps = valid_timestamps(topic.settings, self._forwarder.host.clock.wall_ms)
         features = self._catalogue.features
-        # The leader refuses records without a key. The check of timestamps only needs to know that, to skip them:
-        # Kafka reports a missing key first.
+        # In a compacted topic, it is the leader that refuses records without a key. `needs_keys` only makes the
+        # timestamp check skip those records, so that the client hears of the missing key first, as in Kafka.
         needs_keys = timestamps is not None and is_compacted(topic.settings)
         check = partial(check_batch, batch, header, limits, features, timestamps=timestamps, needs_keys=needs_keys)
         checked: Promise[Buffer] = self._validator.validate(client, len(batch), header.count, check)

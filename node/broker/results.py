@@ -41,14 +41,20 @@ class PartitionInfo(Struct, frozen=True):
     leader: int
     replicas: list[int]
     caught_up: list[int]
+    """The nodes with in-sync replicas. Only a leader reports them."""
     failure: str
+    """Why the partition or the reporting replica is out of service, or ""."""
     subscriptions: dict[str, list[int]] | UnsetType = UNSET
+    """By shared subscription: [lowest unsettled offset, records lost to retention]."""
     subscription_dead_letters: dict[str, int] | UnsetType = UNSET
     dead_letters: int | UnsetType = UNSET
+    """A queue's dead letters that have not been moved yet. The field above has those of each subscription."""
     dead_letters_problem: str | UnsetType = UNSET
+    """The error that keeps them from being moved, or ""."""
     discarded: dict[str, int] | UnsetType = UNSET
     subscription_discarded: dict[str, dict[str, int]] | UnsetType = UNSET
     local_start: int | UnsetType = UNSET
+    """With tiered storage: the first offset on local disk. Earlier records are read from the archive."""
     local_bytes: int | UnsetType = UNSET
     archived_bytes: int | UnsetType = UNSET
 
@@ -81,7 +87,7 @@ class TopicInfo(Struct, frozen=True):
     policy: str | UnsetType = UNSET
     operator_policy: str | UnsetType = UNSET
     setting_sources: dict[str, str] | UnsetType = UNSET
-    """The policy behind each setting that one determines."""
+    """For each setting that comes from a policy, which policy that is."""
     declared_settings: dict[str, Any] | UnsetType = UNSET
     """The values that those settings have without policies."""
     unavailable: list[int] | UnsetType = UNSET
@@ -101,7 +107,9 @@ class SubscriptionInfo(Struct, frozen=True):
     leased: int | UnsetType = UNSET
     consumers: int | UnsetType = UNSET
     positions: list[list[int]] | UnsetType = UNSET
+    """[partition, offset] pairs: the committed offsets, or a shared subscription's lowest unsettled ones."""
     trimmed_records: int | UnsetType = UNSET
+    """The records that retention removed before the subscription had consumed them."""
     discarded: dict[str, int] | UnsetType = UNSET
     durable: bool | UnsetType = UNSET
     settings: dict[str, Any] | UnsetType = UNSET
@@ -149,15 +157,18 @@ class NodeStatus(Struct, frozen=True):
     node: int
     name: str
     native: str
+    """The address for Plait's own clients. Other nodes connect to `peer`."""
     peer: str
     rack: str
     state: str
     incarnation: int
+    """Counts the node's starts."""
     heard: bool
     shards: list[ShardStatus] | UnsetType = UNSET
     """Set if there are several, even if the host did not respond."""
     version: str | UnsetType = UNSET
     stage: str | UnsetType = UNSET
+    """A step of its startup, "serving" or "stopping"."""
     not_ready: list[str] | UnsetType = UNSET
     slow: dict[str, str] | UnsetType = UNSET
     """While the cluster avoids the host as slow: the cause ("cpu", "disk" or "network") and an explanation."""
@@ -192,6 +203,7 @@ class UnhealthyPartition(Struct, frozen=True):
     in_sync: list[int]
     """The nodes in `replicas` that are up and not known to lag."""
     wanted: int
+    """How many replicas it should have."""
 
 
 class ArchiveStatus(Struct, frozen=True):
@@ -202,6 +214,7 @@ class ArchiveStatus(Struct, frozen=True):
     age_ms: int
     interval_ms: int
     late: bool
+    """Whether the next checkpoint is overdue."""
     error: str
     damaged_objects: int = 0
 
@@ -209,10 +222,12 @@ class ArchiveStatus(Struct, frozen=True):
 class MovingPartition(Struct, frozen=True):
     partition: str
     leaves: list[int]
+    """The hosts that give up their replicas."""
     replicas: list[int]
     """The hosts that it will have, with the preferred leader first."""
     reason: str
     why: str
+    """The explanation of the code in `reason`."""
 
 
 class ClusterStatus(Struct, frozen=True):
@@ -234,10 +249,10 @@ class ClusterStatus(Struct, frozen=True):
     deferral: str = ""
     """Why moves are deferred."""
     unhealthy: Sequence[UnhealthyPartition] = ()
-    """The first of those partitions, worst first."""
+    """A limited list of the leaderless, under-replicated and deferred partitions, worst first."""
     moving: int = 0
     moves: Sequence[MovingPartition] = ()
-    """The first of the moving partitions."""
+    """A limited list of the moving partitions."""
     restoring: bool = False
     archives: list[ArchiveStatus] = []
     expiry_paused: int = 0
@@ -305,14 +320,21 @@ class RedriveProgress(Struct, frozen=True):
 
     partition: int
     token: str
+    """The caller's idempotency token."""
     state: str
     to: str
+    """The destination, or "" if each message returns to its source."""
     from_: str
+    """If set, only messages that were dead-lettered from this source are moved."""
     moved: int
     waiting: dict[str, int]
+    """By destination, the messages that are on their way there."""
     stayed: dict[str, int]
+    """By reason, the messages that could not be moved."""
     left: int
+    """An upper bound on the messages that the redrive has yet to pick up."""
     problem: str
+    """The error that blocks the redrive, or ""."""
     tasks: list[TaskRecord] | UnsetType = UNSET
     """The latest move tasks, newest first. Unset if there were none."""
 

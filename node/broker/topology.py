@@ -97,7 +97,8 @@ class Topology(BrokerService):
         if nodes is not None:
             placements = ReplicaPlans(self._catalogue, self._peers.is_up).requested_placement(assignment, nodes)
         places = [[node, int(is_voter)] for node, is_voter in placements]
-        # `replicas=0` is what cancels a move. The epoch makes the command fail if the assignment has changed.
+        # Without `nodes`, `replicas` is 0, which cancels the move. The epoch makes the command fail if the
+        # assignment has changed.
         await self._metadata.submit(
             RequestMove(
                 group,

@@ -190,10 +190,10 @@ class BrokerTransactions(BrokerService):
 
         A `serial` orders one producer's transactions. For Plait's own clients it is the producer's epoch.
         """
+        # The command's optional fourth argument selects level 7's higher limits. Older nodes cannot read it.
         has_level_7 = self._catalogue.features >= LEVEL_7
         if has_level_7:
             return TransactionalCommandRpc(transactions.begin(producer_id, serial, until_ms, has_level_7))
-        # Older nodes do not know the last argument, which selects higher limits.
         return TransactionalCommandRpc(transactions.begin(producer_id, serial, until_ms))
 
     async def _join_and_open(
@@ -220,7 +220,7 @@ class BrokerTransactions(BrokerService):
                     raise
                 ahead[group] = refused.clock_ms
         if ahead:
-            await self._join_groups(key, list(ahead))
+            await self._join_groups(key, list(ahead))  # raises if the transaction has ended
             retries = [self._rpc.call(group, begin(clock_ms + LATE_MS)) for group, clock_ms in ahead.items()]
             for pending in retries:
                 await pending.wait()

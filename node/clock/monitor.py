@@ -3,6 +3,7 @@
 During a *grace period*, data from before the jump is not deleted by age. An operator can then still correct a
 wrong clock without losing messages.
 
+A `Reading` has two times: `system_ms` from the operating system, and `cluster_ms`, the time that the node uses.
 A *shard* is one of the nodes that a host runs to use several cores.
 """
 
@@ -56,7 +57,7 @@ class ClockMonitor:
         """Picks the peers whose clocks count."""
         self._is_first = True  # until the first comparison, in which a jump may be just downtime
         self._is_guess = True  # until a time is read from disk or agreed; a guess is never stored
-        self._is_wrong = False
+        self._is_wrong = False  # whether the last comparison found the system clock wrong
         self._is_saving = False
         self._next_save_ns = 0
         peers.serve(CHANNEL, self._serve)

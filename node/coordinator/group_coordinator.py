@@ -150,6 +150,7 @@ class CoordinatorState:
         # Any other kind is an offset command (offsets.py).
         decoded = decode_command(command)
         if isinstance(decoded, CommitOffsets) and not decoded.is_seek:
+            # This commit names no member, so a group of either kind that is using these offsets refuses it.
             self.groups.check_standalone_commit(decoded.subscription, decoded.topic_id)
             self.classic.check_commit(
                 decoded.subscription, member_id="", generation=-1, instance_id=None, transactional=False
@@ -196,7 +197,7 @@ class CoordinatorState:
                 self._report_if_empty(decoded.group)
         elif isinstance(decoded, AcknowledgeAssignment):
             self._wake_members(self.groups.acknowledge(decoded))
-        else:
+        else:  # PartitionsAdded
             self._wake_members(self.groups.resize(decoded))
         return None
 
@@ -219,7 +220,7 @@ class CoordinatorState:
             self.positions.restart_expiry(command.group)
             if self.groups.group(command.group) is None:
                 self.classic.keep_empty(command.group, command.log_time_ms)
-        else:
+        else:  # DeleteGroup
             self._delete_group(index, command.group, unstages=command.unstages)
         return None
 
@@ -300,7 +301,8 @@ class Coordinator(Actor):
     ) -> None:
         """`partition_count` takes a topic id, and returns 0 for a deleted topic and None for an unknown one.
 
-        `find_topic` takes a name or an id.
+        `find_topic` takes a name or an id. `refusal` builds the error for a request that this replica cannot
+        serve because it does not lead.
         """
         super().__init__(host, f"{name}/sessions")
         self.state = CoordinatorState(self._wake_members)
@@ -329,7 +331,9 @@ class Coordinator(Actor):
         """The latest long-polling heartbeat of each member."""
         self._poll_deadlines: Deadlines[MemberKey] = Deadlines()
         self._acknowledging: set[tuple[MemberKey, int]] = set()
+        """The (member, generation) of each AcknowledgeAssignment in flight."""
         self._topics_changing: set[int] = set()
+        """The ids of the topics for which `_propose_size` has a command in flight."""
         self._seek_watchers = SeekWatchers(self._position)
         self.state.on_seek = self._seek_watchers.notify
 
@@ -345,7 +349,7 @@ class Coordinator(Actor):
         replica.ready = False
         if replica.group is not None:
             replica.group.stop()
-        replica.settled.set()
+        replica.settled.set()  # wakes the tasks that wait for it to lead
         self._on_role_change()
         self.transactions.stop()
         self.classic.stop()
@@ -364,6 +368,7 @@ class Coordinator(Actor):
         return self.wall_ms() if self.host.clock.monotonic_ns() >= self._clock_status.grace_until_ns else 0
 
     def _note_empty(self, name: str) -> None:
+        """Record that a group's last Kafka member has left, which restarts the expiry of its offsets."""
         if self.replica.ready and self.has_level_7():
             self.classic.submit(NoteEmpty(name, self.wall_ms()))
 

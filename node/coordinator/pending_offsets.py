@@ -10,7 +10,8 @@ A *serial* identifies one transaction of a producer: it packs the producer's epo
 `StageGroupOffsets` and `StagedOffsets.check_open` take. Its offsets join the transaction that `OpenOffsets` has
 opened here.
 
-Only a Kafka client's commits have `annotations`, so the code recognizes them by that.
+A commit's `annotations` are Kafka's leader epoch and metadata for each offset. Only a Kafka client's commits have
+them, so the code uses them to recognize such a commit.
 """
 
 from __future__ import annotations
@@ -66,6 +67,7 @@ class StagedOffsets:
         self._fences = Fences()
         """Remembers ended transactions, so that a delayed request cannot reopen one."""
         self._count = 0
+        """The staged offsets that count toward STAGED_MAX (see `_size`)."""
         self.log_time_ms = 0
 
     def stage(self, command: StageOffsets, commit: CommitOffsets) -> None:
@@ -146,7 +148,7 @@ class StagedOffsets:
         """Store a transaction's staged offsets on commit, or discard them on abort. Idempotent."""
         self.log_time_ms = max(self.log_time_ms, command.log_time_ms)
         staged = self._open.get(command.producer_id)
-        if staged is not None and staged.epoch <= command.epoch:  # an older transaction is aborted
+        if staged is not None and staged.epoch <= command.epoch:  # offsets of an older serial are discarded
             del self._open[command.producer_id]
             for commit in staged.commits.values():
                 self._count -= _size(commit)

@@ -7,7 +7,7 @@ records that the transaction has ended. It waits briefly for the next command, s
 A new leader resumes from the replicated transaction table. Markers are idempotent.
 
 A *serial* identifies one transaction of a producer: it packs the producer's epoch and a transaction number. The
-`epoch` fields of markers and of ExtendTransaction's result hold a serial. For a native producer, both are equal.
+`epoch` fields of markers and of ExtendTransaction's result hold a serial. A native producer's serial is its epoch.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ FINISH_DELAY_MS = 50
 CLOCK_GRACE_MS = 60_000
 """The time left to a transaction that is so overdue that the clock has probably jumped."""
 FINISH_RECORD = 0
-"""Stands for the FinishTransaction command where a participant's Raft group is expected."""
+"""A placeholder for a participant's Raft group, so that FinishTransaction is sent and retried like a marker."""
 MARKER_RETRY_MS = 200
 """Delay before a failed marker or abort is retried."""
 
@@ -100,7 +100,7 @@ class TransactionCoordinator(Actor):
     # Requests
 
     def begin(self, name: str, producer_id: int, timeout_ms: int, user: str = "") -> Promise[ProducerEpoch]:
-        """Begin a transaction, fencing any open one with the same id. See BeginTransaction for `producer_id`.
+        """Begin a transaction, fencing any open one with the same id. `producer_id` must be an unused one.
 
         Fails with Overloaded while the previous transaction is still finishing.
         """
@@ -230,6 +230,7 @@ class TransactionCoordinator(Actor):
     # Timeouts and markers
 
     def _submit(self, command: Any) -> Promise[Any]:
+        # Waiting FinishTransaction commands go first, because this command may begin their id's next transaction.
         self._record_finished()
         return self._replica.submit(encode_transaction_command(command))
 

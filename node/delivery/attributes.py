@@ -4,6 +4,10 @@ A subscription indexes a record's attributes from when it is stored until it is 
 cost nothing here. Every replica keeps the index, so a new leader can serve immediately.
 
 As in SQS FIFO queues, only the oldest unsettled record of a message group, its "head", can start a lease.
+
+A *run* is a range of consecutive offsets with the same value. Ranges include both `first` and `last`. A record is
+*locked* while an open transaction holds its acknowledgement. *Log time* is the time that the Raft log's entries
+carry, and so is the same on every replica.
 """
 
 from __future__ import annotations
@@ -88,7 +92,10 @@ class AttributeIndex:
 
     @property
     def ranges(self) -> int:
-        """An upper bound on the extra offset ranges that attributes add to the in-flight window."""
+        """An upper bound on the extra offset ranges that attributes add to the in-flight window.
+
+        Each run can split one of the window's ranges at both of its ends.
+        """
         return 2 * (len(self._orderings) + len(self.schedule) + len(self.expiry) + len(self.sizes.runs))
 
     @property
@@ -204,6 +211,7 @@ class AttributeIndex:
         if not self:
             return subset
         for first, last in ranges:
+            # Give up before listing the runs of a range that is too large by itself.
             if self.chunk_end(first, budget) <= last:
                 return None
             for low, high, ordering in self._orderings.within(first, last):

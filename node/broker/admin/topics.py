@@ -112,7 +112,7 @@ class TopicAdmin(BrokerService):
     async def describe(self, name: str, local: bool = False, available: bool = False) -> TopicInfo:
         """Describe a topic or queue with stats from its leaders, or from this node if `local` is set.
 
-        With `available`, a partition without a leader has a `failure`, instead of failing the request.
+        A partition without a leader fails the request. With `available`, it is listed with a `failure` instead.
         """
         if not (local and self._metadata.is_known_to_exist(self._catalogue.topic(name))):
             await self._metadata.read_barrier(name)
@@ -171,6 +171,7 @@ class TopicAdmin(BrokerService):
         topic = await self._metadata.change(name, settings, self._limits.max_record_bytes, expected)
         # A partition answers this request once it uses the settings of this version of the catalogue.
         barrier = SettingsBarrierRpc(self._catalogue.version)
+        # These partitions are not waited for. There are none if `settings` pause the queue.
         late = self._unavailable(topic, settings)
         needed = sorted(set(range(len(topic.groups))).difference(late))
         confirmations = {number: self._rpc.call(topic.groups[number], barrier) for number in needed}
@@ -214,8 +215,8 @@ class TopicAdmin(BrokerService):
         """List topics ("topic"), queues ("queue") or both (""), except internal ones.
 
         The list is linearizable. The stats may be stale: they come from this node's replicas, and otherwise
-        from the leaders. Unless `after_id` is -1, only one page is returned: the next ones by id, with about
-        PAGE_PARTITIONS partitions.
+        from the leaders. With `after_id` -1, the list is complete. Otherwise it is one page, which starts after
+        that topic id and has about PAGE_PARTITIONS partitions.
         """
         await self._metadata.read_barrier()
         described: list[TopicInfo] = []
@@ -294,7 +295,7 @@ class TopicAdmin(BrokerService):
     async def _committed_offsets(self, topic: Topic) -> dict[str, dict[int, int]]:
         """Return the offsets of all consumer groups in a topic, by group and partition."""
         offsets: dict[str, dict[int, int]] = {}
-        request = FetchOffsetsRpc("", topic.topic_id)
+        request = FetchOffsetsRpc("", topic.topic_id)  # "" selects all groups
         promises = [self._rpc.call(group, request) for group in coordinator_groups(self._catalogue)]
         for promise in promises:
             offsets |= await promise.wait()

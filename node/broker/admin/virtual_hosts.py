@@ -41,7 +41,9 @@ NAMES_SHOWN = 5
 ADOPTED_LISTED = 100
 """Maximum adopted names in a response, so that it fits in a frame header."""
 DELETED_TOGETHER = 100
+"""Maximum deletions in flight while a namespace is emptied."""
 ATTEMPTS = 5
+"""How often `put` looks for a free namespace."""
 
 
 class NamespaceInfo(Struct, frozen=True, omit_defaults=True):
@@ -185,7 +187,8 @@ class HostAdmin(BrokerService):
     async def _is_free(self, namespace: str) -> bool:
         """Return whether a new virtual host may have this namespace, without taking another host's queues.
 
-        Raises InUse if queues have its prefix, and they are neither all its own nor all the default namespace's.
+        Queues may already have the prefix of an unregistered namespace. It is free if clients created them all in
+        that namespace, and taken if they created them all in the default one. Any other case raises InUse.
         """
         _check_registrable(namespace)
         host = self._hosts.of_namespace(namespace)
@@ -217,6 +220,7 @@ class HostAdmin(BrokerService):
         names: list[str] = []
         for topic in catalogue.topics("topic"):
             names.extend(catalogue.subscriptions.of_topic(topic.topic_id))
+        # Each page has the first names that sort after the prefix, so one page is enough to find a match.
         promises = [self._rpc.call(group, ListOffsetsRpc(prefix)) for group in coordinator_groups(catalogue)]
         for promise in promises:
             names += [offsets.name for offsets in await promise.wait()]

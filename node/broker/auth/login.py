@@ -69,6 +69,7 @@ class Authenticator(BrokerService):
         self._audit = audit
         self._throttle = LoginThrottle(self._valid_hashes)
         self._is_enabled_here = False
+        """Whether this node was told to turn authentication on. The cluster may not have committed that yet."""
         self._mechanisms: dict[str, Any] = {}
         self._hashing = trio.Lock()
         self._passwords = PlainPasswords(context)
@@ -76,7 +77,7 @@ class Authenticator(BrokerService):
         self._arrivals = 0
         """How many logins have called `catch_up`."""
         self._caught_up = 0
-        """How many of them the last read barrier has answered. `_is_current` is its result."""
+        """The logins up to this number need no further read barrier. They return `_is_current`."""
         self._is_current = False
 
     @property
@@ -360,7 +361,10 @@ class Login:
             raise self.refuse_certificate(names)
 
     def try_certificate(self, names: tuple[str, ...]) -> bool:
-        """Like `check_certificate`, at once and without a refusal, for a client that may still send a password."""
+        """Try to log in with a certificate, using this node's copy of the users. Return whether that worked.
+
+        A failure is not logged, because the client may still send a password.
+        """
         accounts = self._auth.accounts
         user = next((name for name in names if accounts.exists(name)), None)
         if user is None or not accounts.enabled:
@@ -434,6 +438,7 @@ class Login:
             issuer = accounts.issuers.by_name.get(self.principal.issuer)
             if issuer is None:
                 return f"issuer {self.principal.issuer!r} was removed"
+            # If the issuer has been replaced since the login, check the token against its new mappings.
             if issuer is not credential.token.issuer and credential.token.user_for(issuer) != user:
                 return f"issuer {issuer.name!r} no longer maps the token to user {user!r}"
         return ""

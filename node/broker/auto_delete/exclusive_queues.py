@@ -52,8 +52,9 @@ class ExclusiveQueues(Actor):
     ) -> None:
         """`identity` returns this node's (id, start count), and `leads` whether it leads the catalogue.
 
-        A connection counts as closed if its node's start count was below `newest_start(node)`. `submit` sends a
-        catalogue command; `delete_if_drained` does too, but fails while dead letters are pending.
+        `newest_start(node)` is the lowest incarnation of a node that may still run. Connections of earlier ones
+        count as closed. `submit` sends a catalogue command; `delete_if_drained` does too, but fails while dead
+        letters are pending.
         """
         super().__init__(host, "exclusives")
         self._catalogue = catalogue
@@ -73,6 +74,7 @@ class ExclusiveQueues(Actor):
         self._closed: dict[str, int] = {}
         """Closed connections that may still own queues, with the deadline for draining dead letters."""
         self._in_flight: dict[int, None] = {}
+        """The topic ids of the queues that are being deleted."""
         self._tried: dict[int, None] = {}
         """Queues already tried in this round, so that those still draining do not starve the others."""
 

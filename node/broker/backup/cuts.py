@@ -62,7 +62,9 @@ RETRY_MS_MAX = 1_000
 ATTEMPTS_MS = 10_000
 """How long attempts continue while a group has no leader."""
 READ_MS = 25_000
+"""The timeout of every request to another node."""
 TRY_MS = 20_000
+"""The timeout of a node's test read from the archive."""
 _KINDS: dict[str, Kind] = {COORDINATOR_TOPIC: "offsets", STRINGS_TOPIC: "strings"}
 _decode_read = msgpack.Decoder(ReadState | ReadBatches | CountRecords).decode
 
@@ -140,7 +142,8 @@ class Cuts(BrokerService):
             except PlaitError:
                 self.keep(name, keeps=False)
                 raise
-            # `omitted.nodes` are the partition's nodes that are down. If there are any, a retry cannot help it.
+            # Retry only for an omitted partition that can still elect a leader. One that has lost its majority
+            # cannot, and has the nodes that are down in `omitted.nodes`.
             is_final = all(omitted.nodes for omitted in cut.omitted)
             if is_final or self._clock.monotonic_ns() > until_ns:
                 return cut
@@ -244,7 +247,11 @@ class Cuts(BrokerService):
         return cut, len(reports) - 1
 
     async def _pause(self, name: str, others: list[int], wait_ms: int) -> dict[int, Paused]:
-        """Pause other nodes. Return those that answered in time, unless their metadata is ahead of this node's."""
+        """Pause other nodes, and return those that answered in time.
+
+        The cut's definitions come from this node, and must not be older than any part. So a node whose catalogue
+        is newer is left out, unless this node catches up quickly.
+        """
         catalogue = self._catalogue
         answers = await _answers(self._ask(others, PauseForCut(name, limit_ms=2 * wait_ms)), wait_ms)
         paused = {node: msgpack.decode(answer, type=Paused) for node, answer in answers.items()}

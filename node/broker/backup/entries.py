@@ -143,6 +143,7 @@ class BackupEntries(BrokerService):
                     await self._metadata.submit(command)
 
     async def find_strings(self, names: list[str]) -> list[str]:
+        """Return those of the queue and topic names that Redis strings already use."""
         return [name for name in names if await self._strings.would_be_replaced(name)]
 
     async def restore_topic(self, request: PutTopic) -> None:
@@ -191,12 +192,13 @@ class BackupEntries(BrokerService):
     async def _restore_offsets(self, entry: OffsetsEntry) -> None:
         topic = await self._resolver.find_or_refresh(entry.topic, "topic")
         coordinator = coordinator_of(self._catalogue, check_subscription_name(entry.group))
+        # The leader epochs are dropped, because a restored partition counts its epochs from 1 again.
         rows = [
             GroupOffset(topic.topic_id, partition, offset, metadata=metadata)
-            for partition, offset, _source_epoch, metadata in entry.offsets  # see kafka/committed_epochs.py
+            for partition, offset, _source_epoch, metadata in entry.offsets
             if partition < len(topic.groups)
         ]
-        if entry.native:  # first, because it would erase Kafka's metadata
+        if entry.native:  # a native commit erases Kafka's metadata, so it goes first
             positions = [(row.partition, row.offset) for row in rows]
             await self._rpc.call(coordinator, CommitOffsetsRpc(entry.group, topic.topic_id, positions)).wait()
         if not entry.kafka:

@@ -37,7 +37,7 @@ from replication.runtime.environment import NS_PER_MS
 from replication.runtime.pacing import paced
 
 CUTS_MAX = 8
-"""A further cut replaces the one that has been idle for longest."""
+"""Maximum open cuts. A further cut replaces the one that has been idle for longest."""
 NEW_ENTRIES = 2
 """The entries in an unused group's log: its members, and its first leader's empty entry."""
 
@@ -55,7 +55,7 @@ class Replica(Struct, array_like=True, gc=False):
     is_used: bool
     """Whether its log may hold a client's request."""
     voters: list[list[int]] = []
-    """From a leader only: the nodes of each set of voters."""
+    """From a leader only: the voters' node ids. There is one list, or two during a membership change."""
     version: int = 0
     """Identifies the saved state, so that a backup can skip an unchanged one. 0 if there is nothing to copy.
 
@@ -86,6 +86,7 @@ class _Share(Struct, eq=False):
     unreported: dict[int, Group]
     """The Raft groups whose roles are not yet recorded in `replicas` and `led`. All three are by group id."""
     committed: set[tuple[int, int]]
+    """The transactions to save as committed, collected from all nodes (see `Paused.committed`)."""
     expires_ns: int = 0
     replicas: dict[int, Replica] = {}
     led: dict[int, _Led] = {}
@@ -127,7 +128,10 @@ class LocalCuts(BrokerService):
         return committing
 
     def begin(self, cut: str, committed: list[tuple[int, int]], *, after_pause: bool) -> float:
-        """Make the present states part of a cut, and return how long the pause was in milliseconds."""
+        """Make the present states part of a cut, and return how long the pause was in milliseconds.
+
+        `after_pause` is False on the node that takes the cut, which does not pause.
+        """
         if after_pause and cut not in self._paused_ns:
             raise Unavailable("the pause for a backup has timed out")
         if len(self._shares) >= CUTS_MAX:
@@ -135,7 +139,7 @@ class LocalCuts(BrokerService):
             self.keep(longest_idle, keeps=False)
         share = _Share(unreported=dict(self._groups.opened), committed=set(committed))
         self._shares[cut] = share
-        # A replica that is on disk but not open keeps this default.
+        # `_note` fills in the open replicas. One that is only on disk may hold anything, so it counts as used.
         share.replicas = dict.fromkeys(self._groups.stored_groups(), Replica(term=0, is_used=True))
         self._gate.observer = self
         self.keep(cut, keeps=True)
@@ -199,7 +203,7 @@ class LocalCuts(BrokerService):
         latest = latest_of(batches) if part.local_retention and batches else (0, 0, b"")
         return Batches(msgpack.encode(batches), request.end if is_complete else batches[-1].end, records, latest)
 
-    # Observer
+    # Called through the `ApplyGate`
 
     def before_apply(self, group: int) -> None:
         for share in self._shares.values():

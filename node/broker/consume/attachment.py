@@ -2,8 +2,8 @@
 
 An attachment has one `ConsumerProxy` per partition, including partitions that are added later.
 
-A delivered record is *leased* to the consumer until that *settles* it (ack, requeue or reject). A record that may
-have crashed an earlier consumer is a *suspect*, and is *isolated*: the consumer gets nothing else meanwhile.
+A delivered record is *leased* to the consumer until it is *settled* (acked, requeued or rejected). A record that
+may have crashed an earlier consumer is a *suspect*, and is *isolated*: the consumer gets nothing else meanwhile.
 """
 
 from __future__ import annotations
@@ -180,7 +180,7 @@ class Attachment:
         return self._proxies[partition].call_until_applied(SettleLeasesRpc(command))
 
     def set_prefetch(self, prefetch: int) -> None:
-        """Change the positive prefetch limit of a consumer with `ConsumerOptions.hold`."""
+        """Change the prefetch limit of an AMQP-style consumer (`ConsumerOptions.hold`). It must be positive."""
         self._prefetch = prefetch
         for consumer in self._proxies:
             consumer.set_prefetch(max(1, prefetch // len(self._proxies)))
@@ -325,7 +325,8 @@ class Attachment:
 
         Other partitions pause while the consumer holds it, so a consumer crash can be blamed on that message.
         """
-        # Never requeue for a consumer that only claims (it has no prefetch), or that must not release.
+        # Two kinds of consumer get the message without isolation: one whose records must not be released (see
+        # `_claims_uncounted`), and one with prefetch 0, which receives only what it has claimed.
         if self._claims_uncounted or not self._proxies[partition].prefetch:
             return True
         proxy = self._proxies[partition]
@@ -361,8 +362,8 @@ class Attachment:
         """Describe how the leaving consumer's leases in one partition end. `detach` explains the arguments.
 
         The *blame* says which deliveries count toward `max_deliveries`: ALL, NONE, or with SOLE only a record that
-        the consumer held alone. KEEP leaves the seen records leased. Deliveries after the given (lease id, offset)
-        never reached the application, and are undone.
+        the consumer held alone. KEEP leaves the seen records leased. The result also has the (lease id, offset) of
+        the last delivery that may have reached the application. Later deliveries are undone.
         """
         blame = Blame.NONE if excused else Blame.SOLE
         if self._claims_uncounted:  # give no position, so that no delivery is undone

@@ -7,6 +7,9 @@ another partition has records, and otherwise when the search for its leader fail
 
 This serves SQS's ReceiveMessage, AMQP's basic.get (with `hold`) and Kafka's share fetches. A *lease* hides records
 from other consumers until they are *settled*: acknowledged, requeued or rejected.
+
+A client may retry a request under the same id. Each such *attempt* has the same lease *owner*, and so gets the
+records that an earlier attempt leased. A request is *abandoned* when its caller stops waiting.
 """
 
 from __future__ import annotations
@@ -345,6 +348,7 @@ class _Request:
                 continue
             try:
                 await self._lease(partition)
+                # The request already has other records, so it must give back a suspect.
                 must_requeue = _has_suspect(self._runs.get(partition, ()))
             except PlaitError:  # the caller still gets the records of the other partitions
                 must_requeue = True
@@ -364,7 +368,8 @@ class _Request:
     def _must_repeat(self, result: ReceiveResult) -> bool:
         """Return whether basic.get must ask again, because the leader has records but did not lease them yet.
 
-        An empty result would tell the client that the queue is empty.
+        The leader does that while it upgrades its stored priorities. An empty result would tell the client that
+        the queue is empty.
         """
         return result.available and self._options.hold and not (self._runs or self._abandoned)
 

@@ -91,8 +91,9 @@ class TopicSubscriptions(BrokerService):
             try:
                 groups = self._available_groups(topic)  # the others catch up when they return
                 if len(groups) < len(topic.groups) and settings.get("start") == "end":
-                    # A partition that creates the subscription at least this late takes "end" to mean the time of
-                    # the request. Waiting ensures that the unavailable ones do, and so skip no later publish.
+                    # A partition normally starts at its end when it learns of the subscription. If that is at
+                    # least LATE_START_MS after the request, it starts at the request's time instead. So after
+                    # this wait, no unavailable partition can skip a record that the caller goes on to publish.
                     await self._clock.sleep_ms(LATE_START_MS)
                 return await self._sync_partitions(topic, groups, subscription, settings.get("dead_letter"))
             except NotFound:  # its last consumer may just have cancelled, which deletes it
@@ -102,7 +103,7 @@ class TopicSubscriptions(BrokerService):
 
     @spawned("change subscription")
     async def change(self, name: str, subscription: str, settings: Mapping[str, Any]) -> SubscriptionInfo:
-        """Change a shared subscription's settings in every available partition, or for a pause, in all."""
+        """Change a shared subscription's settings and wait for the available partitions. A pause waits for all."""
         subscription_settings_changed(SubscriptionSettings(), settings)  # raises for invalid settings
         check_features(LEVEL_6, self._catalogue.features)
         await self._metadata.submit_nowait(
@@ -130,6 +131,7 @@ class TopicSubscriptions(BrokerService):
     ) -> list[tuple[int, int]]:
         """Move a subscription in one partition, or in all with -1, and return the new (partition, offset) pairs.
 
+        `start` is an offset, or names either end of the partition. `start_ms` seeks to a time instead.
         Leases in those partitions end, and all records from the new offsets are delivered again.
         """
         await self._metadata.read_barrier()

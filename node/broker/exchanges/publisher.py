@@ -4,6 +4,9 @@ Each partition has an *accumulator*, which collects messages into batches. A `Fa
 at once. A *temporary* queue is an exclusive one with a name from the broker, and may not be in the *catalogue*
 (the cluster's replicated metadata) yet. Headers are *packed* as in a Kafka record: a varint count, and then the
 pairs.
+
+A publish resolves to the number of copies that were stored. A queue's *key* is its name with its namespace's
+prefix.
 """
 
 from __future__ import annotations
@@ -63,7 +66,9 @@ class Target(NamedTuple):
     partitions: list[Put]
     record_limit_bytes: int
     needs_key: bool
+    """Whether it is a compacted topic, which refuses messages without a key."""
     delayed: bool
+    """Whether the route to it passes a delayed exchange."""
 
 
 class Plan(NamedTuple):
@@ -80,6 +85,7 @@ class Plan(NamedTuple):
     It is set for one destination or at least QUEUES_MIN, if each has one partition and needs no key and no delay.
     """
     limit_bytes: int
+    """The lowest record limit of the targets."""
 
 
 def lowest_limit_bytes(targets: list[Target]) -> int:
@@ -121,9 +127,9 @@ class ExchangePublisher(BrokerService):
         """
         topics = destinations.topics
         sender = self._temporary
-        # `temporary` has the queues whose messages go through the sender, which tries to skip the partition. The
-        # default exchange uses it for all temporary queues. Another exchange uses it only while earlier messages
-        # wait there, which must not be overtaken.
+        # The sender tries to pass a message straight to a temporary queue's consumer, without storing it. The
+        # default exchange uses the sender for every temporary queue. A named exchange uses it only for a queue
+        # that has earlier messages waiting in the sender, so as not to overtake them.
         if exchange:
             temporary = {topic.name for topic in topics if topic.name in sender.waiting}
         else:

@@ -72,7 +72,7 @@ class DeliveredDirectly(Message):
 
 _REQUESTS: tuple[type[Message], ...] = (AnnounceSettled, CreateDeferred, DeliverDirectly)
 _REQUEST_BY_LENGTH = {len(kind.__struct_fields__): kind for kind in _REQUESTS}
-"""These requests were released without tags, so only their lengths tell them apart."""
+"""These requests were released without tags, so only their number of fields tells them apart."""
 
 
 class _Answers(Struct):
@@ -100,6 +100,7 @@ class TemporaryQueues(BrokerService):
     def __init__(self, context: BrokerContext) -> None:
         super().__init__(context)
         self.receivers: dict[str, Receive] = {}
+        """By queue, the consumer that takes direct deliveries."""
         self._deferred: dict[str, _Deferred] = {}
         self._has_timer = False
         self._unannounced: list[str] = []  # this node's settled names
@@ -208,7 +209,8 @@ class TemporaryQueues(BrokerService):
             if queue not in self._deferred:
                 return False
             return receive(value, key, headers)
-        # The next offset is above 0 once any message was stored. This one must not overtake that.
+        # `proposed_next` is the partition's next offset. Once any message has gone to the log, all later ones
+        # must too, or they could overtake it.
         if partition.publishes.proposed_next:
             return False
         has_other_consumers = len(partition.dispatcher.ids()) > 1

@@ -187,10 +187,10 @@ class TopicLogs(BrokerService):
                 poll.abandon()
 
     def _postpone_downloads(self, local: _Local, uncommitted: bool) -> _Local:
-        """Give an empty result to the partitions whose downloads the cache has no room for, and return the others.
+        """Return the partitions to read now. One whose download does not fit in the cache gets an empty result.
 
-        The consumer thus finishes the cached data first, which new ones would evict half read. At least one
-        archived partition is always read.
+        That download would evict archived data that the consumer has only half read. At least one archived
+        partition is always read.
         """
         uncached: list[tuple[PartitionFetch, Partition, int]] = []
         makes_progress = False

@@ -8,12 +8,12 @@ The methods run in the caller's task, so that a request is dropped with its conn
 In protocol 2 (KIP-890) each transaction has its own epoch, and the node that gets a write adds the participant.
 In both, a partition opens the transaction together with its first batch (node/partition/kafka/openings.py).
 
-A *serial* numbers a producer's transactions. A *participant* is the Raft group of a partition, or of a consumer
-group's coordinator. It is first *registered* with the transaction's coordinator, and then the transaction is
-*opened* in it. A local replica's `failure` is None only while it is a working leader.
+A *participant* is the Raft group of a partition, or of a consumer group's coordinator. It is first *registered*
+with the transaction's coordinator, and then the transaction is *opened* in it. A local replica's `failure` is None
+only while it is a working leader.
 
-A serial packs the producer's epoch with the transaction's number. Between nodes, and in a partition's open
-transactions, the field named `epoch` holds the serial. A *native* transaction is one of Plait's own clients.
+A *serial* packs the producer's epoch with the transaction's number. Between nodes, and in a partition's open
+transactions, the field named `epoch` holds the serial. A *native* transaction comes from Plait's own clients.
 """
 
 from __future__ import annotations
@@ -104,7 +104,10 @@ class TransactionalProducers(BrokerService):
         self._joining: dict[tuple[TransactionKey, str | None], tuple[list[int], Promise[bool]]] = {}
         """By (transaction, owner): the Raft groups that a task is about to register, and that task's result."""
         self._pending: dict[tuple[TransactionKey, str | None, int], Promise[bool]] = {}
-        """The results of `join_partition` in flight. Later batches wait for the same, and so keep their order."""
+        """By (transaction, owner, Raft group): the result of a `join_partition` in flight.
+
+        Later batches wait for that result too, and so keep their order.
+        """
 
     async def init(self, name: str, timeout_ms: int, held: ProducerEpoch, user: str) -> ProducerEpoch:
         """Fence the id's previous producer and return a new epoch.
@@ -139,8 +142,8 @@ class TransactionalProducers(BrokerService):
         `is_added` means protocol 1, in which the producer has registered the partition itself. `owner` is the user
         to whom the transactional id must belong, or None for any.
 
-        The promise resolves to True if the transaction may turn out not to be open, as after a change of leader. A
-        write that then finds no transaction must be sent again.
+        The promise's value says what it means if the write then finds no open transaction. True: the preparation
+        may have been lost, as in a change of leader, so the write must be sent again. False: the refusal is final.
         """
         group = self._resolver.raft_group(name, number, kind="")
         if (key, owner, group) in self._pending:
@@ -279,6 +282,7 @@ class TransactionalProducers(BrokerService):
         command = CompleteTransaction(key.name, *held, committed, coordinator.wall_ms(), next_id)
         await coordinator.transactions.decide(command).wait()
         transaction = coordinator.state.transactions.table.get(key.name)
+        # The decision has raised the epoch. `previous` is the id and epoch from before the latest raise.
         if transaction is not None and transaction.previous == held:
             return transaction.current
         # Another producer has fenced this one since the decision. Its next request will tell it so.

@@ -58,7 +58,7 @@ CHANNEL = "overview"
 PEER_TIMEOUT_MS = 2_000
 CACHE_MS = 1_000
 CACHE_NS_PER_PARTITION = 600_000
-"""The time for which an overview is cached, per partition. It is about ten times a partition's CPU cost.
+"""The time for which an overview is cached, per partition. Collecting one takes about a tenth of that in CPU.
 
 A large cluster thus caches longer instead of working more. The peers' timeout for their reports grows by as much.
 """

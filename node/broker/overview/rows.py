@@ -132,6 +132,7 @@ def _shared_subscription(
     for partition, report in enumerate(reports):
         if report is not None and report.traffic and name in report.acked:
             key = (topic.groups[partition], "shared", name)
+            # Different leaders' counts are not comparable. `advance` adds up their growth within each term.
             acked.append(acks.advance(key, report.acked[name], term=report.traffic.term))
     deliveries = [None if report is None else report.shared.get(name) for report in reports]
     return _subscription(name, "shared", reports, deliveries, codes, acked)

@@ -182,6 +182,7 @@ class KeyService(BrokerService):
         if self._first_topic_deadline_ms() <= self._now_ms():
             await self.submit(ExpireKeys(log_time_ms=0))
         self._next_expiry_ms = self._first_topic_deadline_ms()
+        # An expired topic counts as removed, so `announce_removals` must wait for this version.
         self._removed_version = self._catalogue.version
 
     def _first_topic_deadline_ms(self) -> float:

@@ -117,6 +117,7 @@ class PubSub(BrokerService):
         A later message can overtake one above ORDERED_BYTES_MAX, unless the caller waits for the result first.
         """
         check_name(channel)
+        # A node may want the message for this channel, or for a pattern. All patterns share the bit of None.
         nodes = self.interest.peers_for(bit_of(namespace, channel), bit_of(namespace, None))
         calls = self._call_peers(nodes, PublishToChannel(namespace, int(kind), channel), message)
         for node, call in zip(nodes, calls, strict=True):

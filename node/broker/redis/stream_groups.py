@@ -76,8 +76,9 @@ class ConsumerInfo(NamedTuple):
     name: bytes
     pending: int
     seen_ms: int
+    """When the consumer last tried to read or claim."""
     active_ms: int
-    """-1 if the consumer has never received a pending entry."""
+    """When the consumer last received a pending entry, or -1 if it never has."""
 
 
 class GroupInfo(NamedTuple):
@@ -314,4 +315,4 @@ def _value(result: Sequence[Any]) -> Any:
         raise GroupMissing
     if status == Status.FORGOTTEN:
         raise OutcomeUnknown("the command was retried too late, so it may or may not have been applied")
-    raise limit_error(status, counted=True)  # the leader has counted it
+    raise limit_error(status, counted=True)  # the leader has already counted this refusal

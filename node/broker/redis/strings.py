@@ -213,6 +213,7 @@ class StringService(BrokerService):
             if sum(len(value) for value in values if value) > REPLY_BYTES_MAX:
                 return Outcome(0, [], "too_large")
             return Outcome(len(values) - values.count(None), values)
+        # The catalogue cannot increment a value or set several at once. Those need the strings' Raft group.
         if operation.action.startswith("add") or len(operation.values) > 1:
             check_features(LEVEL_7, self._catalogue.features)
         change = ChangeKeys(

@@ -157,6 +157,7 @@ class ClassicCoordinator(Actor):
     # Waiting requests
 
     def _poll_join(self, name: str, member_id: str, profile: MemberProfile, replaced: str) -> Joined | None:
+        """`replaced` is the previous member id of a static member that has restarted, or empty."""
         self._groups.member(name, member_id, profile.instance_id)  # raises if the member was removed
         group = self._groups.group(name)
         assert group is not None
@@ -180,7 +181,7 @@ class ClassicCoordinator(Actor):
         return Synced(group.protocol_type, group.protocol, group.members[caller.member_id].assignment.opaque)
 
     def _wait(self, name: str, member_id: str, promise: Promise[Any], poll: Callable[[], object]) -> None:
-        """Answer a request now if `poll` has a response. Otherwise it waits, in place of the member's last one."""
+        """Answer a request now if `poll` has a response. Otherwise park it, and fail the member's previous one."""
         response = poll()
         self._renew_session(name, member_id)
         if response is not None:
