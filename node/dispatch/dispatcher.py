@@ -545,10 +545,11 @@ class Dispatcher:
         return available
 
     def _select(self, pool: _ConsumerPool, consumer: Consumer, limit: int, proposed_next: int) -> list[Range]:
-        """Reserve up to `limit` records for a consumer, following its options for groups and batches."""
+        """Reserve up to `limit` records for a consumer. With `whole_batches`, round up to a stored batch's end."""
         if consumer.whole_groups:
             return pool.selector.choose_groups(limit, proposed_next, self._ranges_left, self.now_ms)
-        # A batch with redelivered records may have to shrink, so that a poison message fails few others.
+        # A consumer that handles several records at once fails them together. So it may get fewer if one could be
+        # a redelivery: either a record that is reserved for it already, or one that is ready again.
         may_have_failed = pool.shared.rules.max_deliveries and pool.shared.window.counts[RETURNED]
         may_shrink = consumer.batch_records_max and may_have_failed
         if may_shrink and (consumer.reserved or pool.shared.window.ready.count):
@@ -591,7 +592,7 @@ class Dispatcher:
         return pool.archive_problem if pool is not None else ""
 
     def _shrink(self, pool: _ConsumerPool, consumer: Consumer, ranges: list[Range]) -> list[Range]:
-        """Put back the selected records that would make a batch too large for those near the delivery limit."""
+        """Put back excess records: one that is near its delivery limit must be handled with few others."""
         end, size = fit_batch(pool.shared, ranges, consumer.reserved, consumer.batch_records_max)
         kept = [(first, min(last, end - 1)) for first, last in ranges if first < end]
         pool.selector.release(subtract(ranges, kept))

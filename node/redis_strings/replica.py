@@ -142,19 +142,23 @@ class StringReplica(CommandReplica):
         """Return the error for a write while disk space or memory is short, otherwise None."""
         assert self.group is not None, "the replica leads"
         pressure = self._pressure
-        is_short = pressure.storage != "none" or pressure.peer_disk_pressure
-        if is_short and quorum_disk_pressure(self.group, pressure) != "none":
+        is_any_disk_short = pressure.storage != "none" or pressure.peer_disk_pressure
+        if is_any_disk_short and quorum_disk_pressure(self.group, pressure) != "none":
             return StorageFull(
                 "the disks that hold the strings are nearly full; nothing was stored: delete data or add space",
                 reason="storage_full",
                 retry_after_ms=STORAGE_FULL_RETRY_MS,
             )
-        if pressure.storage == "none" and pressure.memory_percent < 100:
+        if pressure.storage != "none":
+            reason = "storage_busy"
+            resource = "disk capacity"
+        elif pressure.memory_percent >= 100:
+            reason = "memory"
+            resource = "memory"
+        else:
             return None
-        reason = "memory" if pressure.storage == "none" else "storage_busy"
         return Overloaded(
-            f"the node that leads the strings is short of {'memory' if reason == 'memory' else 'disk capacity'}; "
-            "nothing was stored; try again",
+            f"the node that leads the strings is short of {resource}; nothing was stored; try again",
             reason=reason,
             retry_after_ms=NODE_RETRY_MS,
         )

@@ -40,7 +40,7 @@ class RaftSettings:
     pushes_commit: bool = False
     """Whether each follower gets a new commit index at once, and not with the next append or heartbeat."""
     paces_catch_up: bool = False
-    """Whether the driver loads all entries for a follower that is far behind, so that it can delay them."""
+    """Whether entries for a follower that is far behind bypass the cache, so that their rate can be limited."""
     sleeps: bool = True
     """Whether idle groups quiesce, stopping their heartbeats and timers."""
     yields: bool = True

@@ -13,6 +13,7 @@ from __future__ import annotations
 import errno
 
 from msgspec import Struct, field
+from msgspec.structs import replace
 
 from replication.machine.interface import Range
 from replication.runtime.environment import Disk, File
@@ -61,7 +62,9 @@ class RecoveredFiles(Struct):
 
     files: list[LogFile] = field(default_factory=list)
     """The non-empty WAL files that have not been flushed, oldest first."""
-    next_header: FileHeader = field(default_factory=lambda: FileHeader(1, 0, 0, 0, 0))
+    next_header: FileHeader = field(
+        default_factory=lambda: FileHeader(1, salt=0, previous_number=0, previous_seq=0, previous_end=0)
+    )
     """The header for the next WAL file."""
     lost: list[tuple[int, Damage]] = field(default_factory=list)
     """Damage that may affect any group, each with the number of the WAL file that it follows."""
@@ -203,7 +206,11 @@ def _read_log(disk: Disk, snapshot_files: SnapshotFiles) -> RecoveredFiles:
         if number <= covered:
             remove_wal_file(disk, number, keep=bool(snapshot_files.unreadable))
     numbers = [number for number in numbers if number > covered]
-    result = RecoveredFiles(next_header=FileHeader(max([covered, *numbers]) + 1, 0, 0, 0, 0))
+    result = RecoveredFiles(
+        next_header=FileHeader(
+            max([covered, *numbers]) + 1, salt=0, previous_number=0, previous_seq=0, previous_end=0
+        )
+    )
     chain = _chain([_LogContent(disk, number) for number in numbers], covered, result)
     if chain and chain[-1].header is None:
         raise DirectoryIncomplete(chain[-1].name, "has no readable header")
@@ -241,14 +248,14 @@ def _report_missing(content: _LogContent, result: RecoveredFiles) -> None:
 
 def _scan_wal_file(content: _LogContent, successor: _LogContent | None, result: RecoveredFiles) -> None:
     """Scan one WAL file and add its blocks and end position to the recovery result."""
-    after = result.next_header  # so far, it links back to the end of the file before this one
+    last_seq_before = result.next_header.previous_seq  # of the files that are scanned so far
     header = content.header
     if header is None:
         damage = Damage(content.name, 0, "the header of a write-ahead log file is damaged")
         result.lost.append((content.number, damage))
         # The blocks cannot be read, so assume the most that fit. No sequence number is then used twice.
         most_blocks = content.size_bytes // SECTOR_BYTES
-        scan = Scan(end=content.size_bytes, last_seq=after.previous_seq + most_blocks)
+        scan = Scan(end=content.size_bytes, last_seq=last_seq_before + most_blocks)
     else:
         scan = scan_file(content.data, header, successor.header if successor else None, content.unreadable)
         if successor is None and content.size_bytes - scan.end > SPARE_BYTES_KEPT and not content.unreadable:
@@ -270,14 +277,20 @@ def _scan_wal_file(content: _LogContent, successor: _LogContent | None, result: 
         result.last_block = last
     if not scan.items and header is not None:
         result.empty.append(content.number)
-        previous = header.previous_number, header.previous_seq, header.previous_end
+        # The next file will link past this empty one, to its predecessor.
+        result.next_header = replace(header, number=result.next_header.number, salt=0)
     else:
         damaged = header is None or (scan.torn and successor is not None)
         result.files.append(LogFile(content.number, scan, damaged))
-        previous = content.number, scan.last_seq, scan.end
+        result.next_header = FileHeader(
+            result.next_header.number,
+            salt=0,
+            previous_number=content.number,
+            previous_seq=scan.last_seq,
+            previous_end=scan.end,
+        )
         if successor is None and scan.end < content.size_bytes:
             result.to_truncate.append((content.number, scan.end))
-    result.next_header = FileHeader(after.number, 0, *previous)
 
 
 def remove_wal_file(disk: Disk, number: int, *, keep: bool) -> None:
@@ -365,7 +378,10 @@ def _read_segments(disk: Disk, segment_files: SegmentFiles, covered: int, result
 
 
 def _rewritten(segment_files: SegmentFiles) -> list[int]:
-    """Return the numbers of the segment files written by a compaction whose input files still exist."""
+    """Return the numbers of the segment files written by a compaction whose input files still exist.
+
+    The files are listed oldest first, so a file that repeats an earlier file's part is a compaction's copy.
+    """
     seen: dict[tuple[int, int, int], None] = {}
     result: dict[int, None] = {}
     for number, file in segment_files.files.items():

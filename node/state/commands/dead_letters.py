@@ -102,7 +102,9 @@ def dead_lettered(state: State, _: int, log_time_ms: int, subscription: str, fir
 @command(70, since=5)
 def drop_cycle(state: State, _: int, log_time_ms: int, subscription: str, first: int, last: int, /) -> None:
     """Discard dead letters that would loop between queues forever, if they are the next to be sent."""
-    history_event = DISCARDED + state.outbox.head().reason if state.outbox.has_head else 0
+    history_event = 0
+    if state.outbox.has_head:  # `complete` removes the head, so read it first
+        history_event = _discard_event(state.outbox.head())
     if state.outbox.complete(first, last, sent=False):
         shared = state.shared[subscription]
         shared.dropped_now[DEAD_LETTER_CYCLE] += shared.finish_dead_letters(first, last, history_event)
@@ -155,7 +157,12 @@ def routed(
     return moved
 
 
-def _discard(state: State, entry: OutboxEntry, reason: str) -> None:
+def _discard(state: State, entry: OutboxEntry, counted_as: str) -> None:
     shared = state.shared[QUEUE_SUBSCRIPTION]
     state.outbox.records -= entry.records
-    shared.dropped_now[reason] += shared.finish_dead_letters(entry.first, entry.last, DISCARDED + entry.reason)
+    shared.dropped_now[counted_as] += shared.finish_dead_letters(entry.first, entry.last, _discard_event(entry))
+
+
+def _discard_event(entry: OutboxEntry) -> int:
+    """Return the event code for the records' history. It includes the code of why they became dead letters."""
+    return DISCARDED + entry.reason
