@@ -554,7 +554,8 @@ class Accumulator:
             elif outcome.error is not None:
                 owner.future.reject(outcome.error)
                 if not owner.awaited and self.on_unawaited_error is not None:
-                    self.unreported_records += owner.records or owner.count
+                    already_counted = len(owner.rejected)
+                    self.unreported_records += (owner.records or owner.count) - already_counted
                     self.on_unawaited_error(outcome.error)
         if outcomes:
             self._notify_space()

@@ -67,6 +67,12 @@ def test_failure_that_nothing_raises_is_logged(plait_broker, caplog):
     assert "1 records for 'jobs' failed" in caplog.text
 
 
+def test_invalid_record_is_counted_once(plait_broker, caplog):
+    with plait_broker.connect_blocking() as client:
+        client.queue("jobs", max_record_bytes=100).producer().send(b"x" * 200)
+    assert "1 records for 'jobs' failed" in caplog.text
+
+
 def test_pickling_a_blocking_object_is_explained(plait_broker):
     with plait_broker.connect_blocking() as client:
         jobs = client.queue("jobs")
