@@ -199,6 +199,8 @@ def _free_ports(count: int) -> list[int]:
     ports: list[int] = []
     while len(ports) < count:
         port = randrange(10_000, 32_000)
+        if port in ports:
+            continue
         with suppress(OSError), socket.create_server(("127.0.0.1", port)):
             ports.append(port)
     return ports
