@@ -148,3 +148,9 @@ def test_queue_that_was_created_on_plait_returns_by_default(operator, old, new, 
     new.create(name)
     operator.arguments[1:] = []
     assert name in operator.dry_run("to")
+
+
+def test_another_region_is_refused_each_time(operator, old, new, name):
+    old.create(name)
+    for _ in range(2):
+        assert "--sqs-region" in operator.mirror("from", "--gateway", f"{new.endpoint}?region=eu-west-3", code=1)

@@ -119,8 +119,9 @@ class SqsLink(Link):
                 created.append(self._create(task.name, []))
                 self._check_region(task.name)
         # If the target had every queue already, the source and the target may be the same service.
-        if created and not any(created):
-            self._refuse_itself(next(task.name for task in tasks if task.is_active))
+        active = [task for task in tasks if task.is_active]
+        if active and not any(created):
+            self._refuse_itself(active[0].name)
 
     def _create(self, name: str, sources: list[str]) -> bool:
         """Create a queue in the target, after its dead-letter queue. Return False if it exists already.
