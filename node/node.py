@@ -8,6 +8,9 @@ The *catalogue* is the cluster's replicated metadata. A *shard* is one of severa
 
 A node's *incarnation* is its start count. Commands are built with a time of 0 here, which is set when they are
 submitted.
+
+The *founders* are the nodes that bootstrapped the cluster. `identity.founders` is empty until they have done so,
+and stays empty on a node that joined later.
 """
 
 from __future__ import annotations
@@ -489,7 +492,11 @@ class Node:
         identity = self._identity.identity
         founders = dict(identity.founders)
         coordinators = settings.coordinators or default_coordinators(len(founders), settings.shard.count)
-        bootstrap = Bootstrap(identity.cluster_id, 0, founders, coordinators) if founders else None
+        bootstrap = None
+        if founders:
+            bootstrap = Bootstrap(
+                identity.cluster_id, log_time_ms=0, initial_nodes=founders, coordinators=coordinators
+            )
         metadata = Metadata(self.host, environment, identity.node_id, bootstrap, self.peers)
         self.metadata = metadata
         self.health.metadata = metadata
@@ -522,7 +529,7 @@ class Node:
             RegisterNode(
                 identity.node_id,
                 settings.name or f"node-{identity.node_id}",
-                0,
+                0,  # log_time_ms
                 identity.starts,
                 join_address(*settings.native) if settings.native is not None else "",
                 join_address(*self._peer) if self._peer is not None else "",
@@ -550,7 +557,7 @@ class Node:
     def _is_alone(self) -> bool:
         """Return whether this node has the catalogue's only replica, apart from its host's other shards."""
         group = self.metadata.replica.group
-        if group is None or self._settings.shard.number:
+        if group is None or self._settings.shard.number != 0:
             return False
         return group.membership.members().keys() - set(self._settings.shard.siblings) == {self.node_id}
 
@@ -571,7 +578,7 @@ class Node:
         self.slow_hosts = SlowHosts(self.peers, catalogue, lambda: self._leader_balancer.reconcile())
         self.health.slowness = self.slow_hosts.own
         self._announcements = Announcements(host, self.peers, catalogue, self.groups.find)
-        self._disk_alarms = DiskAlarms(self.peers, self.pressure, self._space_changed, self._other_hosts)
+        self._disk_alarms = DiskAlarms(self.peers, self.pressure, self._on_disk_alarm_changed, self._other_hosts)
         metadata.nodes_without_space = self._disk_alarms.nodes_without_space
         outages = metadata.outages
         tasks = self._environment.tasks
@@ -627,7 +634,7 @@ class Node:
         self._feature_upgrader = FeatureUpgrader(host, catalogue, metadata.replica)
         self.peers.on_node.append(self._node_changed)
         metadata.on_role_change = self._on_catalogue_leadership
-        metadata.on_change = self._catalogue_changed
+        metadata.on_change = self._notify_background_services
 
     async def _open_replicas(self) -> None:
         environment = self._environment
@@ -739,8 +746,8 @@ class Node:
             environment.clock,
             environment.tasks,
             self.pressure,
-            lambda: len(catalogue.hosts_by_node()) <= 1,
-            self.metadata.leader_hints,
+            alone=lambda: len(catalogue.hosts_by_node()) <= 1,
+            leader_hints=self.metadata.leader_hints,
             topic=lambda name: catalogue.topic(name),
             is_deleted=catalogue.group_is_deleted,
             throttle=self.store.throttle,
@@ -756,7 +763,9 @@ class Node:
             may_serve_readers=lambda group: self.rpc.call(group, ServeReadersRpc(self.node_id)),
             is_healthy=self._leader_balancer.is_healthy,
             on_leadership=self._on_group_leadership,
-            delete=lambda topic: self.metadata.submit_nowait(DeleteTopic(topic.name, topic.topic_id, 0)),
+            delete=lambda topic: self.metadata.submit_nowait(
+                DeleteTopic(topic.name, topic.topic_id, log_time_ms=0)
+            ),
             has_pending_dead_letters=lambda topic: self._dead_letter_probe.pending_in_queue(topic.topic_id),
             has_exited=lambda node: self.peers.has_exited(node),
             is_up=lambda node: self.peers.is_up(node),
@@ -791,7 +800,7 @@ class Node:
         self._ephemeral_subscriptions.on_leadership(replica.ready)
         self._feature_upgrader.reconcile()
 
-    def _catalogue_changed(self, result: Result | None) -> None:
+    def _notify_background_services(self, result: Result | None) -> None:
         """Tell the background services of a change. None stands for a snapshot, which may change anything."""
         self._ephemeral_subscriptions.reconcile()
         if result is None or isinstance(result.command, ChangeClusterSettings):
@@ -828,8 +837,8 @@ class Node:
             self._leader_balancer.reconcile()
 
     def _apply_catalogue_change(self, result: Result | None) -> None:
-        """Like `_catalogue_changed`, and also tell the broker and the replicas, once those exist."""
-        self._catalogue_changed(result)
+        """Tell the background services, the broker and the replicas of a change. None stands for a snapshot."""
+        self._notify_background_services(result)
         if result is not None:
             self._review_leaders(result)
         self.broker.keys.reconcile(result)
@@ -882,12 +891,12 @@ class Node:
         if metadata.replica.ready and self.clock.status.must_rewind(
             metadata.catalogue.log_time_ms, self.clock.wall_ms()
         ):
-            metadata.submit_nowait(RewindTime(0))
+            metadata.submit_nowait(RewindTime(log_time_ms=0))
         self.replicas.coordinators.rewind_if_ahead()
         if strings is not None:
             strings.rewind_if_ahead()
 
-    def _space_changed(self) -> None:
+    def _on_disk_alarm_changed(self) -> None:
         self._leader_balancer.on_disk_alarm(self._disk_alarms.is_low)
 
     def _on_assignment(self, group: int) -> None:

@@ -21,6 +21,8 @@ ISOLATION_MS = 2_000
 """How long a consumer with a suspected poison message gets no other; quadrupled each time the message fails."""
 SHRINK_BITS = 3
 """A failed record's batch shrinks by a factor of 2 ** SHRINK_BITS per attempt: ..., 64, 8, and finally 1."""
+BATCH_BITS_MAX = 32
+"""Caps a computed batch size at 2 ** BATCH_BITS_MAX, which is more than any batch has."""
 TWICE_ALONE_FROM = 5
 """With at least this `max_deliveries`, a record is alone in its last two attempts instead of only the last. One
 may not be enough, because a client may merge the batches of several nodes.
@@ -41,8 +43,8 @@ def batch_records_max(failures: int, max_deliveries: int) -> int:
     if failures <= 0 or not max_deliveries:
         return HIGHEST_OFFSET  # no limit
     attempts_alone = 2 if max_deliveries >= TWICE_ALONE_FROM else 1
-    shared_attempts_left = max(0, max_deliveries - failures - attempts_alone)
-    return 1 << min(SHRINK_BITS * shared_attempts_left, 32)
+    batched_attempts_left = max(0, max_deliveries - failures - attempts_alone)
+    return 1 << min(SHRINK_BITS * batched_attempts_left, BATCH_BITS_MAX)
 
 
 def fit_batch(shared: SharedSubscription, ranges: list[Range], held: int, size: int) -> tuple[int, int]:
@@ -112,6 +114,6 @@ class Isolation(Struct):
             since_ms = now_ms
         self.retry_ms = since_ms + isolation_ms(suspicion)
         if now_ms >= self.retry_ms:
-            return wanted
+            return wanted  # the wait is over: deliver the suspect without isolating it
         self._draining_since_ms = since_ms
         return 0

@@ -115,7 +115,8 @@ class SoftLeases:
         # ENTRY_RANGES_MAX. Soft leases take the rest of those of `entry`.
         ids_end = (self.entry + 1) * LEASE_POSITIONS
         has_room = self._ranges < SOFT_RANGES_MAX and self._last_id + ENTRY_RANGES_MAX < ids_end
-        return self.entry > 0 and not self._others and has_room
+        has_own_entry = self.entry > 0
+        return has_own_entry and not self._others and has_room
 
     def holders(self) -> list[str]:
         return [lease.grant.consumer.consumer_id for lease in (*self._held.values(), *self._writing.values())]
@@ -161,23 +162,23 @@ class SoftLeases:
             return ((command, waiter),)
         kind, subscription, items = command
         soft_items: list[LeaseItem] = []
-        others: list[LeaseItem] = []
+        durable_items: list[LeaseItem] = []
         for item in items:
             if self._covers(subscription, *item):
                 soft_items.append(item)
             else:
-                others.append(item)
+                durable_items.append(item)
         if not soft_items:
             return ((command, waiter),)
         self.acking += len(soft_items)
-        on_result = combine_results(2, waiter) if others else waiter
+        on_result = combine_results(2, waiter) if durable_items else waiter
         soft_ack = (
             lease_commands.ack_soft(subscription, soft_items),
             partial(self._on_acked, soft_items, on_result),
         )
-        if not others:
+        if not durable_items:
             return (soft_ack,)
-        durable_ack = ([kind, subscription, others], on_result)
+        durable_ack = ([kind, subscription, durable_items], on_result)
         return soft_ack, durable_ack
 
     def order_commands(self, commands: list[QueuedCommand], log_time_ms: int) -> list[QueuedCommand]:
@@ -238,6 +239,7 @@ class SoftLeases:
         ]
         if self.acking <= SOFT_RANGES_MAX:
             return _split_ranges(lease.shared, ranges) if ranges else ()
+        # Too many acks are in flight to estimate the cost, so cut pieces of a fixed size.
         chunks = []
         for low, high in ranges:
             for start in range(low, high + 1, PIECE_RECORDS):
@@ -332,19 +334,19 @@ def worst_cost(costs: Costs, subscription: str, first: int, last: int) -> int:
 
 def _split_ranges(shared: SharedSubscription, ranges: list[Range]) -> Iterator[list[Range]]:
     """Split a lease's ranges, which acknowledgements may have fragmented, into chunks that fit one log entry."""
-    left = ENTRY_RANGES_MAX
+    cost_left = ENTRY_RANGES_MAX
     chunk: list[Range] = []
     for first, last in ranges:
-        while (cost := shared.cost(first, last)) > left:
+        while (cost := shared.cost(first, last)) > cost_left:
             if chunk:
                 yield chunk
                 chunk = []
-                left = ENTRY_RANGES_MAX
-            elif (until := shared.chunk_end(first, left)) <= last:
+                cost_left = ENTRY_RANGES_MAX
+            elif (until := shared.chunk_end(first, cost_left)) <= last:
                 yield [(first, until - 1)]
                 first = until
             else:  # the range cannot be cut any smaller
                 break
         chunk.append((first, last))
-        left -= cost
+        cost_left -= cost
     yield chunk

@@ -85,7 +85,7 @@ class Controller(Actor):
         self._is_surveying = False
         self._leads = False
         self._in_flight = 0
-        self._declaring: set[int] = set()  # nodes whose change of liveness is in flight
+        self._liveness_in_flight: set[int] = set()  # nodes whose change of liveness is in flight
         self._unreachable: dict[int, int] = {}  # monotonic ns at which each node became unreachable
         self._unscanned: Iterator[int] | None = None  # groups remaining in this scan
         self._rescan = False  # the cluster changed after the scan began
@@ -114,7 +114,7 @@ class Controller(Actor):
             return
         now_ns = self.host.clock.monotonic_ns()
         self._check_nodes(now_ns)
-        if len(self._catalogue.nodes()) == 1:
+        if len(self._catalogue.nodes()) == 1:  # replicas have nowhere to move
             self._unscanned = None
             self._rescan = False
             self._surveyed_ns = None
@@ -126,7 +126,8 @@ class Controller(Actor):
         elif self._unreachable or self._catalogue.assignments.unsettled:
             self._schedule_in(LIVENESS_INTERVAL_MS)
         elif self._surveyed_ns is not None:
-            self._schedule_in(self._settings.survey_ms - (now_ns - self._surveyed_ns) // NS_PER_MS)
+            survey_age_ms = (now_ns - self._surveyed_ns) // NS_PER_MS
+            self._schedule_in(self._settings.survey_ms - survey_age_ms)
 
     # Nodes
 
@@ -140,14 +141,14 @@ class Controller(Actor):
             if self._catalogue.is_removable(node):
                 _logger.info("node is removed", node=node.node_id, name=node.name)
                 self._propose(RemoveNode(node.node_id, log_time_ms=0))
-            elif is_dead != node.dead and has_ever_started and node.node_id not in self._declaring:
+            elif is_dead != node.dead and has_ever_started and node.node_id not in self._liveness_in_flight:
                 _logger.warning("node is dead" if is_dead else "node is back", node=node.node_id, name=node.name)
                 self._declare(node, is_dead)
 
     def _declare(self, node: Node, is_dead: bool) -> None:
-        self._declaring.add(node.node_id)
+        self._liveness_in_flight.add(node.node_id)
         pending = self._propose(SetLiveness(node.node_id, node.incarnation, is_dead, log_time_ms=0))
-        pending.then(lambda _: self._declaring.discard(node.node_id))
+        pending.then(lambda _: self._liveness_in_flight.discard(node.node_id))
 
     def _is_dead(self, node: Node, now_ns: int) -> bool:
         if self._is_up(node.node_id):
@@ -182,7 +183,9 @@ class Controller(Actor):
     def _hosts_wholly_up(self) -> set[tuple[int, int]]:
         """Return the (id, number of shards) of each host whose shards have all started and are reachable."""
         up = [
-            node for node in self._catalogue.nodes() if node.incarnation and node.node_id not in self._unreachable
+            node
+            for node in self._catalogue.nodes()
+            if node.incarnation > 0 and node.node_id not in self._unreachable
         ]
         shards_up = Counter([node.host_id for node in up])
         # Only a first shard can match, because only its node id is also a host id.
@@ -230,7 +233,8 @@ class Controller(Actor):
             self._rescan = False
             self._unscanned = iter(self._scan_order())
         plans = self._plans()
-        for _ in range(min(SCAN_GROUPS, SCAN_CHOICES // plans.cluster.size)):
+        groups_per_chunk = min(SCAN_GROUPS, SCAN_CHOICES // plans.cluster.size)
+        for _ in range(groups_per_chunk):
             if moves_left <= 0:
                 self._rescan = True
                 return

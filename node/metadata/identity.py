@@ -216,8 +216,8 @@ def _read(disk: Disk, name: str) -> NodeIdentity:
         )
     # Older formats lack some of the last four fields.
     defaults = [[], [], "", []]  # start nonces, contacts, cluster, addresses
-    present = len(fields) - _FIRST_FIELDS
-    fields += defaults[present:]
+    optional_count = len(fields) - _FIRST_FIELDS
+    fields += defaults[optional_count:]
     node_id, disk_id, starts, founders, start_nonces, contact_rows, cluster, addresses = fields
     contacts = {
         node: PeerContact(Incarnation(incarnation, nonce), start)

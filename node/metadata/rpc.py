@@ -1,4 +1,7 @@
-"""Forwards commands and linearizable reads to the leader of the catalogue, the cluster's replicated metadata."""
+"""Forwards commands and linearizable reads to the leader of the catalogue, the cluster's replicated metadata.
+
+A peer message has a *head*, which is a list of its tag (if any) and fields, and may have a binary payload.
+"""
 
 from __future__ import annotations
 
@@ -97,7 +100,7 @@ class ReadVersionAsWitness(Message):
     """Like ReadVersion, with the sender's Raft term.
 
     If the sender and the leader form a majority in that term, the leader needs no round of heartbeats to confirm
-    that it still leads.
+    that it still leads. The two requests share a tag, and differ in their number of fields.
     """
 
     TAG = "read"

@@ -124,12 +124,12 @@ class Metadata:
             environment, peers, self.catalogue, self._raft_leader, self.apply_command, self.restore
         )
         self._version_waiters: list[tuple[int, int, trio.Event]] = []  # heap of (version, tie-breaker, event)
-        self._waits = 0
-        self._current_ns = 0  # when the last successful read barrier began
+        self._last_waiter_id = 0
+        self._last_barrier_ns = 0  # when the last successful read barrier began
         self._nodes_changed_ns = 0  # when a peer last came up or went down
         peers.on_node.append(self._node_changed)
         self.visibility = CatalogueVisibility(peers, self.catalogue, self._reach_version)
-        self._block = ProducerBlock(1, 0)  # producer ids that this node can still issue; empty at first
+        self._block = ProducerBlock(first=1, last=0)  # producer ids that this node can still issue; none yet
         self._block_lock = trio.Lock()
 
     @property
@@ -283,7 +283,8 @@ class Metadata:
     async def new_producer(self) -> tuple[int, int]:
         """Allocate an unused producer id and return (id, epoch)."""
         async with self._block_lock:
-            if self._block.first > self._block.last:
+            is_used_up = self._block.first > self._block.last
+            if is_used_up:
                 command = AllocateProducers(self.node_id, self.incarnation, self._clock.wall_ms())
                 block = await self.submit(command)
                 assert isinstance(block, ProducerBlock)
@@ -321,7 +322,7 @@ class Metadata:
                 is_confirmed = await self._voter_reads.confirm().wait()
             if not is_confirmed:
                 await self.replica.read_index().wait()
-        self._current_ns = max(self._current_ns, began_ns)
+        self._last_barrier_ns = max(self._last_barrier_ns, began_ns)
 
     def has_confirmed_changes(self) -> bool:
         """Return whether the local catalogue has every change that was confirmed to a client (visibility.py).
@@ -336,7 +337,8 @@ class Metadata:
             return False
         if self.catalogue.version < self.visibility.awaited_version or group.has_unapplied_entries:
             return False
-        return self._current_ns > max(self._nodes_changed_ns, self._peers.interrupted_ns(group.leader_node))
+        last_disruption_ns = max(self._nodes_changed_ns, self._peers.interrupted_ns(group.leader_node))
+        return self._last_barrier_ns > last_disruption_ns
 
     def is_known_to_exist(self, topic: Topic | None) -> bool:
         """Return whether a topic or queue that the local catalogue has needs no read barrier."""
@@ -365,7 +367,7 @@ class Metadata:
         """Return whether the local catalogue may lack changes that were made while this node was away."""
         interrupted_ns = self._peers.interrupted_ns(self.leader)
         is_recent = self._clock.monotonic_ns() - interrupted_ns < CATCH_UP_MS * 1_000_000
-        return not self.leader or (is_recent and self._current_ns < interrupted_ns)
+        return not self.leader or (is_recent and self._last_barrier_ns < interrupted_ns)
 
     def check_current(self) -> None:
         """Raise Unavailable if the local catalogue may be behind, and start catching up.
@@ -468,7 +470,7 @@ class Metadata:
             result: Result = await self.replica.submit(payload).wait()
             value = result.value
             error = result.error
-        self._current_ns = max(self._current_ns, began_ns)  # a command is as good as a read barrier
+        self._last_barrier_ns = max(self._last_barrier_ns, began_ns)  # a command is as good as a read barrier
         if isinstance(command, ReadLocally) and self.catalogue.features >= LEVEL_9:
             await self.visibility.wait()
         if error is not None:
@@ -491,10 +493,10 @@ class Metadata:
         if witness is not None and is_confirmed_by(self.replica.group, witness):
             return resolved(self.catalogue.version)
         if self.catalogue.features < LEVEL_9:
-            return self._version_if(is_confirmed=False)
-        return self._voter_reads.confirm().and_then(self._version_if)
+            return self._version_once_confirmed(is_confirmed=False)
+        return self._voter_reads.confirm().and_then(self._version_once_confirmed)
 
-    def _version_if(self, is_confirmed: bool) -> Promise[int]:
+    def _version_once_confirmed(self, is_confirmed: bool) -> Promise[int]:
         """Return the catalogue version, after a ReadIndex unless the leadership `is_confirmed` already."""
         if is_confirmed:
             return resolved(self.catalogue.version)
@@ -507,9 +509,9 @@ class Metadata:
         """Wait until the local catalogue reaches `version`. Raises OutcomeUnknown after CATCH_UP_MS."""
         if self.catalogue.version >= version:
             return
-        self._waits += 1
+        self._last_waiter_id += 1
         event = trio.Event()
-        heapq.heappush(self._version_waiters, (version, self._waits, event))
+        heapq.heappush(self._version_waiters, (version, self._last_waiter_id, event))
         with trio.move_on_after(CATCH_UP_MS / 1_000):
             await event.wait()
         if self.catalogue.version < version:

@@ -204,22 +204,22 @@ class MetricsCollector:
         total = PartitionSum()
         other = PartitionSum()
         kinds = {"queue": 0, "topic": 0}
-        shown: dict[str, PartitionSum] = {}
-        every = chain.from_iterable(node.replicas.by_topic())
-        async for partition in paced(self._clock, every):
+        by_label: dict[str, PartitionSum] = {}
+        all_partitions = chain.from_iterable(node.replicas.by_topic())
+        async for partition in paced(self._clock, all_partitions):
             topic = partition.topic
-            own = shown.get(topic.name)
-            if own is None and len(shown) < METRICS_TOPICS_MAX and topic.name != OTHER:
-                own = PartitionSum()
-                shown[topic.name] = own
-            if own is None:
-                own = other
-            own.count(partition)
+            topic_sum = by_label.get(topic.name)
+            if topic_sum is None and len(by_label) < METRICS_TOPICS_MAX and topic.name != OTHER:
+                topic_sum = PartitionSum()
+                by_label[topic.name] = topic_sum
+            if topic_sum is None:
+                topic_sum = other
+            topic_sum.count(partition)
         for partitions in node.replicas.by_topic():
             kinds[partitions[0].topic.kind] += 1
         if other.partitions:
-            shown[OTHER] = other
-        for name, totals in shown.items():
+            by_label[OTHER] = other
+        for name, totals in by_label.items():
             _put_topic(page, name, totals)
             total.add(totals)
         total.traffic.add(node.replicas.closed_counters)

@@ -166,9 +166,11 @@ class BacklogMetrics(NamedTuple):
 
 
 def _backlog_metrics(noun: str, backlog: str, labels: tuple[str, ...]) -> BacklogMetrics:
-    def metric(name: str, text: str, *more: str) -> Metric:
+    """Build the metrics of a queue or subscription (`noun`). `backlog` is its word for unconsumed records."""
+
+    def metric(name: str, text: str, *extra_labels: str) -> Metric:
         kind: Kind = "counter" if name.endswith("_total") else "gauge"
-        return Metric(f"{noun}_{name}", kind, f"Cluster-wide: {text}", (*labels, *more))
+        return Metric(f"{noun}_{name}", kind, f"Cluster-wide: {text}", (*labels, *extra_labels))
 
     return BacklogMetrics(
         metric(f"{backlog}_records", f"records that the {noun} has yet to consume, including leased ones."),

@@ -160,11 +160,12 @@ class StatusService:
         now_ns = self._clock.monotonic_ns()
         led: dict[int, CaughtUp] = {}
         async for group in paced(self._clock, list(self._groups.opened.values())):
-            lags = replicas.count(group, now_ns)
-            if lags and len(lagging) < LAGGING_PARTITIONS:
+            is_under_replicated = replicas.count(group, now_ns)
+            if is_under_replicated and len(lagging) < LAGGING_PARTITIONS:
                 lagging.append(group)
-            if group.ready and not lags:
-                led[group.group] = caught_up(group, ())
+            # A group is `ready` if this node leads it and can serve.
+            if group.ready and not is_under_replicated:
+                led[group.group] = caught_up(group, lagging=())
             elif group.ready and group.has_quorum(self._peers.is_up):
                 behind = [follower.replica for follower in group.followers() if not follower.caught_up]
                 led[group.group] = caught_up(group, behind)

@@ -241,8 +241,9 @@ class Partition(Actor):
             wall_ms = self._context.clock.wall_ms()
             log_time_ms = self.log_clock.log_time_ms(now_ns, wall_ms, self.state.log_time_ms)
             # After a clock error, the log time must be corrected, or an earlier correction undone. That suspends
-            # the leader role, which is why it is checked again below.
-            if self.state.rewound is not None or abs(log_time_ms - wall_ms) > STEP_MS:
+            # the leader role, so `self.leader` is checked again below.
+            may_need_correction = self.state.rewound is not None or abs(log_time_ms - wall_ms) > STEP_MS
+            if may_need_correction:
                 self._correction_index = correct_time(self, self._context, now_ns)
                 log_time_ms = self.log_time_ms(now_ns)
         if self.failure is not None or self.leader is None:
@@ -316,7 +317,7 @@ class Partition(Actor):
         self.read_index().then(on_result)
 
     def _serve_follower_reads(self, messages: list[Any], now_ns: int) -> list[Any]:
-        """Serve the fetches that allow follower reads, and return the remaining messages."""
+        """Serve the fetches that allow follower reads (`nearest`), and return the remaining messages."""
         for request in self.fetches.pop_expired(now_ns):
             self.fetches.time_out(request)
         others = []
@@ -377,9 +378,9 @@ class Partition(Actor):
         stable_before = self.state.last_stable_offset
         next_before = self.state.next_offset
         leader = self.leader
-        start_offset = self.state.start_offset
+        start_before = self.state.start_offset
         completed: list[tuple[Waiter, Any]] = []
-        is_corrected = False
+        is_log_time_corrected = False
         for entry in entries:
             if self._context.tap is not None:  # a hook for the test controls
                 self._context.tap.before_apply(self.topic, self.number, entry, self.state.transactions)
@@ -389,8 +390,8 @@ class Partition(Actor):
             if leader is not None:
                 completed.extend(leader.proposals.pop_applied(entry, results))
             elif entry.index == self._correction_index:
-                is_corrected = True
-        if self.state.start_offset != start_offset and not self.state.is_queue:  # a stream append can trim
+                is_log_time_corrected = True
+        if self.state.start_offset != start_before and not self.state.is_queue:  # a Redis XADD can trim
             self.retention.release_pending = True
         if self.state.imported.is_active:
             self.importer.decode_ahead()
@@ -406,7 +407,7 @@ class Partition(Actor):
                     self.schedule_turn()
                 return
         # The correction of the log time is applied, so the leader role, which it had suspended, starts again.
-        if is_corrected:
+        if is_log_time_corrected:
             self.role_changed(RoleChange(self.publishes.term, Role.LEADER, ready=True))
         if has_new_records:
             self.fetches.wake()

@@ -50,14 +50,14 @@ class _Export(Struct, eq=False):
 
 
 class Exporter:
-    __slots__ = ("_context", "_exports", "_is_expiring", "_log", "_partition")
+    __slots__ = ("_context", "_exports", "_has_expiry_task", "_log", "_partition")
 
     def __init__(self, partition: TransferReplica, context: PartitionContext, log: GroupLog) -> None:
         self._partition = partition
         self._context = context
         self._log = log
         self._exports: dict[str, _Export] = {}
-        self._is_expiring = False
+        self._has_expiry_task = False
 
     def with_pinned(self, live: Sequence[Range]) -> Sequence[Range]:
         """Add the offsets that exports still need to the partition's `live` offsets."""
@@ -73,15 +73,16 @@ class Exporter:
         self._keep_alive(export)
         try:
             read = export.saved.read(self._partition.name, offset, export.saved.end, self._context.clock)
-            batches, records, is_complete = await read
+            batches, records, has_all_batches = await read
         except StorageDamaged:
-            if export.leader is self._partition.leader and export in self._exports.values():
+            is_still_running = export.leader is self._partition.leader and export in self._exports.values()
+            if is_still_running:
                 raise
             raise self._interrupted() from None  # no damage: the export has ended, so its records were freed
         if self._find(export_id) is not export:  # it ended during the read, so records may be missing
             raise self._interrupted()
         room = 0
-        if is_complete:  # all batches have been read, so the snapshot fills the rest of the page
+        if has_all_batches:  # the snapshot fills the rest of the page
             room = PAGE_BYTES - sum(len(batch.payload) for batch in batches)
         chunk = export.snapshot[position : position + max(0, room)]
         is_queue = self._partition.state.is_queue
@@ -132,15 +133,15 @@ class Exporter:
 
     def _keep_alive(self, export: _Export) -> None:
         export.expires_ns = self._context.clock.monotonic_ns() + EXPORT_IDLE_MS * NS_PER_MS
-        if not self._is_expiring:
-            self._is_expiring = True
+        if not self._has_expiry_task:
+            self._has_expiry_task = True
             self._context.tasks.spawn(f"{self._partition.name}/exports", self._expire)
 
     async def _expire(self) -> None:
         while self._exports:
             await self._context.clock.sleep_until(min(export.expires_ns for export in self._exports.values()))
             self._end_stale()
-        self._is_expiring = False
+        self._has_expiry_task = False
 
     def _end_stale(self) -> None:
         now_ns = self._context.clock.monotonic_ns()

@@ -71,7 +71,8 @@ class Importer:
         """
         page = decode_page(data)
         async with self._exclusive(catalogue_version) as leader:
-            if not page.snapshot_bytes and not self._partition.state.imported.export_id:
+            is_from_follower = page.snapshot_bytes == 0
+            if is_from_follower and not self._partition.state.imported.export_id:  # no import has begun
                 raise self._refused("was created again after the follower prepared it", "run the restore again")
             return await self._write(leader, page, hold)
 
@@ -99,31 +100,38 @@ class Importer:
         async with self._exclusive(catalogue_version) as leader:
             self._trim_snapshot = None
             progress = partition.state.imported
-            is_same = progress.export_id == request.export_id
+            has_same_id = progress.export_id == request.export_id
             origin = progress.origin
-            if is_same and origin and request.origin:
+            if has_same_id and origin and request.origin:
                 is_continuation = origin.leads_to(request.origin, is_final=progress.is_final)
                 if not is_continuation:
                     raise self._refused(
                         f"holds another checkpoint, number {origin.number}", "delete it, and run the restore again"
                     )
-            if is_same and not progress.is_active:
+            if has_same_id and not progress.is_active:
                 return IMPORT_COMPLETE
             topic = self._context.topic(partition.topic.name)
             if topic is None or not topic.is_loading:
                 raise self._refused("is not being restored", "run the restore again")
-            if not is_same or progress.is_final:
+            if not has_same_id or progress.is_final:
                 # Check the request as if it were the import's first page, without contents.
                 empty = Page(
-                    PAGE_FORMAT, request.export_id, partition.state.is_queue, 0, [], request.snapshot_bytes, 0, b""
+                    PAGE_FORMAT,
+                    request.export_id,
+                    partition.state.is_queue,
+                    previous_end=0,
+                    batches=[],
+                    snapshot_bytes=request.snapshot_bytes,
+                    chunk_position=0,
+                    chunk=b"",
                 )
                 self._check(empty, hold=True)
-            proposals = [self._command(progress.end, command) for command in self._preparation(request)]
+            proposals = [self._command(progress.end, command) for command in self._commands_to_prepare(request)]
             if proposals:
                 await leader.proposals.propose_import(partition.group, proposals).wait()
             return partition.state.imported.end
 
-    def _preparation(self, request: PrepareImport) -> list[list[Any]]:
+    def _commands_to_prepare(self, request: PrepareImport) -> list[list[Any]]:
         """Return the commands that `request` still needs.
 
         The new origin is logged first, so that no batch is dropped while the import names an older checkpoint.
@@ -196,7 +204,8 @@ class Importer:
     async def _write(self, leader: PartitionLeader, page: Page, hold: bool) -> bool:
         partition = self._partition
         state = self._partition.state
-        if state.imported.export_id == page.export_id and not state.imported.is_active:
+        is_already_complete = state.imported.export_id == page.export_id and not state.imported.is_active
+        if is_already_complete:
             return True
         self._check(page, hold)
         if proposals := self._proposals(page, hold):
@@ -266,7 +275,8 @@ class Importer:
         if partition.leader is not leader:
             raise partition.refusal()
         _, subscriptions = self._context.subscriptions(partition.topic.topic_id)
-        if subscriptions.keys() - state.topic_subscriptions.keys():
+        missing_subscriptions = subscriptions.keys() - state.topic_subscriptions.keys()
+        if missing_subscriptions:
             raise self._overloaded("is still creating its subscriptions")
         topic = self._context.topic(partition.topic.name)
         has_stale_topic = topic is not None and topic.restore != partition.topic.restore

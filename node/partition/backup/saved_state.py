@@ -153,22 +153,23 @@ def save_partition(
     # Mark them only while the copy is taken: the replicated state itself must not change.
     for transaction in decided:
         transaction.committed = True
-    frozen = state.frozen()
+    encoding_steps = state.frozen()  # copies the state now, and encodes it later
     for transaction in decided:
         transaction.committed = None
     live = paged(state.retained_entries())
     end = state.next_offset
 
     def steps() -> Steps[tuple[bytes, int]]:
-        snapshot = yield from frozen
+        snapshot = yield from encoding_steps
         return snapshot, live.count_within(0, end - 1)
 
-    source = TieredLog(log, _Frozen(state.tier), context.archive) if state.tier.spans else log
-    convert = partial(_page_batch, context if state.is_queue else None)
+    source = TieredLog(log, _SavedTier(state.tier), context.archive) if state.tier.spans else log
+    queue_context = context if state.is_queue else None
+    convert = partial(_page_batch, queue_context)
     return SavedState(steps(), source, live, end, convert, state.tier)
 
 
-class _Frozen(Struct):
+class _SavedTier(Struct):
     """Stands in for the partition's state, so that reads use the archived ranges as they were when saved."""
 
     tier: Tier
@@ -179,6 +180,7 @@ def latest_of(batches: list[PageBatch]) -> tuple[int, int, bytes]:
     stored_ms = max(read_envelope(batch.payload).log_time_ms for batch in batches)
     last = batches[-1]
     timestamp_ms = max(read_header(batch_of(batch.payload)).max_timestamp_ms for batch in batches)
+    # The entry's Raft index and term do not affect the IDs, so both are 0.
     ids = BatchIds(Entry(0, 0, KIND_BATCH, last.base_offset, last.record_count, last.payload))
     last_id = ids.between(last.end - 1, last.end - 1)[0]
     return stored_ms, timestamp_ms, last_id.to_bytes(16)

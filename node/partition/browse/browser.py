@@ -104,8 +104,8 @@ class Browser:
 
     def forecast(self, settings: Settings, clock: Clock, promise: Promise[dict[str, Any]]) -> None:
         """Resolve `promise` with what `settings` would remove."""
-        count = partial(forecast, self._state, RecordCache(self._log, self._tasks), clock, self._log_time_ms())
-        self._start("forecast", count, settings, promise)
+        handler = partial(forecast, self._state, RecordCache(self._log, self._tasks), clock, self._log_time_ms())
+        self._start("forecast", handler, settings, promise)
 
     def _start(
         self,
@@ -207,7 +207,8 @@ class Browser:
             if matcher and record.offset >= shared.window.filtered_until and not matcher.matches(record):
                 continue
             name = state_name(shared, record.offset, state, now_ms)
-            if not name or query.state not in ("", name):
+            is_expired_or_aborted = name == ""
+            if is_expired_or_aborted or query.state not in ("", name):
                 continue
             if query.order == "offset" or name == READY:  # delivery order lists only ready messages
                 size_bytes = len(record.value or b"") + len(record.key or b"") + len(record.packed_headers)
@@ -241,7 +242,8 @@ class Browser:
                 if lease.idle_ms >= query.idle_ms:
                     page.add(_describe_lease(lease), size_bytes=0)
         page.charge_runs(scanned)
-        return next_offset if scanned == STEP_RUNS else None
+        may_have_more = scanned == STEP_RUNS
+        return next_offset if may_have_more else None
 
     # Trace
 
@@ -257,10 +259,10 @@ class Browser:
 
     async def _published_ms(self, offset: int) -> int | None:
         """Return the log time at which a record was stored, or None if its batch has been removed."""
-        entries = self._log.cached_from_offset(offset, 1)
+        entries = self._log.cached_from_offset(offset, max_bytes=1)  # still returns one whole batch
         if entries is None:
             try:
-                entries = await self._log.read_from_offset(offset, 1)
+                entries = await self._log.read_from_offset(offset, max_bytes=1)
             except StorageDamaged:
                 return None
         if not entries or entries[0].base_offset > offset:

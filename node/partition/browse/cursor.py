@@ -163,7 +163,7 @@ def by_offset(
         scan_end = last + 1
     page.charge_runs(scanned)
     if scanned == STEP_RUNS:  # nothing so far; the caller skips these and calls again
-        return StateSpan(offset, scan_end - 1, None)
+        return StateSpan(offset, scan_end - 1, state=None)
     first = max(offset, shared.window.end)
     return StateSpan(first, next_offset - 1, UNDELIVERED) if RETURNED in kinds and first < next_offset else None
 
@@ -179,13 +179,15 @@ def by_delivery(shared: SharedSubscription, cursor: Cursor, next_offset: int) ->
             level += 1  # see `Cursor`
         if level > priority and not starts_at_highest:
             continue
-        ready_range = next(ready.ranges_from(offset if level == priority else 0), None)
+        resume_offset = offset if level == priority else 0
+        ready_range = next(ready.ranges_from(resume_offset), None)
         if ready_range is not None:
             ready_first, ready_last = ready_range
             first, last, state = next(shared.window.runs_from(ready_first))
             return StateSpan(max(first, ready_first), min(last, ready_last), state, level)
 
     # Last come the records that were never delivered, except those that are reserved for a consumer.
+    # They have priority 0, so the cursor's offset applies to them only if the cursor has that priority too.
     first = max(offset, shared.window.end) if priority == 0 else shared.window.end
     last = next_offset - 1
     for reserved_first, reserved_last in shared.window.reserved.ranges_from(first):

@@ -99,11 +99,15 @@ class DeliveryPolicy:
             return self._lease(dispatcher, publishes, state, settings)
         commands = length.pop_drops()
         # New records do not count toward the length limit yet: consumers must first get the chance to take them.
-        already_offered = min(max(self._offered_next, state.next_offset), publishes.leasable_next)
-        commands += length.evict_requeued(already_offered)
+        # A record stops being new once it is offered or committed, provided that it can be leased.
+        committed_end = state.next_offset
+        offered_or_committed_end = max(self._offered_next, committed_end)
+        first_new = min(offered_or_committed_end, publishes.leasable_next)
+        commands += length.evict_requeued(end=first_new)
         leases, soft = self._lease(dispatcher, publishes, state, settings)
         self._offered_next = publishes.leasable_next
-        if (leases or soft) and length.credit():  # the consumers take more in the next turn
+        # `length.credit` calls `amqp_credit` below. If consumers can take more, eviction waits for the next turn.
+        if (leases or soft) and length.credit():
             return commands + leases, soft
         # Evict only among the records that consumers were offered. With soft leases, those are the committed ones.
         offered = state.next_offset if self.soft else publishes.leasable_next
@@ -144,9 +148,10 @@ class DeliveryPolicy:
                 shared = state.shared[consumer.subscription]
                 soft.append(SoftLease(grant, shared, lease_ms, publishes.log_time_ms, grant.records))
             else:
-                has_just_arrived = consumer.attached_ms in (0, publishes.log_time_ms)  # 0 for a pull request
-                if lease_ms == NO_DEADLINE_MS and has_just_arrived:  # only AMQP leases have no deadline
-                    commands += _expire_missed(grant, publishes, state)
+                # In AMQP, a record with a TTL of 0 must not go to a consumer that arrived after it.
+                is_new_consumer = consumer.attached_ms in (0, publishes.log_time_ms)  # 0 for a pull request
+                if lease_ms == NO_DEADLINE_MS and is_new_consumer:  # only AMQP leases have no deadline
+                    commands += _expire_zero_ttl(grant, publishes, state)
                 commands.append(_lease_command(dispatcher, grant, lease_ms))
         self.charge(records)
         return commands, soft
@@ -174,7 +179,7 @@ class DeliveryPolicy:
             self._bucket.take(records, self._clock.monotonic_ns())
 
 
-def _expire_missed(grant: Grant, publishes: PublishHandler, state: PartitionState) -> list[QueuedCommand]:
+def _expire_zero_ttl(grant: Grant, publishes: PublishHandler, state: PartitionState) -> list[QueuedCommand]:
     """Return a command that expires granted records with a TTL of 0, if they arrived before their consumer.
 
     Such a record may go only to a consumer that was already waiting. Its TTL is stored as 1 ms, so it must be kept

@@ -78,13 +78,14 @@ class FilterScanner:
         window_max = LARGE_WINDOW_MAX if self._allows_large_window() else WINDOW_RANGES_MAX
         if not self._active or window.filtered_until >= self._end():
             return False
+        # The window extends past every skipped record, so all scanned records after its end match.
         matches_beyond_window = window.filtered_until - window.end
         awaiting_delivery = window.ready.count + matches_beyond_window
         if awaiting_delivery >= FILTER_AHEAD_RECORDS and shared.fair is None:
             return False
         # Scattered matches each take a range of the in-flight window. They may fill only half of it.
         ranges_max = window_max // 2
-        # The second count decides. The first is an upper bound on it, and is quicker to get.
+        # `filtered_range_count` decides. `range_count` is an upper bound on it, and is quicker to get.
         return window.range_count < ranges_max or window.filtered_range_count < ranges_max
 
     async def _run(self) -> None:

@@ -123,7 +123,7 @@ class _Waiting(Struct):
                 # A record in its last attempts is delivered alone. `isolation_ms` keeps the other partitions from
                 # adding to the response.
                 if leased.deliveries > 1 and self.consumer.batch_records_max and not leased.isolation_ms:
-                    failures = leased.deliveries - 1 - state.excused
+                    failures = leased.deliveries - 1 - state.excused  # the earlier deliveries that count
                     if batch_records_max(failures, self.shared.rules.max_deliveries) == 1:
                         leased = leased._replace(isolation_ms=ISOLATION_MS)
                 self.runs.append(leased)
@@ -240,8 +240,8 @@ class ReceiveHandler:
             available = min(available, self._policy.allowance()) if available else 0
             timed_out = now_ms >= waiting.deadline_ms
             # A request for 0 records only waits to hear that there are some. Wake one such request per record.
-            promised = 0 if timed_out else woken[request.subscription]
-            if not request.max_records and available > promised:
+            claimed_by_woken = 0 if timed_out else woken[request.subscription]
+            if request.max_records == 0 and available > claimed_by_woken:
                 woken[request.subscription] += 1
                 self._finish(waiting, available=True)
             elif timed_out:
@@ -260,7 +260,8 @@ class ReceiveHandler:
         for name in self._parked.subscriptions():
             available = self._dispatcher.available(name, self._state.next_offset)
             available = min(available, self._policy.allowance()) if available else 0
-            for owner in self._parked.oldest(name, max(available, IDLE_RECEIVES_MAX) - idle[name]):
+            polls_wanted = max(available, IDLE_RECEIVES_MAX)
+            for owner in self._parked.oldest(name, polls_wanted - idle[name]):
                 self._wake(owner)
 
         if (earliest := self._parked.first_deadline()) is not None:
@@ -288,7 +289,7 @@ class ReceiveHandler:
         if runs and is_complete and not waiting.request.promise.abandoned:
             self._finish(waiting)
             if not (self._parked or self._proposals.commands):
-                return
+                return  # a turn would find no poll to unpark and no command to propose
         self._schedule_turn()
 
     def _on_closed(self, request: Receive, error: PlaitError) -> None:
@@ -311,8 +312,10 @@ class ReceiveHandler:
         if waiting.surplus:
             self._release(request.owner, leases.release(request.subscription, waiting.surplus))
         shared = waiting.shared
-        leaving = shared.window.counts[DEAD_LETTER_PENDING] + shared.evicting
-        ready = max(0, shared.backlog_records(self._state.next_offset) - shared.window.leased_count - leaving)
+        being_removed = shared.window.counts[DEAD_LETTER_PENDING] + shared.evicting
+        ready = max(
+            0, shared.backlog_records(self._state.next_offset) - shared.window.leased_count - being_removed
+        )
         request.promise.resolve(ReceiveResult(waiting.runs, available, ready, waiting.times))
 
     def _abort(self, owner: str, error: PlaitError) -> None:
@@ -360,7 +363,8 @@ class ReceiveHandler:
         if attempt:
             self._attempts[owner] = attempt
             if len(self._attempts) > ATTEMPTS_REMEMBERED:
-                del self._attempts[next(iter(self._attempts))]
+                oldest_owner = next(iter(self._attempts))
+                del self._attempts[oldest_owner]
 
 
 def _has_records(waiting: _Waiting) -> bool:

@@ -1,7 +1,7 @@
 """Exclusive consumers, auto-delete and queue expiry: the leader's side of node/state/queue_usage.py.
 
-The leader of a queue's first partition decides. The other partitions only refuse consumers while an exclusive one
-is attached, because a consumer may start while the first is unavailable. The first partition's leader registers
+The leader of a queue's first partition decides. A consumer may attach while that partition is down, so the other
+partitions also refuse consumers while an exclusive one is attached. The first partition's leader registers
 consumers in the replicated state when these features need them, records idle time with UNUSED commands, and
 deletes the queue from the catalogue once it has expired. An auto-delete queue expires as soon as its last consumer
 cancels, or RECONNECT_GRACE_MS after that consumer disconnects.
@@ -59,12 +59,12 @@ class QueueLifecycle:
     __slots__ = (
         "_attaching",
         "_auto_delete",
-        "_cancelled_ms",
         "_clock",
         "_context",
+        "_counted_ms_at_cancel",
+        "_counted_ms_at_drain",
         "_deleting",
         "_dispatcher",
-        "_drained_ms",
         "_expires_ms",
         "_expiry_changed",
         "_has_dead_letter_queue",
@@ -106,12 +106,12 @@ class QueueLifecycle:
         """Consumers whose attach is waiting for a command to be applied."""
         self._idle_check_in_flight = False
         self._deleting = False
-        self._cancelled_ms: int | None = None
+        self._counted_ms_at_cancel: int | None = None
         """The value of `usage.counted_ms` after the last consumer cancelled."""
         self._auto_delete = False
         self._expires_ms: int | None = None
         self._has_dead_letter_queue = False
-        self._drained_ms = -1
+        self._counted_ms_at_drain = -1
         """The queue's idle-time checkpoint (`usage.counted_ms`) when it last had no pending dead letters."""
         self._expiry_changed = False
         """Whether the idle time must start again, so that a new `expires_ms` deletes no queue at once."""
@@ -137,8 +137,8 @@ class QueueLifecycle:
         self._keep_until_ms = 0 if is_new_queue else log_time_ms + RECONNECT_GRACE_MS
         self._attaching.clear()
         self._idle_check_in_flight = False
-        self._drained_ms = -1
-        may_have_consumers = self._state.log_time_ms > 0 and not alone
+        self._counted_ms_at_drain = -1
+        may_have_consumers = not is_new_queue and not alone
         self._reattach_deadline_ns = (
             self._clock.monotonic_ns() + REATTACH_GRACE_MS * 1_000_000 if may_have_consumers else 0
         )
@@ -167,7 +167,9 @@ class QueueLifecycle:
             is_new = consumer.options.since_ms == UNRANKED  # no other partition has admitted it
             if is_new and self._awaits_exclusive():
                 raise self._reattaching_error()
-            if consumer.options.exclusive and self._topic.kind == "queue" and not self._state.usage.counted_ms:
+            # This partition counts no idle time. Its `counted_ms` is a flag, set by the `touch` below.
+            had_exclusive = self._state.usage.counted_ms != 0
+            if consumer.options.exclusive and self._topic.kind == "queue" and not had_exclusive:
                 self.expect(consumer)
                 return usage_commands.touch()  # tells later leaders that there was an exclusive consumer
             return None
@@ -209,7 +211,7 @@ class QueueLifecycle:
         if not self.tracks_consumers:
             return []
         return [
-            usage_commands.attach(name, False)
+            usage_commands.attach(name, False)  # not exclusive
             for name in filter(is_connection, attached)
             if name not in self._state.usage.consumers
         ]
@@ -235,7 +237,7 @@ class QueueLifecycle:
         def on_result(_: Promise[None]) -> None:
             # If another consumer left after these, it may reconnect, so the grace period stays.
             if self._state.usage.last_detached in consumers:
-                self._cancelled_ms = self._state.usage.counted_ms
+                self._counted_ms_at_cancel = self._state.usage.counted_ms
 
         gone.then(on_result)
 
@@ -262,7 +264,7 @@ class QueueLifecycle:
     def _awaits_exclusive(self) -> bool:
         """Return whether an exclusive consumer may yet reattach to a partition other than the first.
 
-        Such a partition records usage only to tell later leaders that it has had an exclusive consumer.
+        Such a partition sets `counted_ms` only to tell later leaders that it has had an exclusive consumer.
         """
         had_exclusive = not self._is_first_partition and self._state.usage.counted_ms > 0
         return had_exclusive and self._clock.monotonic_ns() < self._reattach_deadline_ns
@@ -297,7 +299,7 @@ class QueueLifecycle:
     def is_ending(self) -> bool:
         """Whether the queue has expired, or is about to because its last consumer has cancelled."""
         usage = self._state.usage
-        cancelled = self._auto_delete and not usage.consumers and usage.counted_ms == self._cancelled_ms
+        cancelled = self._auto_delete and not usage.consumers and usage.counted_ms == self._counted_ms_at_cancel
         return usage.expired or (cancelled and not self._attaching)
 
     def postpone_expiry(self, log_time_ms: int) -> None:
@@ -310,7 +312,7 @@ class QueueLifecycle:
         if not self.tracks_consumers or usage.consumers or usage.expired or self._idle_check_in_flight:
             return None
         if self._auto_delete and usage.consumed:
-            if usage.counted_ms == self._cancelled_ms:
+            if usage.counted_ms == self._counted_ms_at_cancel:
                 return 0
             return max(usage.counted_ms, self._term_start_ms) + RECONNECT_GRACE_MS
         if self._expires_ms is None:
@@ -336,16 +338,17 @@ class QueueLifecycle:
         if names := attached():
             name = names[0]
             return usage_commands.attach(name, False) if is_connection(name) else usage_commands.touch()
-        ends_now = self._auto_delete and self._state.usage.consumed
-        if self._expiry_changed and not ends_now:
+        is_auto_delete_due = self._auto_delete and self._state.usage.consumed
+        if self._expiry_changed and not is_auto_delete_due:
             self._expiry_changed = False
             return usage_commands.touch()
         counted_ms = self._state.usage.counted_ms
-        if self._has_dead_letter_queue and (self._drained_ms != counted_ms or self._state.outbox):
+        is_drain_outdated = self._counted_ms_at_drain != counted_ms
+        if self._has_dead_letter_queue and (is_drain_outdated or self._state.outbox):
             name = f"{self._topic.name}/last-letters"
             self._context.tasks.spawn(name, self._wait_for_dead_letters, self._term, counted_ms)
             return None
-        if ends_now:
+        if is_auto_delete_due:
             return usage_commands.unused(self._term_start_ms, 0)  # an idle limit of 0 expires it at once
         return usage_commands.unused(self._term_start_ms, self._expires_ms or 0)
 
@@ -357,7 +360,7 @@ class QueueLifecycle:
         """Wait until no partition has pending dead letters, the queue is used again, or the term ends."""
         while term == self._term and counted_ms == self._state.usage.counted_ms:
             if not self._state.outbox and not await self._context.has_pending_dead_letters(self._topic):
-                self._drained_ms = counted_ms
+                self._counted_ms_at_drain = counted_ms
                 break
             await self._clock.sleep_ms(DEAD_LETTER_POLL_MS)
         if term == self._term:

@@ -89,7 +89,7 @@ class SubscriptionSync:
         for mover in self._movers.values():
             mover.set_term(0)
         for scanner in self._scanners.values():
-            scanner.poll(False)
+            scanner.poll(active=False)
         self._movers.clear()  # they refer to state that a snapshot may replace before the next term
         self._scanners.clear()
         if term:
@@ -196,14 +196,14 @@ class SubscriptionSync:
                     self._movers.pop(subscription_id).set_term(0)
             for subscription_id in list(self._scanners):
                 if subscription_id not in existing:
-                    self._scanners.pop(subscription_id).poll(False)
+                    self._scanners.pop(subscription_id).poll(active=False)
         for mover in self._movers.values():
             mover.poll()
         if self._scanners:
             for name, subscribed in state.topic_subscriptions.items():
                 if subscribed.subscription_id in self._scanners:
-                    consumed = self._dispatcher.consumer_count(name) > 0
-                    self._scanners[subscribed.subscription_id].poll(consumed)
+                    has_consumers = self._dispatcher.consumer_count(name) > 0
+                    self._scanners[subscribed.subscription_id].poll(has_consumers)
 
     def filter_of(self, name: str) -> Filter | None:
         _, existing = self._context.subscriptions(self._topic.topic_id)
@@ -253,7 +253,8 @@ class SubscriptionSync:
         """Return whether the local catalogue shows that the subscription has been deleted."""
         version, existing = self._context.subscriptions(self._topic.topic_id)
         in_catalogue = existing.get(subscription.name)
-        return subscription.subscription_id <= version and (
+        has_seen_creation = subscription.subscription_id <= version
+        return has_seen_creation and (
             in_catalogue is None or in_catalogue.subscription_id != subscription.subscription_id
         )
 
@@ -275,12 +276,12 @@ class SubscriptionSync:
                 self._log,
                 context.tasks,
                 context.clock,
-                lambda: state.last_stable_offset,
-                lambda scanned: self._submit(
+                end=lambda: state.last_stable_offset,
+                submit=lambda scanned: self._submit(
                     subscriptions.apply_filter(subscription.name, subscription_id, *scanned)
                 ),
-                lambda offset: state.compaction.next_kept(offset),
-                context.allows_large_windows,
+                next_kept=lambda offset: state.compaction.next_kept(offset),
+                allows_large_window=context.allows_large_windows,
             )
             # Consumers may have attached before the local catalogue had the subscription.
             self._scanners[subscription_id].poll(self._dispatcher.consumer_count(subscription.name) > 0)
@@ -294,9 +295,9 @@ class SubscriptionSync:
 
             # Once the settings have changed, the replicated state names the target.
             default_target = target if target and not subscription.settings_version else ""
-            group = (subscription_id << SUBSCRIPTION_ID_SHIFT) + topic.groups[self._number]
+            source_id = (subscription_id << SUBSCRIPTION_ID_SHIFT) + topic.groups[self._number]
             mover = DeadLetterMover(
-                DeadLetterSource(topic.name, group, subscription.name),
+                DeadLetterSource(topic.name, source_id, subscription.name),
                 default_target,
                 subscribed,
                 RecordCache(self._log, context.tasks),
