@@ -21,7 +21,7 @@ from replication.runtime.environment import Environment, Stream
 HANDSHAKES_UNPACED = 64
 """Concurrent handshakes above which `pace_handshake` slows them down."""
 HANDSHAKE_STEPS = 4
-"""How many of them then proceed in one pass of the event loop."""
+"""How many paced handshakes proceed in one pass of the event loop."""
 ACCEPT_BACKOFF_MS = 100
 """Pause after accept() fails, for example for lack of file descriptors."""
 CLIENT_NAME_CHARACTERS_MAX = 200
@@ -67,7 +67,7 @@ class Listener(ABC):
         """The (deadline in ns, connection) of each handshake by connection number, in deadline order."""
         self._handshake_begun = trio.Event()
         self._last_number = 0
-        self._refusing = 0
+        self._refusals_in_progress = 0
         """How many connections over the limit are being sent their refusal."""
         self._accept_failing = False
         self._running = False
@@ -241,7 +241,8 @@ class Listener(ABC):
             except trio.ClosedResourceError:  # a client woke this task just before `run` closed the listener
                 return
             self._accept_failing = False
-            if sum(listener.counters.connections_now for listener in self.siblings) < self.limits.connections_max:
+            connections = sum(sibling.counters.connections_now for sibling in self.siblings)
+            if connections < self.limits.connections_max:
                 self._serve(stream, nursery)
             else:
                 await self._reject_connection(stream, nursery)
@@ -273,8 +274,8 @@ class Listener(ABC):
         )
         refusal = self.encode_refusal(error)
         self.on_limit(error)
-        if self._refusing < self.limits.refusals_max:
-            self._refusing += 1
+        if self._refusals_in_progress < self.limits.refusals_max:
+            self._refusals_in_progress += 1
             nursery.start_soon(self._refuse, stream, refusal)
         else:
             await trio.aclose_forcefully(stream)
@@ -288,7 +289,7 @@ class Listener(ABC):
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             pass  # the client disconnected
         finally:
-            self._refusing -= 1
+            self._refusals_in_progress -= 1
             await trio.aclose_forcefully(stream)
 
     async def _expire_handshakes(self) -> None:
@@ -300,7 +301,9 @@ class Listener(ABC):
             deadline_ns, connection = next(iter(self._handshakes.values()))
             if deadline_ns > self.clock.monotonic_ns():
                 await self.clock.sleep_until(deadline_ns)
-            elif self._handshakes.pop(connection.number, None) and self.needs_handshake():
+                continue
+            del self._handshakes[connection.number]
+            if self.needs_handshake():
                 self.counters.handshakes_late += 1
                 limit_s = self.limits.handshake_timeout_s
                 cause = f"no {self.handshake} came within {limit_s:g} s"

@@ -63,16 +63,20 @@ class PipelinedSession(ABC, Generic[W, R]):
         self.heartbeat_timeout_s = 0.0
         high = limits.outbox_bytes_high
         low = limits.outbox_bytes_low
-        self.write_buffer = WriteBuffer(high, low, driver.output_ready, self._adjust, self.proceed)
+        self.write_buffer = WriteBuffer(
+            high, low, on_first=driver.output_ready, on_full=self._adjust, on_drained=self.proceed
+        )
         self._waiting: deque[W] = deque()
         self._running: deque[R] = deque()
         self._held_bytes = 0
         """The size of the waiting and the running requests."""
         self._held = HeldInput(node.pressure.input, self.HELD_BYTES_MAX)
+        """Counts `_held_bytes` against the input budget that the node's connections share."""
         self._states: dict[object, Any] = {}
         self._dispatching = False
         """Keeps a subclass's `proceed` from being reentered when a handler responds at once."""
         self._finishing = False
+        """Whether to start no more requests, and disconnect once the running ones have responses."""
         self._pauses = 0
         """How many writes `pause_until` is waiting for."""
         # While the client is over its publish or consume quota, requests of that kind stay in `_waiting`.
@@ -229,7 +233,8 @@ class PipelinedSession(ABC, Generic[W, R]):
         """
         requests = len(self._waiting) + len(self._running)
         is_full = self._held.update(0 if self.closing else self._held_bytes)
-        return is_full or requests > (self.REQUESTS_MAX if self.established else 0)
+        requests_max = self.REQUESTS_MAX if self.established else 0
+        return is_full or requests > requests_max
 
     def _adjust(self) -> None:
         """Pause or resume reading. It continues during a long poll, so that a disconnect is noticed."""
@@ -239,6 +244,7 @@ class PipelinedSession(ABC, Generic[W, R]):
         if self._is_input_full() or self._finishing or self._pauses > 0:
             self.reading_paused = True
         elif self._waiting:
+            # A pause resets its `until_ns` to 0 when it ends.
             waits_for_quota = self._awaited_pause is not None and self._awaited_pause.until_ns > 0
             self.reading_paused = waits_for_quota or self._holds_write()
         else:

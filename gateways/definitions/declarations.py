@@ -39,7 +39,7 @@ _DEFAULTS = {"queue": settings_to_mapping(QueueSettings()), "topic": settings_to
 _NOT_SETTINGS = {*PROTOCOLS["queue"], *PROTOCOLS["topic"], "exclusive", "subscriptions", "paused"}
 _KEPT = "partitions", "replicas", "paused"
 """Settings that keep their value if the file leaves them out."""
-_RECORDED = DECLARED_IN, sqs.ATTRIBUTE_PREFIX + sqs.MODIFIED, sqs.ATTRIBUTE_PREFIX + REDRIVE_POLICY
+_REQUEST_ATTRIBUTES = DECLARED_IN, sqs.ATTRIBUTE_PREFIX + sqs.MODIFIED, sqs.ATTRIBUTE_PREFIX + REDRIVE_POLICY
 """Attributes that record a client's request. A file neither has nor removes them."""
 
 
@@ -59,11 +59,11 @@ class Declarations:
         """
         own = self._own_settings(body)
         old_attributes = old.get("attributes") or {}
-        declared = self._declared(body | own, old_attributes.get("amqp.x-queue-type"))
+        declared = self._declared(body | own, queue_type=old_attributes.get("amqp.x-queue-type"))
 
         attributes = declared["attributes"] | convert(own.get("attributes"), Table)
         # These attributes keep their current values, so that applying an export changes nothing.
-        inherited = list(_RECORDED)
+        inherited = list(_REQUEST_ATTRIBUTES)
         if attributes.get(kafka_configs.CREATED) and old_attributes.get(kafka_configs.CREATED):
             inherited.append(kafka_configs.CREATED)  # the id of the Kafka request that created the topic
         if "sqs" in body:
@@ -78,8 +78,10 @@ class Declarations:
 
     def body(self, settings: Table) -> Table:
         """Return the shortest body that gives these settings, whether it creates the item or changes it."""
-        attributes = {key: value for key, value in (settings["attributes"] or {}).items() if key not in _RECORDED}
-        if _under(attributes, kafka_configs.ATTRIBUTE_PREFIX):
+        attributes = {
+            key: value for key, value in (settings["attributes"] or {}).items() if key not in _REQUEST_ATTRIBUTES
+        }
+        if _with_prefix_removed(attributes, kafka_configs.ATTRIBUTE_PREFIX):
             # Reduce the id of the creating request to True or False, as a file has it.
             attributes[kafka_configs.CREATED] = kafka_configs.created_by_kafka(attributes)
 
@@ -87,7 +89,7 @@ class Declarations:
         implied = _DEFAULTS[self._kind] | {"attributes": {}}  # what the body gives so far
         with suppress(PlaitError, KafkaError, AwsError):  # native clients can store any attribute
             protocols = self._protocols(attributes)
-            declared = self._declared(settings | protocols, None)
+            declared = self._declared(settings | protocols, queue_type=None)
             # Use the protocols' sections only if applying them would add no attribute.
             if declared["attributes"].keys() <= attributes.keys():
                 body = protocols
@@ -175,13 +177,13 @@ class Declarations:
             if arguments["durable"] is True:
                 del arguments["durable"]
             protocols["amqp"] = arguments
-        sqs_attributes = _under(attributes, sqs.ATTRIBUTE_PREFIX)
+        sqs_attributes = _with_prefix_removed(attributes, sqs.ATTRIBUTE_PREFIX)
         if sqs_attributes:
             protocols["sqs"] = {name: text for name, text in sqs_attributes.items() if name in SETTABLE}
             tags = tags_of(sqs_queue(self._name, QueueSettings(attributes=attributes)))
             if tags:
                 protocols["sqs"]["tags"] = tags
-        configs = _under(attributes, kafka_configs.ATTRIBUTE_PREFIX)
+        configs = _with_prefix_removed(attributes, kafka_configs.ATTRIBUTE_PREFIX)
         if configs:
             protocols["kafka"] = {name: text for name, text in configs.items() if name in CONFIGS}
         if CREATED_BY_REDIS in attributes:
@@ -193,5 +195,6 @@ def sqs_queue(name: str, settings: QueueSettings) -> sqs.SqsQueue:
     return sqs.SqsQueue(name, id=0, partitions=1, settings=settings, created_ms=0)
 
 
-def _under(attributes: Mapping[str, Any], prefix: str) -> Table:
+def _with_prefix_removed(attributes: Mapping[str, Any], prefix: str) -> Table:
+    """Return only the attributes whose keys start with `prefix`, keyed by the rest."""
     return {key.removeprefix(prefix): value for key, value in attributes.items() if key.startswith(prefix)}

@@ -1,6 +1,8 @@
 """Applies a file to a copy of the catalogue, to find its errors and the commands that change something.
 
-An item that the file does not list is pruned only with `--prune`, and never if another owner has applied it.
+A `Place` identifies an item, such as a queue or a user. A file may name an *owner*, which is recorded for its
+items. An item that the file does not list is pruned only with `--prune`, and never if another owner has
+applied it.
 """
 
 from __future__ import annotations
@@ -150,10 +152,11 @@ class Plan:
     # Making steps
 
     def _put(self, places: Iterable[Place]) -> None:
+        """Add a step for each of these items that must be created, changed or replaced."""
         for place in places:
             body = self.document.items[place.kind][place]
             with self.document.errors_at(place):
-                commands = self._try(_PUT[place.kind](self.after, place, body))
+                commands = self._simulate(_PUT[place.kind](self.after, place, body))
                 action = self._action_of_put(place)
                 # A change that cannot be made in place begins by deleting the item.
                 match commands:
@@ -179,7 +182,7 @@ class Plan:
         for host, actions in by_host.items():
             by_user = {place.user: wanted[place] for place in actions}
             with self.document.errors_at(next(iter(actions))):
-                self._add_step(actions, self._try(permissions.put_permissions(self.after, host, by_user)))
+                self._add_step(actions, self._simulate(permissions.put_permissions(self.after, host, by_user)))
 
     def _put_policies(self) -> None:
         """Add one step for all policies of each namespace, since one policy can override another."""
@@ -191,9 +194,11 @@ class Plan:
                 if policy != self.after.tables.policies.get(host, policy.name, policy.operator):
                     by_host[host][place] = policy
         for host, policies in by_host.items():
-            command = PutPolicies(host, [list(astuple(policy)) for policy in policies.values()], 0)
+            command = PutPolicies(host, [list(astuple(policy)) for policy in policies.values()], log_time_ms=0)
             with self.document.errors_at(next(iter(policies))):
-                self._add_step({place: self._action_of_put(place) for place in policies}, self._try([command]))
+                self._add_step(
+                    {place: self._action_of_put(place) for place in policies}, self._simulate([command])
+                )
 
     def _prune(self, pruned: list[Place]) -> None:
         for place in in_removal_order(pruned, self.old_items):
@@ -202,10 +207,10 @@ class Plan:
             assert not self.ownership.other_owners(place), place
             with self.document.errors_at(place), suppress(NotFound):  # already deleted with another item
                 commands = removals.remove_item(self.after, place, self.old_items[place].entry)
-                self._add_step({place: "delete"}, self._try(commands))
+                self._add_step({place: "delete"}, self._simulate(commands))
         for place, body in self.document.items["exchanges"].items():
             if body.get("auto_delete"):  # pruning its last binding deletes it, though the file lists it
-                self._add_step({place: "create"}, self._try(exchanges.put_exchange(self.after, place, body)))
+                self._add_step({place: "create"}, self._simulate(exchanges.put_exchange(self.after, place, body)))
 
     def _restore_dependents(self, name: str) -> list[Command]:
         """Restore the bindings, subscriptions and auto-delete exchanges that went with a replaced item."""
@@ -213,7 +218,7 @@ class Plan:
         for entry in self._dependents[name]:
             with suppress(PlaitError):  # as for a subscription of a topic that has become a queue
                 for command in restore_commands(entry, self.after.catalogue, now_ms=0, avoid=[]):
-                    commands += self._try([command])
+                    commands += self._simulate([command])
         return commands
 
     @cached_property
@@ -224,23 +229,23 @@ class Plan:
         commands = []
         if self.document.owner and not self.document.errors:
             with self.document.errors_at(OWNER):
-                commands = self._try([self.ownership.record(existing)])
+                commands = self._simulate([self.ownership.record(existing)])
         return commands
 
     def _record_passwords(self) -> list[Command]:
         commands = []
         if self.after.catalogue.features >= LEVEL_9 and not self.document.errors:
             with self.document.errors_at(Place.of("users")):
-                commands = self._try([record_file_passwords(self.after, self.document)])
+                commands = self._simulate([record_file_passwords(self.after, self.document)])
         return commands
 
     def _add_step(self, actions: dict[Place, Action], commands: list[Command]) -> None:
         if commands:
             self.steps.append(Step(actions, commands))
 
-    # Trying commands
+    # Simulating commands
 
-    def _try(self, commands: Iterable[Command]) -> list[Command]:
+    def _simulate(self, commands: Iterable[Command]) -> list[Command]:
         """Apply commands to `after`, and return those that changed it. Raises PlaitError."""
         needed = []
         for command in commands:
@@ -256,6 +261,7 @@ class Plan:
         return needed
 
     def _note_settings(self, topic: Topic) -> None:
+        """Add an existing topic's simulated settings to `interim_settings`, if they have changed."""
         old = self.before.catalogue.topic_by_id(topic.topic_id)
         if old is None:
             return

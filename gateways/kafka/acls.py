@@ -61,6 +61,7 @@ class Source(NamedTuple):
 
     user: str
     right: str
+    """The field of the user's `Grant` that has the rule: a key of _SHOWN_AS, or "acls"."""
     rule: str
 
 
@@ -112,22 +113,23 @@ async def _change_each(
 async def _create(edit: AclEditor, _: dict[str, Grant], creation: Any) -> Response:
     rule = _rule(creation)
     user = creation.principal.removeprefix(USER)
-    # The last argument of `edit` says whether to remove the rule.
-    await edit(EVERYONE if user == "*" else user, "acls", rule, False).wait()
+    remove = False
+    await edit(EVERYONE if user == "*" else user, "acls", rule, remove).wait()
     return {}
 
 
-async def _delete(edit: AclEditor, grants: dict[str, Grant], wanted: Any) -> Response:
-    matching = _matching(grants, wanted)
+async def _delete(edit: AclEditor, grants: dict[str, Grant], acl_filter: Any) -> Response:
+    matching = _matching(grants, acl_filter)
     sources = dict.fromkeys(source for acl_sources in matching.values() for source in acl_sources)
-    if wanted.operation != ANY and any(source.right == "configure" for source in sources):
+    if acl_filter.operation != ANY and any(source.right == "configure" for source in sources):
         raise _refusal(
             "Create, Delete, Alter and AlterConfigs are one configure permission here; remove them without "
             "naming an operation, or use `plait user revoke`"
         )
+    remove = True
     for user, right, rule in sources:
         with suppress(NotFound):  # another filter or request removed it first
-            await edit(user, right, rule, True).wait()
+            await edit(user, right, rule, remove).wait()
     return {"matching_acls": [acl._asdict() for acl in matching]}
 
 
@@ -139,8 +141,8 @@ async def _grants(request: Request) -> dict[str, Grant]:
 
 def _rule(creation: Any) -> str:
     """Return the stored form of an ACL. Raises KafkaError if Plait cannot enforce it."""
-    resource = _word(RESOURCES, creation.resource_type)
-    operation = _word(OPERATIONS, creation.operation)
+    resource = _name_of_code(RESOURCES, creation.resource_type)
+    operation = _name_of_code(OPERATIONS, creation.operation)
     name = creation.resource_name
     is_prefix = creation.resource_pattern_type == PREFIXED
     if creation.permission_type not in (ALLOW, DENY) or not resource or not operation:
@@ -157,22 +159,22 @@ def _rule(creation: Any) -> str:
     return f"{prefix}{resource} {operation} {glob_of(name, is_prefix)}"
 
 
-def _matching(grants: dict[str, Grant], wanted: Any) -> dict[Acl, list[Source]]:
+def _matching(grants: dict[str, Grant], acl_filter: Any) -> dict[Acl, list[Source]]:
     """Return the ACLs that match a request's filter, each with the stored rules behind it."""
-    if wanted.host_filter not in (None, "*"):
+    if acl_filter.host_filter not in (None, "*"):
         return {}
     matching: dict[Acl, list[Source]] = {}
     for user, grant in grants.items():
-        if wanted.principal_filter not in (None, _principal(user)):
+        if acl_filter.principal_filter not in (None, _principal(user)):
             continue
         for acl, source in _acls(user, grant):
-            if wanted.permission_type in (ANY, acl.permission_type) and _matches(acl, wanted):
+            if acl_filter.permission_type in (ANY, acl.permission_type) and _matches(acl, acl_filter):
                 matching.setdefault(acl, []).append(source)
     return matching
 
 
 def _principal(user: str) -> str:
-    return USER + (user or "*")
+    return USER + ("*" if user == EVERYONE else user)
 
 
 def _acls(user: str, grant: Grant) -> Iterator[tuple[Acl, Source]]:
@@ -202,23 +204,27 @@ def _acls(user: str, grant: Grant) -> Iterator[tuple[Acl, Source]]:
                 yield acl, Source(user, right, rule)
 
 
-def _matches(acl: Acl, wanted: Any) -> bool:
-    name = wanted.resource_name_filter
-    pattern_type = wanted.pattern_type_filter
-    if wanted.resource_type_filter not in (ANY, acl.resource_type) or wanted.operation not in (ANY, acl.operation):
+def _matches(acl: Acl, acl_filter: Any) -> bool:
+    name = acl_filter.resource_name_filter
+    pattern_type = acl_filter.pattern_type_filter
+    if acl_filter.resource_type_filter not in (ANY, acl.resource_type):
+        return False
+    if acl_filter.operation not in (ANY, acl.operation):
         return False
     # MATCH selects every ACL that applies to the name, including prefixes and `*`. The other pattern types compare
     # the name exactly.
     if pattern_type != MATCH or name is None:
         return pattern_type in (ANY, MATCH, acl.pattern_type) and name in (None, acl.resource_name)
-    return name.startswith(acl.resource_name) if acl.pattern_type == PREFIXED else acl.resource_name in (name, "*")
+    if acl.pattern_type == PREFIXED:
+        return bool(name.startswith(acl.resource_name))
+    return acl.resource_name in (name, "*")
 
 
 def operation_bits(operations: Iterable[str]) -> int:
     return sum(1 << OPERATIONS[operation] for operation in operations)
 
 
-def _word(numbers: dict[str, int], number: int) -> str:
+def _name_of_code(numbers: dict[str, int], number: int) -> str:
     """Return the name that has this code, or "" if none has."""
     return next((word for word, code in numbers.items() if code == number), "")
 

@@ -202,29 +202,29 @@ class _Readers:
 
     def struct(self, fields: list[Field], has_tags: bool = True) -> _Read:
         groups, tagged = _group_fields(fields, self._version)
-        kind = _struct_class(fields)
+        result_class = _struct_class(fields)
         flexible = self._flexible and has_tags
-        # A step is (names, unpack, size) for a group of fixed-size fields, and (name, reader, 0) for any other.
+        # An entry is (names, unpack, size) for a group of fixed-size fields, and (name, reader, 0) for any other.
         # The two forms share one loop, which saves a call for each group.
-        steps: list[tuple[Any, Any, int]] = []
+        entries: list[tuple[Any, Any, int]] = []
         for group in groups:
             first = group[0]
             if _is_fixed(first):
                 layout = _layout(group)
-                steps.append(([field.name for field in group], layout.unpack_from, layout.size))
+                entries.append(([field.name for field in group], layout.unpack_from, layout.size))
             else:
-                steps.append((first.name, self._field(first), 0))
+                entries.append((first.name, self._field(first), 0))
         tags = {tag: (field.name, self._field(field)) for tag, field in tagged.items()}
 
         def read(data: memoryview, position: int, budget: _Budget) -> tuple[Any, int]:
-            result = kind()
+            result = result_class()
             values = result.__dict__
-            for names, step, fixed_bytes in steps:
+            for name_or_names, decode, fixed_bytes in entries:
                 if fixed_bytes:
-                    values.update(zip(names, step(data, position)))  # noqa: B905 - a keyword makes zip slower
+                    values.update(zip(name_or_names, decode(data, position)))  # noqa: B905 - `strict` is slower
                     position += fixed_bytes
                 else:
-                    values[names], position = step(data, position, budget)
+                    values[name_or_names], position = decode(data, position, budget)
             if not flexible:
                 return result, position
             if data[position] == 0:  # no tagged fields
@@ -255,10 +255,10 @@ class _Readers:
             elif field.tag is None:
                 others.append(field)
         read_rest = self.struct(others + [field for field in fields if field.tag is not None])
-        kind = _struct_class(fields)
+        result_class = _struct_class(fields)
 
         def read(data: memoryview, position: int, budget: _Budget) -> Steps[tuple[Any, int]]:
-            result = kind()
+            result = result_class()
             values = vars(result)
             for read_before, name, read_array in arrays:
                 before, position = read_before(data, position, budget)
@@ -395,17 +395,17 @@ class _Writers:
         groups, tagged = _group_fields(fields, self._version)
         known = frozenset(field.name for field in fields)
         flexible = self._flexible
-        # A step is (names, defaults, pack, True) for a group of fixed-size fields,
+        # An entry is (names, defaults, pack, True) for a group of fixed-size fields,
         # and (name, default, writer, False) for any other.
-        steps: list[tuple[Any, Any, Any, bool]] = []
+        entries: list[tuple[Any, Any, Any, bool]] = []
         for group in groups:
             first = group[0]
             if _is_fixed(first):
                 names = [field.name for field in group]
                 defaults = [field.default for field in group]
-                steps.append((names, defaults, _layout(group).pack, True))
+                entries.append((names, defaults, _layout(group).pack, True))
             else:
-                steps.append((first.name, first.default, self._field(first), False))
+                entries.append((first.name, first.default, self._field(first), False))
         tags = [(tag, field, self._field(field)) for tag, field in tagged.items()]
         tagged_names = frozenset(field.name for field in tagged.values())
 
@@ -413,11 +413,11 @@ class _Writers:
             if not known.issuperset(message):
                 raise KeyError(message.keys() - known)
             get = message.get
-            for names, defaults, step, fixed in steps:
+            for name_or_names, defaults, encode, fixed in entries:
                 if fixed:
-                    parts[-1] += step(*map(get, names, defaults))  # packs each field's value, or its default
+                    parts[-1] += encode(*map(get, name_or_names, defaults))  # each field's value, or its default
                 else:
-                    step(get(names, defaults), parts)
+                    encode(get(name_or_names, defaults), parts)
             if tags and not tagged_names.isdisjoint(message):
                 parts[-1] += _encode_tags(tags, message)
             elif flexible:
@@ -429,18 +429,18 @@ class _Writers:
         nullable = self._version in field.nullable
         if not field.array:
             return self._value(field, nullable)
-        length, null = self._length(field, of_array=True, nullable=nullable)
+        encode_length, encoded_none = self._length(field, of_array=True, nullable=nullable)
         write_item = self._value(field, nullable=False)
 
         def write(items: Any, parts: list[Any]) -> None:
             if items is None:
-                parts[-1] += null
+                parts[-1] += encoded_none
                 return
             if items.__class__ is EncodedArray:
-                parts[-1] += length(items.count)
+                parts[-1] += encode_length(items.count)
                 items.write_to(parts)
                 return
-            parts[-1] += length(len(items))
+            parts[-1] += encode_length(len(items))
             for item in items:
                 write_item(item, parts)
 
@@ -452,21 +452,21 @@ class _Writers:
             return lambda value, parts: parts[-1].extend(pack(value))
         if field.kind == STRUCT:
             return self.struct(field.fields) if field.array else self._single_struct(field, nullable)
-        length, null = self._length(field, of_array=False, nullable=nullable)
+        encode_length, encoded_none = self._length(field, of_array=False, nullable=nullable)
         kind = field.kind
 
         def write(value: Any, parts: list[Any]) -> None:
             if value is None:
-                parts[-1] += null
+                parts[-1] += encoded_none
             elif kind == "records":
                 buffers = value if type(value) is list else [value]
                 size = sum(map(len, buffers))
-                parts[-1] += length(size)
+                parts[-1] += encode_length(size)
                 if size:
                     parts += (*buffers, bytearray())
             else:
                 data = value.encode() if kind == "string" else value
-                parts[-1] += length(len(data))
+                parts[-1] += encode_length(len(data))
                 parts[-1] += data
 
         return write
@@ -476,7 +476,7 @@ class _Writers:
 
         def write(value: Any, parts: list[Any]) -> None:
             if nullable:
-                parts[-1].append(0xFF if value is None else 1)
+                parts[-1].append(0xFF if value is None else 1)  # an int8: -1 for null, 1 for a struct
             if value is not None or not nullable:
                 write_struct(value or {}, parts)
 

@@ -42,7 +42,7 @@ async def list_config_resources(request: Request) -> Response:
     topology = request.broker.topology
     known = {TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP}
     # Version 0 of this API lists only client metrics.
-    kinds = set(request.body.resource_types or known) if request.version else {CLIENT_METRICS}
+    kinds = set(request.body.resource_types or known) if request.version >= 1 else {CLIENT_METRICS}
     if not kinds <= known:
         raise KafkaError(Code.UNSUPPORTED_VERSION, f"resource type {min(kinds - known)} has no configs")
     topology.check_cluster("describe_configs", by_default=True)  # allowed unless an ACL denies it
@@ -99,7 +99,7 @@ def _topic_entries(request: Request, topic: TopicView) -> list[Response]:
             values = [(defaults[name], broker_configs.CLUSTER_SOURCE)]
         elif in_effect != getattr(declared, config.setting, None):  # a policy sets it
             values.append((config.show(in_effect), broker_configs.CLUSTER_SOURCE))
-        if values or name != INTERNAL_CONFIG:
+        if values or name != INTERNAL_CONFIG:  # that config is listed only if it is set
             entries.append(_entry(request, name, config.kind, [*values, (configs.default(name), DEFAULT_SOURCE)]))
     return entries
 
@@ -129,7 +129,12 @@ def _entry(request: Request, name: str, kind: Type, values: list[tuple[str, int]
 
 async def alter_configs(request: Request) -> Response:
     """Replace all configs of each resource, which resets those that the request leaves out."""
-    return await _alter(request, lambda configs, given: dict.fromkeys(configs.overrides()) | values_of(given))
+    return await _alter(request, _replace_all)
+
+
+def _replace_all(configs: TopicConfigs, given: Sequence[Any]) -> Changes:
+    resets: dict[str, str | None] = dict.fromkeys(configs.overrides())
+    return resets | values_of(given)
 
 
 async def incremental_alter_configs(request: Request) -> Response:
@@ -234,7 +239,7 @@ def _find_topic(request: Request, resource: Any, right: Right) -> TopicView:
         raise KafkaError(Code.INVALID_REQUEST, _UNSUPPORTED.get(resource.resource_type, unknown))
     topics = request.session.state(Topics)
     if topics.get(resource.resource_name, right) is None:
-        check_new_name(resource.resource_name)
+        check_new_name(resource.resource_name)  # report an invalid name as invalid, not as missing
     return topics.find(resource.resource_name, right)
 
 

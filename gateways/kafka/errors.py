@@ -178,7 +178,7 @@ _SCOPED: dict[Scope, _Codes] = {
     Scope.CLUSTER: {errors.PermissionDenied: Code.CLUSTER_AUTHORIZATION_FAILED},
 }
 # The code for a PermissionDenied, by the resource type in its `reason`.
-_REFUSED = {
+_DENIED_BY_RESOURCE = {
     "topic": Code.TOPIC_AUTHORIZATION_FAILED,
     "group": Code.GROUP_AUTHORIZATION_FAILED,
     "cluster": Code.CLUSTER_AUTHORIZATION_FAILED,
@@ -201,13 +201,14 @@ def code_of(error: Exception, scope: Scope) -> Code:
         return Code.UNKNOWN_SERVER_ERROR
     if isinstance(error, errors.BatchInvalid) and error.timestamp_ms is not None:
         return Code.INVALID_TIMESTAMP
-    if isinstance(error, errors.PermissionDenied) and error.reason in _REFUSED:
-        return _REFUSED[error.reason]
+    if isinstance(error, errors.PermissionDenied) and error.reason in _DENIED_BY_RESOURCE:
+        return _DENIED_BY_RESOURCE[error.reason]
     if error.reason == "archive" and scope is Scope.TOPIC:  # tiered storage has failed
         return Code.KAFKA_STORAGE_ERROR
-    for kind in type(error).__mro__:
+    for kind in type(error).__mro__:  # the most specific class first
         code = _SCOPED[scope].get(kind) or _COMMON.get(kind)
         if code:
             return code
+    # `error.unknown` means that the request may or may not have taken effect.
     transient = error.retriable or error.unknown or isinstance(error, errors.Closed)
     return _TRANSIENT[scope] if transient else Code.UNKNOWN_SERVER_ERROR

@@ -33,6 +33,8 @@ PAGE_PARTITIONS_MAX = 2_000
 """Maximum partitions in one response to DescribeTopicPartitions, as in Kafka."""
 COORDINATOR_SCOPES = {0: Scope.GROUP, 1: Scope.TRANSACTION}
 """The supported key types of FindCoordinator."""
+TOPIC_IDS_SINCE = 12
+"""The first version of Metadata in which a request can name a topic by its id."""
 BROKER_ENDPOINTS = 1
 CONTROLLER_ENDPOINTS = 2
 CLUSTER_OPERATIONS = ("create", "alter", "describe", "cluster_action", "describe_configs", "alter_configs")
@@ -43,22 +45,22 @@ async def metadata(request: Request) -> Response:
     body = request.body
     topology = request.broker.topology
     topics = request.session.state(Topics)
-    everything = body.topics is None or (request.version == 0 and not body.topics)
+    wants_all_topics = body.topics is None or (request.version == 0 and not body.topics)
     keys: dict[str | bytes, None] = {}  # the requested names and topic ids, as an ordered set
     for wanted in body.topics or ():
-        if request.version >= 12 and wanted.topic_id != NO_UUID:
+        if request.version >= TOPIC_IDS_SINCE and wanted.topic_id != NO_UUID:
             keys[wanted.topic_id] = None
         else:
             keys[wanted.name or ""] = None
     # A topic is reported as missing, or created, only if this node's catalogue is known to be current.
-    is_known = not everything and await _are_known(request, keys)
+    is_known = not wants_all_topics and await _are_known(request, keys)
     is_current = is_known or await topics.refresh()
     failures: dict[str | bytes, Exception] = {}
     if is_current and body.allow_auto_topic_creation and request.session.options.auto_create_topics:
         failures = await _create_missing(request, [key for key in keys if isinstance(key, str)])
     described: list[Response] = []
     with request.session.shared_partitions.reading() as reader:
-        all_topics = await topology.topics(right="describe") if everything else ()
+        all_topics = await topology.topics(right="describe") if wants_all_topics else ()
         for topic in all_topics:
             row = await _describe_whole(request, topic, reader)
             if topology.topic_by_id(topic.topic_id) is not None:  # it may have been deleted or denied meanwhile
@@ -77,7 +79,7 @@ async def metadata(request: Request) -> Response:
             except (KafkaError, PlaitError) as error:
                 identity = {"name": key} if isinstance(key, str) else {"topic_id": key}
                 described.append({"error_code": request.code(error, Scope.ADMIN), **identity})
-    return _describe_cluster(request, "node_id") | {"topics": described}
+    return _describe_cluster(request, id_field="node_id") | {"topics": described}
 
 
 async def _are_known(request: Request, keys: Iterable[str | bytes]) -> bool:
@@ -130,7 +132,7 @@ async def _create_missing(request: Request, names: list[str]) -> dict[str | byte
             failures[name] = error
         except PlaitError as error:
             is_final = not (error.retriable or error.unknown or isinstance(error, AlreadyExists | NotFound))
-            if is_final or quota_of(error):
+            if is_final or quota_of(error):  # a reached quota is reported even if it is retriable
                 failures[name] = error
 
     async for name in request.pacer.each(names):
@@ -151,16 +153,18 @@ async def describe_topic_partitions(request: Request) -> Response:
     topics = request.session.state(Topics)
     is_current = await topics.refresh()
     names = {topic.name for topic in body.topics or await request.broker.topology.topics(right="describe")}
-    first_name, first = (body.cursor.topic_name, body.cursor.partition_index) if body.cursor else ("", 0)
-    is_cursor_unlisted = body.cursor and body.topics and first_name not in names
-    if first < 0 or is_cursor_unlisted:
+    cursor_topic, cursor_partition = (
+        (body.cursor.topic_name, body.cursor.partition_index) if body.cursor else ("", 0)
+    )
+    is_cursor_unlisted = body.cursor and body.topics and cursor_topic not in names
+    if cursor_partition < 0 or is_cursor_unlisted:
         return {"topics": [{"name": name, "error_code": Code.INVALID_REQUEST} for name in sorted(names)]}
-    room = max(1, min(body.response_partition_limit, PAGE_PARTITIONS_MAX))
+    partitions_left = max(1, min(body.response_partition_limit, PAGE_PARTITIONS_MAX))
     described: list[Response] = []
-    for name in sorted(name for name in names if name >= first_name):
+    for name in sorted(name for name in names if name >= cursor_topic):
         await request.pacer.admit()
-        start = first if name == first_name else 0
-        if not room:
+        start = cursor_partition if name == cursor_topic else 0
+        if partitions_left == 0:
             return {"topics": described, "next_cursor": {"topic_name": name, "partition_index": start}}
         try:
             if not is_current and topics.get(name) is None:
@@ -169,18 +173,21 @@ async def describe_topic_partitions(request: Request) -> Response:
         except (KafkaError, PlaitError) as error:
             described.append({"name": name, "error_code": request.code(error)})
             continue
-        numbers = range(topic.partitions)[start : start + room]
+        numbers = range(topic.partitions)[start : start + partitions_left]
         partitions = [_describe_partition(request, topic, number) async for number in request.pacer.each(numbers)]
         for partition in partitions:  # Kafka's eligible leader replicas (KIP-966) do not exist in Raft
             partition |= {"eligible_leader_replicas": [], "last_known_elr": []}
         described.append(_describe_topic(request, topic, with_rights=True) | {"partitions": partitions})
-        if start + room < topic.partitions:
-            return {"topics": described, "next_cursor": {"topic_name": name, "partition_index": start + room}}
-        room -= len(partitions)
+        if start + partitions_left < topic.partitions:
+            return {
+                "topics": described,
+                "next_cursor": {"topic_name": name, "partition_index": start + partitions_left},
+            }
+        partitions_left -= len(partitions)
     return {"topics": described}
 
 
-def _listed(replicas: dict[int, bool], factor: int, leader: int) -> dict[int, bool]:
+def _reported_replicas(replicas: dict[int, bool], factor: int, leader: int) -> dict[int, bool]:
     """Return the replicas to report, each with whether it is up. The leader is never left out.
 
     Plait gives a partition with replication factor 2 a third replica, since Raft needs a majority. It is hidden,
@@ -197,7 +204,9 @@ def _listed(replicas: dict[int, bool], factor: int, leader: int) -> dict[int, bo
 def _describe_partition(request: Request, topic: TopicView, number: int) -> Response:
     topology = request.broker.topology
     leader, epoch = request.session.state(Topics).leader(topic, number)
-    replicas = _listed(topology.replicas(topic, number), topology.replication_factor(topic, number), leader)
+    replicas = _reported_replicas(
+        topology.replicas(topic, number), topology.replication_factor(topic, number), leader
+    )
     return {
         "error_code": Code.LEADER_NOT_AVAILABLE if leader == NO_NODE else Code.NONE,
         "partition_index": number,
@@ -226,7 +235,7 @@ def describe_cluster(request: Request) -> Response:
     if kind != BROKER_ENDPOINTS:
         code = Code.MISMATCHED_ENDPOINT_TYPE if kind == CONTROLLER_ENDPOINTS else Code.UNSUPPORTED_ENDPOINT_TYPE
         raise KafkaError(code, f"Plait has only broker endpoints, not type {kind}; use bootstrap.servers")
-    return _describe_cluster(request, "broker_id")
+    return _describe_cluster(request, id_field="broker_id")
 
 
 def _describe_cluster(request: Request, id_field: str) -> Response:

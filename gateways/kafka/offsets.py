@@ -23,13 +23,13 @@ TOPIC_ID_VERSION = 10
 async def offset_commit(request: Request) -> Response:
     body = request.body
     offsets = []
-    is_wide = request.size_bytes >= PACED_REQUEST_BYTES
+    needs_pacing = request.size_bytes >= PACED_REQUEST_BYTES
     rows = [[_row(partition) for partition in topic.partitions] for topic in body.topics]
     try:
         request.broker.kafka_groups.authorize(body.group_id, "read")
         for topic, view, results in zip(body.topics, await _find(request, body.topics), rows, strict=True):
             for partition, result in zip(topic.partitions, results, strict=True):
-                if is_wide:
+                if needs_pacing:
                     await request.pacer.admit()
                 number = partition.partition_index
                 metadata = partition.committed_metadata or ""
@@ -49,6 +49,7 @@ async def offset_commit(request: Request) -> Response:
         code = _commit_error_code(request, error)
         for results in rows:
             for result in results:
+                # The group's error applies to every partition that was found. The others keep their own.
                 if result["error_code"] in (Code.NONE, Code.OFFSET_METADATA_TOO_LARGE):
                     result["error_code"] = code
     return {"topics": [_topic(request, topic, results) for topic, results in zip(body.topics, rows, strict=True)]}
@@ -64,7 +65,7 @@ def _commit_error_code(request: Request, error: PlaitError) -> Code:
 
 
 async def offset_fetch(request: Request) -> Response:
-    if request.version < 8:
+    if request.version < 8:  # these versions ask for one group, whose fields are in the body
         return await _fetch_group(request, request.body)
     unique = {group.group_id: group for group in request.body.groups}
     return {"groups": [{"group_id": name, **await _fetch_group(request, group)} for name, group in unique.items()]}
@@ -199,27 +200,25 @@ async def offset_delete(request: Request) -> Response:
 async def _find(request: Request, requested: Sequence[Any]) -> list[TopicView | Code]:
     """Return each requested topic, or the reason why the user cannot have offsets in it."""
     topics = request.session.state(Topics)
-    only_views = request.api is OFFSET_FETCH  # seeing offsets needs a lesser right than changing them
+    is_fetch = request.api is OFFSET_FETCH  # seeing offsets needs a lesser right than changing them
 
     def find(topic: Any) -> TopicView | Code:
         try:
             key = topic.topic_id if request.version >= TOPIC_ID_VERSION else topic.name
-            view = topics.find(key, "describe" if only_views else "read")
-            request.broker.kafka_groups.require_topic(view.topic_id, only_views)
+            view = topics.find(key, "describe" if is_fetch else "read")
+            request.broker.kafka_groups.require_topic(view.topic_id, is_fetch)
         except (KafkaError, PlaitError) as error:
             return request.code(error, Scope.TOPIC)
         return view
 
-    def is_known(topic: Any, view: TopicView | Code) -> bool:
+    def is_conclusive(topic: Any, view: TopicView | Code) -> bool:
         """Return False if the result may only be due to this node's metadata being behind."""
         if isinstance(view, Code):
             return view == Code.TOPIC_AUTHORIZATION_FAILED
-        return request.api is OFFSET_FETCH or all(
-            partition.partition_index < view.partitions for partition in topic.partitions
-        )
+        return is_fetch or all(partition.partition_index < view.partitions for partition in topic.partitions)
 
     views = [find(topic) async for topic in request.pacer.each(requested)]
-    if all(map(is_known, requested, views)):
+    if all(map(is_conclusive, requested, views)):
         return views
     await request.broker.topology.refresh().wait()
     return [find(topic) async for topic in request.pacer.each(requested)]

@@ -36,7 +36,7 @@ class _Producer:
         """Keeps an idempotent producer's batches from overtaking one that was refused."""
         self.batches_pending = 0
         self._session = session
-        self._released = False
+        self._is_disconnected = False
 
     def on_wait(self, _: PlaitError, stored: Promise[Any]) -> None:
         """Stop reading from the client while backpressure holds back one of its batches."""
@@ -44,8 +44,8 @@ class _Producer:
 
     def on_disconnect(self) -> None:
         """Drop the batches that wait under backpressure, since the client will send them again."""
-        if not self._released:
-            self._released = True
+        if not self._is_disconnected:
+            self._is_disconnected = True
             self._session.broker.publisher.client_gone(self._session.client)
 
 
@@ -57,12 +57,12 @@ class _Produce:
         self._request = request
         self._producer = request.session.state(_Producer)
         self._topics = request.session.state(Topics)
-        self._body: Response = {"responses": []}
+        self._response_body: Response = {"responses": []}
         self._pending = 1
         """The batches without a result, plus one until all batches are submitted."""
         self._throttle_ms = 0
-        self._failure = ""
-        self._joins = request.body.transactional_id and request.version >= PROTOCOL_2_SINCE[PRODUCE.key]
+        self._last_error_message = ""
+        self._adds_partitions = request.body.transactional_id and request.version >= PROTOCOL_2_SINCE[PRODUCE.key]
         """Whether the request itself adds its partitions to the transaction, as in KIP-890."""
 
     def start(self) -> None:
@@ -70,7 +70,7 @@ class _Produce:
         for topic in body.topic_data:
             key = topic.topic_id if self._request.version >= TOPIC_IDS_SINCE else topic.name
             results: list[Response] = []
-            self._body["responses"].append(
+            self._response_body["responses"].append(
                 {"name": topic.name, "topic_id": topic.topic_id, "partition_responses": results}
             )
             for partition in topic.partition_data:
@@ -114,7 +114,7 @@ class _Produce:
             topic = self._topics.find(key, "write")
             self._topics.check_leader(topic, partition)
             joined = self._request.broker.producers.join_partition(
-                transaction, topic.name, partition, is_added=not self._joins
+                transaction, topic.name, partition, is_added=not self._adds_partitions
             )
         except (KafkaError, PlaitError) as error:
             return rejected(error)
@@ -123,9 +123,10 @@ class _Produce:
         promise: Promise[Published] = Promise()
 
         def on_published(published: Promise[Published]) -> None:
-            # `joined.value` is True if the transaction may not be open yet, as after a change of leader. Then
+            # The transaction may not be open here yet, as after a change of leader. Then
             # TransactionAborted may be wrong, so the client gets a retriable error instead.
-            if joined.value and isinstance(published.error, TransactionAborted):
+            may_not_be_open = joined.value
+            if may_not_be_open and isinstance(published.error, TransactionAborted):
                 promise.reject(NotLeader("the transaction could not open here; nothing was stored; try again"))
             else:
                 promise.complete_from(published)
@@ -147,12 +148,13 @@ class _Produce:
         request = self._request
         try:
             topic = self._topics.find(key, "write")
-            if not 0 <= partition < len(topic.groups) or self._needs_leader(batch):
+            exists = 0 <= partition < len(topic.groups)  # each partition has one Raft group
+            if not exists or self._needs_leader(batch):
                 self._topics.check_leader(topic, partition)  # also raises for an unknown partition
-            if self._joins:
+            if self._adds_partitions:
                 header = read_header(batch)
-                if header.is_transactional and header.base_sequence:
-                    # Each transaction starts at sequence 0, so the partition must know this producer.
+                if header.is_transactional and header.base_sequence != 0:
+                    # Not the transaction's first batch here, so the partition must already know this producer.
                     request.broker.producers.check_continues(header, topic.name, partition)
             wait_ms = max(request.body.timeout_ms, 0) if request.body.acks else -1  # -1: the broker's default
             flow = FlowControl(self._producer.on_wait, unacknowledged=not request.body.acks)
@@ -189,7 +191,7 @@ class _Produce:
             self._throttle_ms = max(self._throttle_ms, published.throttle_ms)
         else:
             result["error_code"] = self._code(promise.error, batch)
-            result["error_message"] = self._failure = self._request.message(promise.error)
+            result["error_message"] = self._last_error_message = self._request.message(promise.error)
             if result["error_code"] in _RETRIED and read_header(batch).producer_id < 0:
                 # The producer is not idempotent, so its unread requests would overtake its retry. After a
                 # disconnect, it resends them all in order.
@@ -197,7 +199,7 @@ class _Produce:
             elif result["error_code"] in HINTED:
                 # Name the new leader (KIP-951). The branch above withholds that from a producer without
                 # idempotence, whose later batches would overtake those still in flight here.
-                add_hint(self._request, self._body, key, result["index"], result)
+                add_hint(self._request, self._response_body, key, result["index"], result)
         self._count_down()
 
     def _code(self, error: Exception, batch: memoryview | bytes) -> Code:
@@ -218,13 +220,15 @@ class _Produce:
         session = self._request.session
         session.throttle(self._throttle_ms)
         if self._request.body.acks:
-            self._body["throttle_time_ms"] = self._throttle_ms
-            self.response.resolve(self._body)
+            self._response_body["throttle_time_ms"] = self._throttle_ms
+            self.response.resolve(self._response_body)
             return
-        if self._failure and session.closing:
-            _logger.warning("records with acks=0 were dropped", client=session.client, error=self._failure)
-        elif self._failure:  # the only way to tell the client, which then refreshes its metadata
-            session.disconnect(f"a Produce request with acks=0 failed: {self._failure}")
+        if self._last_error_message and session.closing:
+            _logger.warning(
+                "records with acks=0 were dropped", client=session.client, error=self._last_error_message
+            )
+        elif self._last_error_message:  # the only way to tell the client, which then refreshes its metadata
+            session.disconnect(f"a Produce request with acks=0 failed: {self._last_error_message}")
         self.response.resolve(None)
 
 

@@ -48,13 +48,13 @@ Routes = Mapping[int, tuple[Api, Handler]]
 
 LOGIN_KEYS = (SASL_HANDSHAKE.key, SASL_AUTHENTICATE.key, API_VERSIONS_KEY)
 """The requests that a client may send before it has logged in."""
-PRODUCE_KEY = bytes(2)
-"""The first bytes of a Produce request."""
+PRODUCE_KEY = b"\x00\x00"
+"""The first bytes of a Produce request: its API key, 0."""
 THROTTLE = "throttle_time_ms"
-METERED = ("Produce", "Fetch", "ShareFetch")
+QUOTA_LIMITED_APIS = ("Produce", "Fetch", "ShareFetch")
 """The requests that a quota slows."""
-BARE_TOKEN = -1
-"""The version of a SaslAuthenticate request that came without a header."""
+BARE_TOKEN_VERSION = -1
+"""Stands in for the version of a SaslAuthenticate request that came without a header."""
 
 
 class Request:
@@ -83,6 +83,7 @@ class Request:
         self.body: Any = None
         self.cancel: Callable[[], None] | None = None
         self.output: list[Buffer] | None = None
+        """The encoded response. It is None while the handler runs, and empty if no response is sent."""
         self._pacer: Pacer | None = None
 
     @property
@@ -129,7 +130,7 @@ class Request:
     def encode(self, response: Response | None) -> list[Buffer]:
         if response is None:
             return []
-        if self.version == BARE_TOKEN:
+        if self.version == BARE_TOKEN_VERSION:
             return [SIZE.pack(len(response["auth_bytes"])), response["auth_bytes"]]
         return encode_response(self.api, self.version, self.correlation_id, response)
 
@@ -264,7 +265,7 @@ class Session(PipelinedSession[memoryview, Request]):
         self.bare_tokens = False
 
     def _release(self) -> None:
-        self._splitter = FrameSplitter(0)
+        self._splitter = FrameSplitter(0)  # frees the buffered input
         self._states.clear()
         on_close = self.on_close
         self.on_close = None
@@ -293,7 +294,7 @@ class Session(PipelinedSession[memoryview, Request]):
             return False
         if not self.established:
             self._open_without_sasl(api)
-        if api.name in METERED:
+        if api.name in QUOTA_LIMITED_APIS:
             self._awaited_pause = self._publish_pause if api.name == "Produce" else self._read_pause
             if self._awaited_pause.until_ns:  # the client is over its quota
                 return False
@@ -348,7 +349,7 @@ class Session(PipelinedSession[memoryview, Request]):
         if self._running:
             return False
         api, handler = self.routes[SASL_AUTHENTICATE.key]
-        request = Request(self, api, BARE_TOKEN, 0, len(frame))
+        request = Request(self, api, BARE_TOKEN_VERSION, correlation_id=0, size_bytes=len(frame))
         request.body = SimpleNamespace(auth_bytes=bytes(frame))
         self._call(handler, request)
         return True
@@ -369,7 +370,8 @@ class Session(PipelinedSession[memoryview, Request]):
         if self.closing:
             return
         pause = self._publish_pause if request.api.name == "Produce" else self._read_pause
-        if pause.until_ns and response and request.api.name in METERED:
+        is_over_quota = pause.until_ns != 0
+        if is_over_quota and response and request.api.name in QUOTA_LIMITED_APIS:
             left_ms = (pause.until_ns - self.env.clock.monotonic_ns()) // NS_PER_MS
             response = response | {THROTTLE: max(left_ms, response.get(THROTTLE, 0))}
         try:

@@ -129,14 +129,14 @@ class _Call:
             if len(partitions) == 1:
                 await self._lease(partitions, dict.fromkeys(partitions, body.max_records), wait_ms)
                 break
-            is_fresh = not self.session.ready  # whether this round looks for records anew
-            if is_fresh:
+            must_probe = not self.session.ready  # no partition is left from an earlier probe
+            if must_probe:
                 self.session.ready = await self._find_available(partitions, wait_ms)
-            await self._lease(partitions, self.session.take_turns(body.max_records, partitions), 0)
+            await self._lease(partitions, self.session.take_turns(body.max_records, partitions), wait_ms=0)
             if self._has_records or self._has_failed:
                 break
-            if is_fresh:
-                if self._clock.monotonic_ns() + NS_PER_MS >= deadline_ns:
+            if must_probe:
+                if self._clock.monotonic_ns() + NS_PER_MS >= deadline_ns:  # at most 1 ms is left
                     break
                 await self._clock.sleep_ms(RETRY_MS)
         if self._has_failed and not self._has_records:
@@ -233,8 +233,8 @@ class _Call:
         for key, records in counts.items():
             partition = partitions[key]
             size_bytes = max(1, body.max_bytes // len(counts))
-            is_batched = body.share_acquire_mode == BATCH_OPTIMIZED and len(calls) == len(counts) - 1
-            calls.append(self._receive(partition, records, size_bytes, wait_ms, is_batched))
+            may_finish_batch = body.share_acquire_mode == BATCH_OPTIMIZED and len(calls) == len(counts) - 1
+            calls.append(self._receive(partition, records, size_bytes, wait_ms, may_finish_batch))
         try:
             await all_of(calls).wait()
         finally:
@@ -250,14 +250,22 @@ class _Call:
                     self._on_leased(key, partitions[key], call)
 
     def _receive(
-        self, partition: SharePartition, records: int, size_bytes: int, wait_ms: int, is_batched: bool = False
+        self,
+        partition: SharePartition,
+        records: int,
+        size_bytes: int,
+        wait_ms: int,
+        may_finish_batch: bool = False,
     ) -> Promise[ReceivedRecords]:
         request = self._request
         # The prefix of the request id tells the leader whether it may exceed `records` to finish a batch. It may
         # not for a queue (which has no subscription), since a worker must not get more jobs than it asks for.
-        prefix = BATCHES_REQUEST if is_batched and partition.subscription else SHARE_REQUEST
-        name = prefix + request.session.env.random.randbytes(12).hex()
-        options = ReceiveOptions(name, 0, records, self._lease_ms(partition), wait_ms, request.session.client)
+        prefix = BATCHES_REQUEST if may_finish_batch and partition.subscription else SHARE_REQUEST
+        request_id = prefix + request.session.env.random.randbytes(12).hex()
+        attempt = 0
+        options = ReceiveOptions(
+            request_id, attempt, records, self._lease_ms(partition), wait_ms, request.session.client
+        )
         options.partition = partition.number
         options.max_bytes = size_bytes
         try:
@@ -305,7 +313,7 @@ class _Call:
         row = self._rows.setdefault(key, {})
         code = row[f"{field}_code"] = request.code(error, Scope.TOPIC)
         row[f"{field}_message"] = request.message(error)
-        if field == "error":
+        if field == "error":  # not a fetch's "acknowledge_error", after which it still waits for records
             self._has_failed = True
         partition = self.session.partitions.get(key)
         if code == Code.NOT_LEADER_OR_FOLLOWER and partition is not None:

@@ -83,7 +83,7 @@ class SharePartition:
         items = self._items(min(self.held), max(self.held)) if self.held else []
         self.held = {}
         with suppress(PlaitError):  # without read permission, the leases time out
-            return self._settle("return", items, 0) if items else None
+            return self._settle("return", items, span_ms=0) if items else None
         return None
 
     def _items(self, first: int, last: int) -> list[Item]:
@@ -121,12 +121,12 @@ class SharePartition:
 
 def _ranges(batches: Sequence[Any], may_renew: bool) -> Iterator[tuple[int, int, int]]:
     """Yield (type, first offset, last offset). Raises KafkaError."""
-    previous = -1
+    previous_last = -1
     for batch in batches:
         first = batch.first_offset
         last = batch.last_offset
         kinds = batch.acknowledge_types
-        is_in_order = previous < first <= last
+        is_in_order = previous_last < first <= last
         has_valid_types = len(kinds) in (1, last - first + 1) and set(kinds) <= ACTIONS.keys()
         if not (is_in_order and has_valid_types):
             raise KafkaError(
@@ -137,9 +137,12 @@ def _ranges(batches: Sequence[Any], may_renew: bool) -> Iterator[tuple[int, int,
             raise KafkaError(
                 Code.INVALID_RECORD_STATE, "renewing needs IsRenewAck and share.renew.acknowledge.enable"
             )
-        previous = last
+        previous_last = last
         for kind, same in groupby(kinds):
-            end = last if len(kinds) == 1 else first + len(list(same)) - 1
+            if len(kinds) == 1:  # one type for the whole batch
+                end = last
+            else:  # one type per record
+                end = first + len(list(same)) - 1
             yield kind, first, end
             first = end + 1
 
@@ -173,13 +176,14 @@ class ShareSession:
 
 
 class ShareSessions:
-    """The share sessions of one connection, by (group, member). Use `session.state(ShareSessions)`."""
+    """The share sessions of one connection, by (group, member). Use `connection.state(ShareSessions)`."""
 
-    def __init__(self, session: Session) -> None:
+    def __init__(self, connection: Session) -> None:
         self._sessions: dict[tuple[str, str], ShareSession] = {}
-        self._newest = session.share_sessions
-        self._owner = session.login.principal.user, session.login.principal.namespace
-        session.on_close = self._close
+        self._newest_on_listener = connection.share_sessions
+        """Each member's newest share session. All connections of the listener share this mapping."""
+        self._owner = connection.login.principal.user, connection.login.principal.namespace
+        connection.on_close = self._close
 
     def advance(self, group: str | None, member: str | None, epoch: int) -> ShareSession:
         """Return the session of a request. For the closing epoch, the caller must close it. Raises KafkaError."""
@@ -199,10 +203,10 @@ class ShareSessions:
             # Close the member's session on any older connection. A fetch that is still waiting there would take
             # records that nobody reads, and raise their delivery counts.
             key = (*self._owner, group, member)
-            replaced = self._newest.get(key)
+            replaced = self._newest_on_listener.get(key)
             if replaced is not None and replaced is not session:
                 replaced.close()
-            self._newest[key] = session
+            self._newest_on_listener[key] = session
         elif session is None:
             raise KafkaError(Code.SHARE_SESSION_NOT_FOUND, "this connection has no such share session; open one")
         elif epoch == CLOSE_EPOCH:

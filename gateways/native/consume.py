@@ -37,7 +37,7 @@ CONSUME_OPTIONS = {"priority": integer(-PRIORITY_MAX, PRIORITY_MAX), "exclusive"
 class _Consumer:
     """One consumer on a connection. `attachment` is None until the broker has accepted it."""
 
-    __slots__ = ("_consumers", "attachment", "closed", "probe", "promise", "tag")
+    __slots__ = ("_consumers", "attachment", "closed", "promise", "supports_probes", "tag")
 
     def __init__(self, consumers: SessionConsumers, tag: int) -> None:
         self._consumers = consumers
@@ -45,7 +45,7 @@ class _Consumer:
         self.promise: Promise[Attachment] | None = None
         self.attachment: Attachment | None = None
         self.closed = False
-        self.probe = False
+        self.supports_probes = False
         """Whether the client supports liveness probes: it responds to an empty DELIVER when ready for more."""
 
     def attached(self, promise: Promise[Attachment]) -> None:
@@ -111,7 +111,7 @@ class SessionConsumers:
         session = self._session
         consumer = _Consumer(self, request.tag)
         options = dict(_options(request.options))
-        consumer.probe = options.pop("probe", False)
+        consumer.supports_probes = options.pop("probe", False)
         wanted = ConsumerOptions(request.prefetch, request.lease_ms, self._client, **options)
         promise = session.broker.consumers.attach(request.name, request.subscription, wanted, consumer)
         self._by_tag[request.tag] = consumer
@@ -209,8 +209,8 @@ class SessionConsumers:
         A client that supports probes is sent one, and is always paused. Any other may be silent until its next
         PING, so it is paused only if further timeouts could use up its messages' `max_deliveries`.
         """
-        if consumer.probe:
-            self._session.write_buffer.append(responses.deliver(consumer.tag, 0, []))
+        if consumer.supports_probes:
+            self._session.write_buffer.append(responses.deliver(consumer.tag, 0, []))  # the probe: no records
         elif not attachment.limits_deliveries:
             return False
         self._stalled[consumer] = attachment
@@ -222,7 +222,9 @@ class SessionConsumers:
             return
         for consumer in list(self._stalled):
             # A consumer that got a probe must respond under its own tag. For the others, any request counts.
-            if not consumer.probe or (isinstance(request, core.Settle | Claim) and request.tag == consumer.tag):
+            if not consumer.supports_probes or (
+                isinstance(request, core.Settle | Claim) and request.tag == consumer.tag
+            ):
                 self._stalled.pop(consumer).alive()
 
     def may_reattach(self) -> bool:
@@ -264,7 +266,7 @@ class SessionConsumers:
 
     def _chunks(self, runs: Sequence[Leased]) -> list[list[Leased]]:
         """Group leased records into chunks that each fit in one DELIVER frame."""
-        max_bytes = min(DELIVER_BYTES, self._deliver_bytes_max)
+        target_bytes = min(DELIVER_BYTES, self._deliver_bytes_max)
         chunks: list[list[Leased]] = []
         size_bytes = 0
         for whole in runs:
@@ -272,7 +274,7 @@ class SessionConsumers:
             parts = [whole] if fits else split_run(whole, self._deliver_bytes_max)
             for leased in parts:
                 length = len(leased.run.body)
-                if not chunks or size_bytes + length > max_bytes or len(chunks[-1]) == DELIVER_RUNS_MAX:
+                if not chunks or size_bytes + length > target_bytes or len(chunks[-1]) == DELIVER_RUNS_MAX:
                     chunks.append([])
                     size_bytes = 0
                 chunks[-1].append(leased)
@@ -300,17 +302,17 @@ def split_run(leased: Leased, max_bytes: int) -> Iterator[Leased]:
     body = memoryview(run.body)
     first = 0
     while first < run.count:
-        last = first
-        # Add the next record, which ends at starts[last + 2], while the part still fits.
-        while last + 1 < run.count and starts[last + 2] - starts[first] <= max_bytes:
-            last += 1
+        end = first + 1  # exclusive
+        # Add the next record while the part still fits.
+        while end < run.count and starts[end + 1] - starts[first] <= max_bytes:
+            end += 1
         chunk = RecordRun(
             run.base_offset,
             run.base_timestamp_ms,
             run.append_time,
             run.first_delta + first,
-            last - first + 1,
-            body[starts[first] : starts[last + 1]],
+            end - first,
+            body[starts[first] : starts[end]],
         )
         yield Delivered(leased.lease_id, leased.deliveries, chunk)
-        first = last + 1
+        first = end

@@ -51,7 +51,9 @@ class HttpSession:
         self.heartbeat_timeout_s = IDLE_TIMEOUT_S
         high = limits.outbox_bytes_high
         low = limits.outbox_bytes_low
-        self.write_buffer = WriteBuffer(high, low, driver.output_ready, self.proceed, self.proceed)
+        self.write_buffer = WriteBuffer(
+            high, low, on_first=driver.output_ready, on_full=self.proceed, on_drained=self.proceed
+        )
         self.user_agent = b""
         self.closes_after_response = False
         """Set by the listener of a slow host, so that the client reconnects and may reach another host."""
@@ -91,6 +93,7 @@ class HttpSession:
         self.proceed()
 
     def proceed(self) -> None:
+        """Start the waiting requests one at a time, and then pause or resume reading."""
         if self._dispatching or self.closing:
             return
         parser = self._parser
@@ -119,6 +122,7 @@ class HttpSession:
         return 0
 
     def finish(self, error: PlaitError) -> None:
+        """Close after the running request's response, or at once if none runs or it is a long poll."""
         if self._running is None or self._running.long_poll:
             self.end(error)
         else:
@@ -172,12 +176,12 @@ class HttpSession:
         if self.closes_after_response and not self.reading_paused:
             request.keep_alive = False
         if not request.keep_alive:
-            connection = CLOSE
+            connection_header = CLOSE
         elif request.is_http_10:
-            connection = b"Connection: keep-alive\r\n"
+            connection_header = b"Connection: keep-alive\r\n"
         else:
-            connection = b""
-        output = (response.encode_head(connection), b"" if request.method == b"HEAD" else response.body)
+            connection_header = b""
+        output = (response.encode_head(connection_header), b"" if request.method == b"HEAD" else response.body)
         if request.keep_alive:
             self.write_buffer.append(output)
             self.proceed()

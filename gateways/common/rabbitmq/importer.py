@@ -34,6 +34,7 @@ from replication.runtime.promise import Promise
 
 H = TypeVar("H", bound=file.InHost)
 Outcome = Literal["created", "updated", "existing"]
+"""What importing an object does. "existing" means that it is left as it is."""
 KINDS = ("vhost", "policy", "exchange", "queue", "binding", "user", "permission")
 TASKS = 32
 """Queues that an import declares at a time."""
@@ -87,7 +88,7 @@ class Importer:
         self._keep = keep
         self._creates_unlisted_hosts = creates_unlisted_hosts
         zeros = dict.fromkeys(KINDS, 0)
-        self._report = Report({**zeros}, {**zeros}, {**zeros}, [])
+        self._report = Report(created={**zeros}, updated={**zeros}, existing={**zeros}, unmapped=[])
         self._sessions: dict[str, BrokerSession] = {}
         self._changes: list[Change] = []
         """The policy changes that a dry run would make, for the preview in its report."""
@@ -132,7 +133,7 @@ class Importer:
             raise NotFound("it does not exist; create it first, or list it under `vhosts`")
         if old is not None and old.vhost in self._sessions:
             raise AlreadyExists(f"on this cluster it is another spelling of {old.vhost!r}; rename it in the file")
-        new = (old or VirtualHost(vhost, "")).changed(fields)
+        new = (old or VirtualHost(vhost, namespace="")).changed(fields)
         self._count("vhost", await self._store(old, new, lambda: hosts.put(vhost, fields, create=True)))
         host = hosts.named(vhost)
         return host.namespace if host else _EMPTY_NAMESPACE
@@ -141,7 +142,10 @@ class Importer:
         host = session.hosts.of(session.names.name)
         limits = msgspec.convert(given.value or {}, dict[str, int])
         quotas_of(limits)  # raises if a limit is invalid
-        if not self._dry_run and self._outcome(session.hosts.limits(host) or None, limits or None) != "existing":
+        if self._dry_run:
+            return
+        outcome = self._outcome(old=session.hosts.limits(host) or None, new=limits or None)
+        if outcome != "existing":
             await session.hosts.set_limits(host, dict.fromkeys(LIMITS) | limits)  # None removes an unlisted limit
 
     def _given_policies(self, vhost: str, definitions: file.Definitions) -> list[_GivenPolicy]:
@@ -253,9 +257,8 @@ class Importer:
         )
         if not new.source or (new.to == "queue" and new.destination.startswith(RESERVED_PREFIX)):
             return None
-        return await self._store(
-            new if session.exchanges.is_bound(new) else None, new, lambda: session.exchanges.bind(new)
-        )
+        old = new if session.exchanges.is_bound(new) else None
+        return await self._store(old, new, lambda: session.exchanges.bind(new))
 
     async def _user(self, user: file.User, definitions: file.Definitions) -> Outcome:
         name = user.name
@@ -272,20 +275,20 @@ class Importer:
             if user.hashing_algorithm != accounts.SCRAM and not user.password:
                 import_hash(user.hashing_algorithm or "", user.password_hash or "")  # raises if it is unusable
             may_have_password = old or user.password or user.password_hash
-            problem = "" if may_have_password else "it has no password"
+            password_problem = "" if may_have_password else "it has no password"
         except BadRequest as error:
             # The hash is unusable, so a new user is created without a password. For an existing user that is an
             # error, unless it has no password and the same tags, as after an earlier import of this file.
             if old is not None and (old.password or [*old.tags] != user.tag_list):
                 raise
-            problem = error.message
+            password_problem = error.message
             user = msgspec.structs.replace(user, password_hash=None)
         if old is not None and name == self._principal.user:  # a file must not lock out its importer
             if not await self._is_same(old, user):
                 self._note("user", None, name, "it runs the import, so its password and tags were kept")
             return "existing"
-        if problem:
-            self._note(kind, None, name, f"{problem}; set a password with `plait user passwd`")
+        if password_problem:
+            self._note(kind, None, name, f"{password_problem}; set a password with `plait user passwd`")
         missing = [detail for detail in user.not_exported if detail not in users.not_exportable(name)]
         if missing:
             self._note("login", None, name, f"an export cannot restore its {', '.join(missing)}; a backup can")
@@ -308,11 +311,12 @@ class Importer:
         if [*old.tags] != user.tag_list:
             return False
         if user.password:
-            pair = await self._broker.users.hash_for(old.name, user.password)
-            return self._broker.access.catalogue.accounts.has_password(old.name, pair)
+            password_hashes = await self._broker.users.hash_for(old.name, user.password)
+            return self._broker.access.catalogue.accounts.has_password(old.name, password_hashes)
         if user.password_hash is None or user.hashing_algorithm == accounts.SCRAM:
             return user.password_hash in (None, accounts.exported_login(old)["password_hash"])
-        return self._broker.access.catalogue.accounts.has_hash(old.name, import_hash("", user.password_hash))
+        stored_hash = import_hash(algorithm="", encoded=user.password_hash)  # its size shows the algorithm
+        return self._broker.access.catalogue.accounts.has_hash(old.name, stored_hash)
 
     async def _permission(self, session: BrokerSession, given: file.Permission) -> Outcome:
         old = session.permissions.of(given.user, session.names.name)

@@ -91,7 +91,8 @@ def _changed_sqs_attributes(name: str, old: QueueSettings, new: QueueSettings) -
     changed = [key for key, text in stored_attributes(old_queue).items() if new_values.get(key) != text]
     if old.dead_letter and (old.dead_letter, old.max_deliveries) != (new.dead_letter, new.max_deliveries):
         changed.append(REDRIVE_POLICY)
-    if not tags_of(old_queue).items() <= tags_of(new_queue).items():
+    keeps_all_tags = tags_of(old_queue).items() <= tags_of(new_queue).items()
+    if not keeps_all_tags:
         changed.append("tags")
     return changed
 
@@ -123,7 +124,8 @@ def _refused_use(old: Settings, new: Settings, key: str, usage: Usage) -> Iterat
     queue = usage.destinations.get(key)
     if not isinstance(old, QueueSettings) or not isinstance(new, QueueSettings) or queue is None:
         return
-    if new.single_active_consumer and not old.single_active_consumer and queue.consumers not in (0, 1):
+    may_have_several_consumers = queue.consumers is None or queue.consumers > 1
+    if new.single_active_consumer and not old.single_active_consumer and may_have_several_consumers:
         yield "would stop all consumers but one (single_active_consumer)"
     if new.overflow in ("refuse", "block"):
         for limit, used in ("max_backlog_records", queue.backlog), ("max_backlog_bytes", queue.size_bytes):
@@ -143,10 +145,10 @@ def _deleted_queues(before: State, after: State, usage: Usage) -> Iterator[Note]
         if queue is None or after.catalogue.topic(topic.name) is not None:
             continue
         place = before.names.place_of_topic(topic)
+        may_have_been_used = queue.published != 0  # None means unknown
         if queue.consumers:
             yield Note(place, f"would be deleted, which stops {plural(queue.consumers, 'consumer')}")
-        # `published` is None if it is unknown, which counts as used.
-        elif topic.name in declared or (queue.published != 0 and not queue.backlog):
+        elif topic.name in declared or (may_have_been_used and not queue.backlog):
             yield Note(place, "would be deleted, but clients have used it and may publish to it again")
 
 

@@ -53,6 +53,7 @@ def changed_rights(plan: Plan, usage: Usage) -> Iterator[Note]:
         if has_logins:
             yield from change.lost_rights()
             yield from change.opened_groups()
+            # If the groups in use are unknown, any group may be in use.
             yield from change.reserved_groups(only_in_use=usage.groups is not None)
     if has_logins:
         yield from _denied_routes(plan.before, plan.after)
@@ -68,12 +69,12 @@ class RuleChange:
         self._place = place
         self._existing = existing
         old = _rules(plan.before, place, place.user)
-        self._new = _rules(plan.after, place, place.user)
-        self._removed = [rule for rule in old if rule not in self._new]
-        self._added = [rule for rule in self._new if rule not in old]
+        self._new_rules = _rules(plan.after, place, place.user)
+        self._removed = [rule for rule in old if rule not in self._new_rules]
+        self._added = [rule for rule in self._new_rules if rule not in old]
 
     def dropped_deny_rules(self) -> Iterator[Note]:
-        remaining = self._new + _rules(self._after, self._place, EVERYONE)
+        remaining = self._new_rules + _rules(self._after, self._place, EVERYONE)
         for rule in self._removed:
             if not rule.allows and not any(_covers(other, rule) for other in remaining):
                 yield Note(self._place, f"would drop the rule {rule.text!r}")
@@ -86,12 +87,12 @@ class RuleChange:
             users = [user.name for user in self._before.tables.users.all()]
         for rule in narrowing:
             existing = self._existing_matches(rule)
-            losers = defaultdict(list)
+            users_by_lost_right = defaultdict(list)
             for user in users:
                 lost = self._lost_right(user, rule, existing)
                 if lost:
-                    losers[lost].append(user)
-            for lost, affected in losers.items():
+                    users_by_lost_right[lost].append(user)
+            for lost, affected in users_by_lost_right.items():
                 yield Note(self._place, f"would take {lost} from {listing(affected)}")
 
     def reserved_groups(self, only_in_use: bool) -> Iterator[Note]:
@@ -108,13 +109,15 @@ class RuleChange:
 
     def opened_groups(self) -> Iterator[Note]:
         for rule in self._removed:
-            for name, readers in self._exclusions(rule, self._after, self._before, with_sample=True):
+            for name, readers in self._exclusions(
+                rule, open_state=self._after, reserved_state=self._before, with_sample=True
+            ):
                 yield Note(self._place, f"would open the reserved group {name!r} to {listing(readers)}")
 
     def _exclusions(
-        self, rule: StoredAcl, opened: State, reserved: State, with_sample: bool
+        self, rule: StoredAcl, open_state: State, reserved_state: State, with_sample: bool
     ) -> Iterator[tuple[str, list[str]]]:
-        """Yield the first group of the rule that some readers may join in `opened`, but not in `reserved`.
+        """Yield the rule's first group that some readers may join in `open_state`, but not in `reserved_state`.
 
         It comes with those readers. `with_sample` also tries a made-up name that matches the rule.
         """
@@ -128,13 +131,13 @@ class RuleChange:
             # A regular expression has no sample name, so `name` is then the expression's own text. That text
             # need not match the expression, so it is assumed to be reserved.
             is_expression = name == rule.glob and sample_name(rule.glob) is None
-            is_reserved = is_expression or reserved.access.is_reserved(namespace, name)
-            if not is_reserved or opened.access.is_reserved(namespace, name):
+            is_reserved = is_expression or reserved_state.access.is_reserved(namespace, name)
+            if not is_reserved or open_state.access.is_reserved(namespace, name):
                 continue
             readers = [
                 user
-                for user in excluded_readers(reserved.catalogue, namespace, name)
-                if (namespace, "read") in opened.access.rules(user) and user != self._place.user
+                for user in excluded_readers(reserved_state.catalogue, namespace, name)
+                if (namespace, "read") in open_state.access.rules(user) and user != self._place.user
             ]
             if readers:
                 yield shown_name(name), readers
@@ -161,7 +164,7 @@ class RuleChange:
             return "the right to connect"
         # A rule without a sample cannot be tried, so assume a loss unless another rule covers it.
         has_no_sample = sample_name(rule.glob) is None and rule.glob != NO_NAME
-        if has_no_sample and not any(_covers(other, rule) for other in self._new if other != rule):
+        if has_no_sample and not any(_covers(other, rule) for other in self._new_rules if other != rule):
             return f"{rule.operation} on {rule.glob!r}"
         return ""
 

@@ -3,6 +3,8 @@
 Each exchange is compared on its own. If every exchange still passes a message to each queue and exchange that it
 did, then every path through several of them is kept too. One difference is allowed: a new binding may take a
 message from the alternate exchange, if that brings it to a queue.
+
+Bindings are compared through *samples*: a few made-up messages that stand for all that a binding matches.
 """
 
 from __future__ import annotations
@@ -29,9 +31,9 @@ from plait.wire.plural import listing
 
 UNUSED_WORD = "\0"
 """A word for sample routing keys that only a wildcard matches."""
-HASH_WORDS = (0, 1, 256)
+WORDS_PER_HASH_SIGN = (0, 1, 256)
 """How many words replace a "#" in sample keys. No pattern has 256 "*", so only a "#" matches 256 words."""
-HASHES_MAX = 4
+HASH_SIGNS_MAX = 4
 """A pattern with more "#" than this gets no samples."""
 
 
@@ -111,7 +113,10 @@ def _exists_or_is_covered(state: State, binding: Binding) -> bool:
         matches_per_sample.append(
             {other.key() for other in matching if other.destination_key == binding.destination_key}
         )
-    return bool(matches_per_sample) and bool(set.intersection(*matches_per_sample))
+    if not matches_per_sample:
+        return False
+    covering_bindings = set.intersection(*matches_per_sample)
+    return bool(covering_bindings)
 
 
 def _samples(source: Exchange, binding: Binding) -> list[Sample]:
@@ -131,12 +136,12 @@ def _samples(source: Exchange, binding: Binding) -> list[Sample]:
 def _sample_keys(pattern: str) -> Iterator[str]:
     """Yield routing keys that match a topic pattern, one for each way to fill in its wildcards."""
     words = pattern.split(".")
-    if words.count("#") > HASHES_MAX:
+    if words.count("#") > HASH_SIGNS_MAX:
         return
     keys: list[list[str]] = [[]]  # each as its words so far
     for word in words:
         if word == "#":
-            endings = [[UNUSED_WORD] * count for count in HASH_WORDS]
+            endings = [[UNUSED_WORD] * count for count in WORDS_PER_HASH_SIGN]
         elif word == "*":
             endings = [[UNUSED_WORD]]
         else:
@@ -240,6 +245,7 @@ class DeadLetterRoutes:
         routed = find_destinations(catalogue, namespace, exchange, keys, {})
         if routed is None:
             return DeadLetterRoute(frozenset(), is_certain=True)
+        # All dead letters take the same route if they have one routing key, and no exchange looks at headers.
         is_certain = len(keys) == 1 and not routed.reads_headers
         if is_certain or exchange == DEFAULT_EXCHANGE:
             return DeadLetterRoute(frozenset(topic.name for topic in routed.topics), is_certain)

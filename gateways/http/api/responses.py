@@ -16,7 +16,7 @@ from node.broker.overview import results as overview
 T = TypeVar("T")
 
 
-def _variant(name: str, base: Any, *without: str, **more: Any) -> Any:
+def _variant(name: str, base: Any, without: tuple[str, ...] = (), **more: Any) -> Any:
     """Return a struct type with the fields of `base`, minus those in `without`, plus `more` (name=type).
 
     A field stays optional only if its default is UNSET, because a response always has the others.
@@ -110,7 +110,8 @@ class Denied(Struct):
     denied: dict[str, str]
 
 
-_DETAIL = {"denied": dict[str, str], "time_ms": int, "detail_error": Error | None}
+# The fields that the detail views of destinations, subscriptions and groups share.
+_DETAIL: dict[str, Any] = {"denied": dict[str, str], "time_ms": int, "detail_error": Error | None}
 Destination = _variant("Destination", overview.Destination, subscriptions_complete=bool)
 DestinationDetail = _variant(
     "DestinationDetail",
@@ -127,7 +128,7 @@ Subscription = _variant("TopicSubscription", overview.Subscription, topic=str)
 SubscriptionDetail = _variant(
     "SubscriptionDetail", Subscription, rights=list[str], detail=results.SubscriptionInfo | None, **_DETAIL
 )
-Group = _variant("Group", overview.Group, "offsets")
+Group = _variant("Group", overview.Group, without=("offsets",))
 Member = _variant("Member", results.GroupMember, assignment=dict[str, list[int]])
 GroupDetail = _variant("GroupDetail", overview.Group, members_detail=list[Member] | None, **_DETAIL)  # type: ignore[valid-type]  # built at run time
 ExchangeDetail = _variant(
@@ -139,7 +140,7 @@ ExchangeDetail = _variant(
     unbind_denied=list[str],
 )
 User = _variant("User", UserPermissions)
-Client = _variant("Client", overview.ConnectionInfo, "consumers")
+Client = _variant("Client", overview.ConnectionInfo, without=("consumers",))
 Consumer = _variant("Consumer", Client, prefetch=int | None, ids=list[str])
 
 
@@ -206,9 +207,10 @@ def _merged(name: str, *bases: Any) -> Any:
     return defstruct(name, [*by_name.values()], kw_only=True, module=__name__)
 
 
-def _list(name: str, field: str, item: Any, **more: Any) -> Any:
+def _struct_with_list(name: str, field: str, item: Any, **more: Any) -> Any:
     """Return a struct type whose `field` is a list of `item`, and that also has the fields `more`."""
-    return _variant(name, Empty, **{field: list[item]}, **more)
+    list_field: dict[str, Any] = {field: list[item]}
+    return _variant(name, Empty, **list_field, **more)
 
 
 Message = _merged("Message", results.PeekedMessage, Record, Holder)
@@ -219,14 +221,14 @@ _SCAN: dict[str, Any] = {
     "tail": str,  # the cursor from which to follow new messages
     "unavailable": list[int],  # the partitions that could not be read
 }
-Records = _list("Records", "messages", Record, **_SCAN)
-Messages = _list("Messages", "messages", Message, **_SCAN)
+Records = _struct_with_list("Records", "messages", Record, **_SCAN)
+Messages = _struct_with_list("Messages", "messages", Message, **_SCAN)
 OneRecord = _variant("OneRecord", Empty, message=Record)
 _Event = _merged("Event", results.TraceEvent, Holder)
 Trace = _variant("Trace", results.MessageTrace, message=Message | None, events=list[_Event])  # type: ignore[valid-type]  # built at run time
 _Lease = _variant("LeasedRange", _merged("Lease", results.PendingRange, Holder), partition=int)
-Leases = _list("Leases", "ranges", _Lease, after=str | None, unavailable=list[int])
-Redrive = _list("Redrives", "partitions", _variant("RedriveProgress", results.RedriveProgress))
+Leases = _struct_with_list("Leases", "ranges", _Lease, after=str | None, unavailable=list[int])
+Redrive = _struct_with_list("Redrives", "partitions", _variant("RedriveProgress", results.RedriveProgress))
 
 
 def page(item: Any) -> Any:

@@ -32,12 +32,13 @@ def create(session: Session, request: core.Create, _: memoryview) -> None:
     if settings.get("exclusive") is True:  # the stored setting is the id of the owning connection
         settings = {**settings, "exclusive": session.register_owner()}
     promise = session.broker.admin.create(request.kind, request.name, settings)
-    session.broker.note_declaration(request.name, "", settings, promise)
+    session.broker.note_declaration(request.name, subscription="", settings=settings, outcome=promise)
     session.reply(request.correlation, promise)
 
 
 @handles(core.Describe)
 def describe(session: Session, request: core.Describe, _: memoryview) -> None:
+    # With `known`, this node answers from the statistics that it has, without asking other nodes.
     promise = session.broker.admin.describe(request.name, request.known)
     session.reply(request.correlation, promise)
 
@@ -128,19 +129,20 @@ def fetch(session: Session, request: core.Fetch | FetchMatching, _: memoryview) 
     limits = session.limits
     session.check_long_poll("fetch")
     limit_bytes = min(request.max_bytes, limits.fetch_bytes_max, session.broker.limits.max_batch_bytes)
-    idle_ms = 0
+    wait_ms_min = 0
     # With many long polls open, wait longer than asked, so that only about IDLE_FETCHES_PER_S of them time out in
     # each second.
     if request.wait_ms >= IDLE_FETCH_MS:
-        idle_ms = session.counters.long_polls_now * 1_000 // IDLE_FETCHES_PER_S
-    wait_ms = min(max(request.wait_ms, idle_ms), limits.fetch_wait_ms_max)
+        wait_ms_min = session.counters.long_polls_now * 1_000 // IDLE_FETCHES_PER_S
+    wait_ms = min(max(request.wait_ms, wait_ms_min), limits.fetch_wait_ms_max)
 
     def read_batches(offset: int, max_bytes: int, wait_ms: int) -> Promise[Fetched]:
         return session.broker.reader.fetch(
             request.name, request.partition, offset, max_bytes, wait_ms, request.nearest
         )
 
-    # `fetch_from` is callable. Its read takes a part of the connection's memory budget until `release`.
+    # Calling `fetch_from(offset, wait_ms)` runs `read_batches` within the connection's memory budget for fetches.
+    # The memory stays reserved until `release`.
     fetch_from = Fetch(session.fetch_budget, read_batches, limit_bytes)
     if isinstance(request, FetchMatching):
         record_filter = filter_from(request.filter)
@@ -150,10 +152,10 @@ def fetch(session: Session, request: core.Fetch | FetchMatching, _: memoryview) 
     else:
         promise = fetch_from(request.offset, wait_ms)
     session.counters.fetches += 1
-    capacity_bytes = session.broker.limits.max_batch_bytes
+    response_bytes_max = session.broker.limits.max_batch_bytes
 
     def fetched(value: Fetched) -> list[Buffer]:
-        batches, next_offset = within(value.batches, value.next_offset, capacity_bytes)
+        batches, next_offset = within(value.batches, value.next_offset, response_bytes_max)
         session.counters.records_fetched += max(0, next_offset - request.offset)
         fields = [value.start_offset, value.end_offset, next_offset]
         partitions = session.broker.reader.partition_count(request.name)
