@@ -128,7 +128,7 @@ class PartitionContext:
     is_healthy: Callable[[int], bool] = lambda node: True
     """Returns whether a node is fit to serve clients."""
     may_serve_readers: Callable[[int], Promise[bool]] = lambda group: resolved(True)
-    """Asks a Raft group's leader whether this node's follower is current enough."""
+    """Asks a Raft group's leader whether this node's follower is current enough to serve fetches."""
     is_up: Callable[[int], bool] = lambda node: True
     """Returns whether a node is reachable from this one."""
     is_connected: Callable[[int], bool] = lambda node: True
@@ -163,11 +163,11 @@ class PartitionContext:
 
     def for_partition(self, partition: Actor) -> PartitionContext:
         """Return a copy whose background tasks belong to `partition`."""
-        own = object.__new__(PartitionContext)  # `copy` takes several times as long
+        context = object.__new__(PartitionContext)  # `copy` takes several times as long
         for name in self.__slots__:
-            setattr(own, name, getattr(self, name))
-        own.tasks = ActorTasks(partition, self.tasks)
-        return own
+            setattr(context, name, getattr(self, name))
+        context.tasks = ActorTasks(partition, self.tasks)
+        return context
 
     def _has_spare_memory(self) -> bool:
         return self.pressure.memory_percent <= MEMORY_TIGHT_PERCENT
@@ -177,11 +177,13 @@ class PartitionContext:
 
     def _allows_large_windows(self) -> bool:
         """Return whether subscriptions may have LARGE_WINDOW_MAX messages in flight."""
-        return self.pressure.memory_percent < 100 and self.features() >= LEVEL_7
+        is_below_memory_limit = self.pressure.memory_percent < 100
+        return is_below_memory_limit and self.features() >= LEVEL_7
 
     def _dead_letters_may_be_dropped(self, group: int) -> bool:
         """Return whether the dead letters of a Raft group's queue are dropped by a full target, as in RabbitMQ."""
         router = self.dead_letter_router
+        # This is a setting of the queue that sends the dead letters, not of their target.
         source = self.topic(router.queue_name(group)) if router is not None else None
         return source is not None and source.settings.rules.dead_letters_at_most_once
 

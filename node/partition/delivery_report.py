@@ -69,16 +69,25 @@ def report_delivery(partition: Partition, name: str, now_ms: int) -> DeliveryRep
         backlog = shared.backlog_records(state.next_offset)
         dead_letters = subscribed.outbox.records
         problem = partition.subscription_sync.dead_letter_problem(subscribed.subscription_id)
-    idle_ms = now_ms - shared.history.last_settled_ms()
-    stuck = [PROGRESS] if idle_ms < STALLED_MS else []
+    since_settled_ms = now_ms - shared.history.last_settled_ms()
+    stuck = [PROGRESS] if since_settled_ms < STALLED_MS else []
     if shared.rules.paused:
         stuck += ["paused", OF_SUBSCRIPTION] if name else ["paused"]  # a queue's `name` is empty
     if dead_letters and problem:
         stuck.append(f"dead_letters_blocked {problem}")
     if not backlog:
-        return DeliveryReport(0, 0, 0, consumers, 0, stuck, dead_letters)
+        return DeliveryReport(
+            backlog=0,
+            leased=0,
+            delayed=0,
+            consumers=consumers,
+            oldest_age_ms=0,
+            stuck=stuck,
+            dead_letters=dead_letters,
+        )
     # Soft leases exist only in the leader's memory, so the window does not count them.
     leased = window.leased_count + dispatcher.soft.records(name)
+    # `window.floor` is the lowest unsettled offset. Records from `window.end` on were never delivered.
     age = age_ms(partition, window.floor, now_ms)
     report = DeliveryReport(backlog, leased, window.counts[DELAYED], consumers, age, stuck, dead_letters)
     is_full = not window.free_capacity(dispatcher.allows_large_windows())
@@ -88,7 +97,7 @@ def report_delivery(partition: Partition, name: str, now_ms: int) -> DeliveryRep
     limit = _tenant_limit(partition, name) if shared.fair is not None else ""
     if limit:
         stuck.append(limit_code(TENANT_LIMIT, f"newer messages cannot overtake the backlog, because {limit}"))
-    if code := _diagnose(partition, name, report, idle_ms, now_ms):
+    if code := _diagnose(partition, name, report, since_settled_ms, now_ms):
         stuck.append(code)
     return report
 
@@ -98,49 +107,50 @@ def _tenant_limit(partition: Partition, name: str) -> str:
     return scans.by_subscription[name].limit() if scans is not None else ""
 
 
-def _diagnose(partition: Partition, name: str, report: DeliveryReport, idle_ms: int, now_ms: int) -> str:
+def _diagnose(partition: Partition, name: str, report: DeliveryReport, since_settled_ms: int, now_ms: int) -> str:
     """Return the code of the reason why a backlog does not move, or an empty string."""
     state = partition.state
     dispatcher = partition.dispatcher
     age = report.oldest_age_ms or 0
     window = state.shared[name].window
-    end = min(state.last_stable_offset, window.filtered_until)
+    deliverable_end = min(state.last_stable_offset, window.filtered_until)
     # Never-delivered records that the leader has already picked for a consumer.
     assigned = sum(last - first + 1 for first, last in window.reserved.ranges_from(window.end))
-    never_delivered = end - window.end
-    ready = window.ready.count > 0 or never_delivered > assigned
-    awaits_filter = end < state.last_stable_offset  # the filter runs only while there are consumers
-    if not report.consumers and (ready or awaits_filter):
+    never_delivered = deliverable_end - window.end
+    has_ready = window.ready.count > 0 or never_delivered > assigned
+    awaits_filter = deliverable_end < state.last_stable_offset  # the filter runs only while there are consumers
+    if not report.consumers and (has_ready or awaits_filter):
         return "no_consumers"
     archive_problem = dispatcher.archive_problem(name)
-    if ready and archive_problem:
+    if has_ready and archive_problem:
         return f"archive_unreadable {archive_problem}"
-    if ready and partition.policy.next_ns is not None:
+    if has_ready and partition.policy.next_ns is not None:
         return "rate_limited"
-    held_ms = _held_ms(window, now_ms)
-    granted_ms, _ = dispatcher.activity(name)
-    waited_ms = held_ms if report.leased else age
-    if waited_ms >= STALLED_MS and now_ms - granted_ms >= STALLED_MS:
-        if ready and dispatcher.is_out_of_credit(name, single=partition.policy.single):
+    lease_age_ms = _oldest_lease_age_ms(window, now_ms)
+    last_grant_at_ms, _ = dispatcher.activity(name)
+    waited_ms = lease_age_ms if report.leased else age
+    if waited_ms >= STALLED_MS and now_ms - last_grant_at_ms >= STALLED_MS:
+        if has_ready and dispatcher.is_out_of_credit(name, single=partition.policy.single):
             return "prefetch_full"
         # Records that wait for delivery, and are neither ready nor picked, are behind their message group.
-        if not ready and len(window.attributes.groups) and window.counts[RETURNED] > window.reserved.count:
+        if not has_ready and len(window.attributes.groups) and window.counts[RETURNED] > window.reserved.count:
             return "blocked_group"
-    if min(held_ms, idle_ms) >= UNACKNOWLEDGED_MS:
+    if min(lease_age_ms, since_settled_ms) >= UNACKNOWLEDGED_MS:
         return "unacknowledged"
     oldest = window.states.get(window.floor) or UNDELIVERED
-    if oldest.kind == HELD or state.last_stable_offset <= window.floor:
+    awaits_transaction = oldest.kind == HELD or state.last_stable_offset <= window.floor
+    if awaits_transaction:
         return "open_transaction" if age >= TRANSACTION_MS else ""
     is_retried = oldest.deliveries >= REDELIVERIES and oldest.kind != DEAD_LETTER_PENDING
     if is_retried and oldest.kind != DELAYED and now_ms - oldest.first_delivery_ms >= STALLED_MS:
         return "redelivering"
-    return "delayed" if report.delayed and not (ready or report.leased) else ""
+    return "delayed" if report.delayed and not (has_ready or report.leased) else ""
 
 
-def _held_ms(window: InflightWindow, now_ms: int) -> int:
+def _oldest_lease_age_ms(window: InflightWindow, now_ms: int) -> int:
     """Return the age of the oldest replicated lease, or 0."""
     lease = next(iter(window.leases.by_id.values()), None)
-    runs = window.runs_of_lease(lease, 1) if lease is not None else []
+    runs = window.runs_of_lease(lease, limit=1) if lease is not None else []
     if not runs:
         return 0
     _, _, state = runs[0]
@@ -174,7 +184,14 @@ async def _report_redis_group(partition: Partition, group: StreamGroup, now_ms: 
         stuck.append("idle_consumers" if consumers else "no_consumers")
     elif pending and now_ms - max((consumer.active_ms for consumer in consumers), default=0) >= UNACKNOWLEDGED_MS:
         stuck.append("unacknowledged")
-    return DeliveryReport(unread + pending, pending, 0, len(consumers), age, stuck)
+    return DeliveryReport(
+        backlog=unread + pending,
+        leased=pending,
+        delayed=0,
+        consumers=len(consumers),
+        oldest_age_ms=age,
+        stuck=stuck,
+    )
 
 
 async def _cursor(partition: Partition, group: StreamGroup) -> int:
@@ -197,4 +214,4 @@ def age_ms(partition: Partition, offset: int, now_ms: int) -> int:
 
 
 def is_disk_full(partition: Partition) -> bool:
-    return partition.admission.lacks_disk_space(Backlog(partition.state.backlog_records(), 0))
+    return partition.admission.lacks_disk_space(Backlog(partition.state.backlog_records(), size_bytes=0))

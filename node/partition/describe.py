@@ -36,6 +36,7 @@ class PartitionStats(Struct, frozen=True):
     @property
     def is_unavailable(self) -> bool:
         """Whether these are only a placeholder for a partition that has no leader."""
+        # A failed replica reports a failure too, but it also lists the replicas.
         return bool(self.partition["failure"]) and not self.partition["replicas"]
 
     def pending_dead_letters(self, subscription: str) -> int:
@@ -182,7 +183,7 @@ def empty_stats(number: int, leader: int) -> PartitionStats:
 
 
 def unavailable_stats(number: int) -> PartitionStats:
-    return PartitionStats(empty_stats(number, 0).partition | {"failure": _left_out_text([number])})
+    return PartitionStats(empty_stats(number, leader=0).partition | {"failure": _left_out_text([number])})
 
 
 def _left_out_text(numbers: list[int]) -> str:
@@ -232,10 +233,10 @@ def describe_subscriptions(
         {
             "subscription": name,
             "kind": "stream",
-            "lag_records": sum(_lag(stats.partition, stored) for stats in partitions),
-            "positions": [[number, stored[number]] for number in sorted(stored)],
+            "lag_records": sum(_lag(stats.partition, offsets) for stats in partitions),
+            "positions": [[number, offsets[number]] for number in sorted(offsets)],
         }
-        for name, stored in sorted(positions.items())
+        for name, offsets in sorted(positions.items())
     ]
     names = set(shared)  # the catalogue's names, because partitions may lag behind it
     if any(QUEUE_SUBSCRIPTION in stats.shared for stats in partitions):
@@ -272,29 +273,29 @@ def _failure_fields(partitions: Sequence[PartitionStats]) -> dict[str, Any]:
 
 
 def _topic_subscription_fields(
-    partitions: Sequence[PartitionStats], shared: Subscription | None
+    partitions: Sequence[PartitionStats], subscription: Subscription | None
 ) -> dict[str, Any]:
     """Return the fields that a topic's shared subscription has and a queue does not."""
-    if shared is None:
+    if subscription is None:
         return {}
     # (partition, lowest unsettled offset, records lost to retention), as `_subscription_fields` reports them.
     progress = [
-        (stats.partition["partition"], *stats.partition["subscriptions"][shared.name])
+        (stats.partition["partition"], *stats.partition["subscriptions"][subscription.name])
         for stats in partitions
-        if shared.name in stats.partition.get("subscriptions", {})
+        if subscription.name in stats.partition.get("subscriptions", {})
     ]
     return {
         "positions": [[number, floor] for number, floor, _ in progress],
         "trimmed_records": sum(trimmed for _, _, trimmed in progress),
-        "discarded": _discarded(partitions, shared.name),
-        **_busiest_tenants(partitions, shared.name),
-        "durable": shared.settings.durable,
-        "settings": non_default_settings(shared.settings),
+        "discarded": _discarded(partitions, subscription.name),
+        **_busiest_tenants(partitions, subscription.name),
+        "durable": subscription.settings.durable,
+        "settings": non_default_settings(subscription.settings),
     }
 
 
-def _lag(partition: Mapping[str, Any], stored: Mapping[int, int]) -> int:
-    offset: int = max(stored.get(partition["partition"], 0), partition["start"])
+def _lag(partition: Mapping[str, Any], committed_offsets: Mapping[int, int]) -> int:
+    offset: int = max(committed_offsets.get(partition["partition"], 0), partition["start"])
     end: int = partition["end"]
     return max(0, end - offset)
 
@@ -308,5 +309,5 @@ def _caught_up(partition: Partition) -> list[int]:
     group = partition.group
     if group.role is not Role.LEADER:
         return []
-    own = group.membership.members().get(group.replica, 0)
-    return sorted([own, *(follower.node for follower in group.followers() if follower.caught_up)])
+    own_node = group.membership.members().get(group.replica, 0)
+    return sorted([own_node, *(follower.node for follower in group.followers() if follower.caught_up)])

@@ -205,7 +205,7 @@ class PartitionLeader:
         self.proposals.fail(error)
         self._fetches.fail(error)
         self._dispatcher.fail(error)
-        self._lifecycle.set_term(0, 0, alone=True)
+        self._lifecycle.set_term(term=0, log_time_ms=0, alone=True)
         self._set_task_term(0)
         if self.tenant_scans is not None:
             self.tenant_scans.stop()
@@ -258,7 +258,8 @@ class PartitionLeader:
 
         if is_wanted():
             self._is_upgrading = True
-            self._policy.awaits_priorities = state.start_offset < self._publishes.proposed_next
+            has_records = state.start_offset < self._publishes.proposed_next
+            self._policy.awaits_priorities = has_records
             context.tasks.spawn(f"{replica.name}/priorities", run)
 
     def handle(self, messages: list[Any], now_ns: int, log_time_ms: int) -> None:
@@ -276,13 +277,13 @@ class PartitionLeader:
             else:
                 only_proposing = False
                 if ack_delay.acks and type(message) not in (Poll, Alarm):
-                    ack_delay.end()
+                    ack_delay.end()  # the delayed acks are proposed in this turn
                 self._handle_message(message, now_ns)
         if self._publishes.has_new_sqs_groups:  # the first SQS MessageGroupId makes a standard queue fair
             self._configure()
         if (receives := self._receives) is not None:
             receives.offer_credit()
-        has_more = self._grant()
+        has_more_to_lease = self._grant()
         if receives is not None:
             receives.respond(self._publishes.log_time_ms)
         queued = len(self.proposals.commands) + len(self._publishes.proposals)
@@ -290,7 +291,7 @@ class PartitionLeader:
         is_delayed = ack_delay.acks > 0 and ack_delay.holds(queued, now_ns)
         if not is_delayed:
             has_proposed = self.proposals.flush(self._replica.group)
-            if has_proposed and has_more:
+            if has_proposed and has_more_to_lease:
                 self._replica.schedule_turn()
         # A fair queue must know a record's tenant to lease it in turn, so read those of the new records now. Soft
         # leases are only for committed records, and gain nothing from that.
@@ -409,9 +410,9 @@ class PartitionLeader:
             waiter = self._dispatcher.anticipate_ack(consumer, items, waiter)
             # Only AMQP consumers have untimed leases. They get no response to an ack, so they do not notice if it
             # is delayed.
-            is_unanswered = consumer.has_untimed_leases and kind == lease_commands.ack.number
-            if is_unanswered and self._ack_delay.is_busy(now_ns) and not self._awaits_acks(subscription):
-                self._ack_delay.acks += 1
+            needs_no_response = consumer.has_untimed_leases and kind == lease_commands.ack.number
+            if needs_no_response and self._ack_delay.is_busy(now_ns) and not self._awaits_acks(subscription):
+                self._ack_delay.acks += 1  # `handle` may delay this ack
         for part, on_result in self._dispatcher.soft.split_ack(command, waiter):
             self.proposals.add(part, on_result)
 
@@ -430,7 +431,8 @@ class PartitionLeader:
                 self._replica.topic, self._state, self._context, publishes.has_sqs_groups
             )
             for command in commands:
-                self.proposals.add(command, self._configure if command is commands[-1] else ignore_result)
+                on_result = self._configure if command is commands[-1] else ignore_result
+                self.proposals.add(command, on_result)
 
     def _evict(self, outcome: Evict) -> None:
         self.proposals.add(eviction_command(self._state, outcome, self._publishes))
@@ -502,15 +504,15 @@ class PartitionLeader:
 
     def _claim(self, message: Submit) -> None:
         """Propose moving other consumers' leases to a consumer, which must be attached to this partition."""
-        _, subscription, name, lease_ms, ranges, idle_ms, limit, count_delivery = message.command
-        if self._dispatcher.find(name) is None:
+        _, subscription, consumer_id, lease_ms, ranges, idle_ms, limit, count_delivery = message.command
+        if self._dispatcher.find(consumer_id) is None:
             error = f"the consumer is not attached to {self._replica.name}; nothing was claimed; try again"
             message.promise.reject(Unavailable(error))
             return
 
         def on_claimed(result: Any) -> None:
             if not isinstance(result, PlaitError):
-                self._dispatcher.deliver_lease(name, subscription, *result)
+                self._dispatcher.deliver_lease(consumer_id, subscription, *result)
             message.promise.complete(result)
 
         shared = self._state.shared.get(subscription)
@@ -518,7 +520,7 @@ class PartitionLeader:
         lease_ms = lease_ms or self._replica.topic.settings.lease_ms
         limit = 0 if is_paused else limit
         self.proposals.add(
-            lease_commands.claim_idle(subscription, name, lease_ms, ranges, idle_ms, limit, count_delivery),
+            lease_commands.claim_idle(subscription, consumer_id, lease_ms, ranges, idle_ms, limit, count_delivery),
             on_claimed,
         )
 
@@ -558,10 +560,11 @@ class PartitionLeader:
             self._dispatcher.clear_cache()
             self._retention.release(self._replica.group, now_ns)
             self._expiry.retry()
-        may_age = now_ns >= self._grace_until_ns() and self._replica.topic.restore is None
-        aging_time_ms = log_time_ms if may_age else 0  # at time 0 no record is too old, so only the size counts
+        may_delete_by_age = now_ns >= self._grace_until_ns() and self._replica.topic.restore is None
+        # At time 0 no record is too old, so only the size counts.
+        aging_time_ms = log_time_ms if may_delete_by_age else 0
         self.proposals.add_all(self._retention.trim(self._replica.topic, now_ns, aging_time_ms))
-        if may_age:
+        if may_delete_by_age:
             self._queue_retention.check(log_time_ms)
             if self._replica.cleaner is not None:
                 self._replica.cleaner.poll(log_time_ms)
@@ -581,7 +584,7 @@ class PartitionLeader:
             return 0
         return status.keeps_until_ns(state.time_index.stored_by_ms(state.start_offset))
 
-    def _aging_ns(self, due_ms: int | None) -> int | None:
+    def _deletion_due_ns(self, due_ms: int | None) -> int | None:
         """Return when a deletion that is due at the log time `due_ms` may run, or None if it may not.
 
         A deletion by size has a `due_ms` of 0. One by age waits during a restore, and after a jump of the clock.
@@ -602,7 +605,7 @@ class PartitionLeader:
 
         `only_proposing` says that the turn had only PROPOSING_MESSAGES, so most deadlines cannot have changed.
         """
-        deadlines = [
+        deadlines_ns = [
             self._replica.admission.next_deadline_ns(),
             self._ack_delay.due_ns,
             # The rate limit matters only while the dispatcher has consumers.
@@ -614,14 +617,14 @@ class PartitionLeader:
             self._receives.next_ms if self._receives is not None else None,
         ]
         if not only_proposing:
-            deadlines += self._fetches.next_deadline_ns, self._next_housekeeping_ns()
+            deadlines_ns += self._fetches.next_deadline_ns, self._next_housekeeping_ns()
             if (aged_ms := self._queue_retention.next_ms()) is not None:
-                deadlines.append(self._aging_ns(aged_ms))
+                deadlines_ns.append(self._deletion_due_ns(aged_ms))
             deadlines_ms += self._lifecycle.next_ms(), self._orphans.next_ms, *self._expiry.deadlines_ms()
         for due_ms in deadlines_ms:
             if due_ms is not None:
-                deadlines.append(self._replica.log_clock.monotonic_ns_at(due_ms) + NS_PER_MS)
-        self._replica.advance_alarm(deadlines, now_ns)
+                deadlines_ns.append(self._replica.log_clock.monotonic_ns_at(due_ms) + NS_PER_MS)
+        self._replica.advance_alarm(deadlines_ns, now_ns)
 
     def _next_housekeeping_ns(self) -> int | None:
         """Return when log space reclamation, a retention check or compaction is next due, or None."""
@@ -629,7 +632,7 @@ class PartitionLeader:
             return self._retention.next_release_ns
         if self._replica.cleaner is None:  # a queue has no compaction, and `set_alarm` covers its retention
             return None
-        trim_ns = self._aging_ns(self._retention.due_ms(self._replica.topic.settings))
+        trim_ns = self._deletion_due_ns(self._retention.due_ms(self._replica.topic.settings))
         due_ns = None if trim_ns is None else max(self._retention.next_trim_ns, trim_ns)
         clean_ms = self._replica.cleaner.due_ms(self._publishes.log_time_ms)
         if clean_ms is None or self._replica.topic.restore is not None:

@@ -130,7 +130,7 @@ def admission_limits(limits: PartitionLimits, length: LengthLimit | None) -> Par
 class LengthLimiter:
     """Counts a queue partition's ready messages for its leader, and enforces its length limit."""
 
-    __slots__ = ("_drops", "_proposed", "_state", "credit", "limit", "zero_ttl")
+    __slots__ = ("_drops", "_proposed_sizes", "_state", "credit", "limit", "zero_ttl")
 
     def __init__(self, state: PartitionState) -> None:
         self._state = state
@@ -138,7 +138,7 @@ class LengthLimiter:
         self.credit: Callable[[], int] = lambda: 0
         """How many more messages the AMQP consumers can take now."""
         self.zero_ttl = ZeroTtlRecords(state)
-        self._proposed = BodySizes()  # of uncommitted records
+        self._proposed_sizes = BodySizes()  # of uncommitted records
         self._drops: list[QueuedCommand] = []
 
     @property
@@ -148,6 +148,7 @@ class LengthLimiter:
     def ready_records(self, end: int) -> int:
         """Count the ready records, given that the log will reach the offset `end`."""
         window = self._shared.window
+        # The window marks its waiting records as RETURNED. Those after its end were never delivered.
         return max(0, window.counts[RETURNED] + max(0, end - window.end) - window.reserved.count)
 
     def _ready_bytes(self, end: int) -> int:
@@ -155,13 +156,13 @@ class LengthLimiter:
             return 0
         window = self._shared.window
         committed = self._state.next_offset
-        proposed = self._proposed.bytes_within(committed, end - 1) if committed < end else 0
+        proposed = self._proposed_sizes.bytes_within(committed, end - 1) if committed < end else 0
         reserved = sum(self._bytes_of(first, last) for first, last in window.reserved)
         return max(0, window.ready_bytes + proposed - reserved)
 
     def _bytes_of(self, first: int, last: int) -> int:
         committed = self._state.next_offset
-        proposed = self._proposed.bytes_within(max(first, committed), last) if committed <= last else 0
+        proposed = self._proposed_sizes.bytes_within(max(first, committed), last) if committed <= last else 0
         return proposed + self._shared.window.attributes.sizes.bytes_within(first, last)
 
     # Publishing
@@ -188,40 +189,41 @@ class LengthLimiter:
         ready = self.ready_records(end)
         # With a queue TTL of 0 no record stays, which has the same effect as consumers that take them all.
         credit = ready + count if limit.expires_at_once else self.credit()
-        spare = credit - ready  # how many new records go straight to a consumer
+        spare_credit = credit - ready  # how many new records go straight to a consumer
         # Count what occupies the queue once the consumers have taken all that they can.
-        records = max(0, ready - credit)
-        size_bytes = self._ready_bytes(end) - self._head_bytes(credit, end) if records else 0
-        if records and self.zero_ttl.ranges:
+        occupying = max(0, ready - credit)
+        occupying_bytes = self._ready_bytes(end) - self._head_bytes(credit, end) if occupying else 0
+        if occupying and self.zero_ttl.ranges:
             self.zero_ttl.prune()
+            # Waiting records with a TTL of 0 that no consumer takes will expire, so they occupy nothing.
             for first, last in subtract(self.zero_ttl.ranges, normalize(self._head(credit, end))):
-                records -= last - first + 1
-                size_bytes -= self._bytes_of(first, last)
-        waiting = self._state.outbox.records
-        if limit.counts_dead_letters and waiting:
-            records += waiting
-            size_bytes += waiting * self._state.mean_record_bytes()
+                occupying -= last - first + 1
+                occupying_bytes -= self._bytes_of(first, last)
+        dead_letters = self._state.outbox.records
+        if limit.counts_dead_letters and dead_letters:
+            occupying += dead_letters
+            occupying_bytes += dead_letters * self._state.mean_record_bytes()
         if self._shared.rules.retry_type:  # as in RabbitMQ, messages that wait for a retry take up room
             window = self._shared.window
             # `schedule` has the records that were published with a delay. The other delayed ones are retries.
             retries = max(0, window.counts[DELAYED] - window.attributes.schedule.records)
-            records += retries
-            size_bytes += retries * self._state.mean_record_bytes()
-        if not limit.is_exceeded_by(records + count, size_bytes + sum(sizes)):
+            occupying += retries
+            occupying_bytes += retries * self._state.mean_record_bytes()
+        if not limit.is_exceeded_by(occupying + count, occupying_bytes + sum(sizes)):
             return
         expiring = {index for first, last in zero_ttl for index in range(first, last + 1)}
         for index, size in enumerate(sizes or repeat(0, count)):
             if limit.is_quorum:  # it rejects only once it is over its limit
-                is_full = limit.is_exceeded_by(records, size_bytes)
+                is_full = limit.is_exceeded_by(occupying, occupying_bytes)
             else:  # a classic queue needs room for the message, even if a consumer is idle
-                is_full = limit.is_exceeded_by(records + 1, size_bytes + size)
+                is_full = limit.is_exceeded_by(occupying + 1, occupying_bytes + size)
             if is_full:
                 yield index
-            elif spare > 0:
-                spare -= 1
+            elif spare_credit > 0:
+                spare_credit -= 1
             elif index not in expiring:
-                records += 1
-                size_bytes += size
+                occupying += 1
+                occupying_bytes += size
 
     def admits_oversized(self, count: int, sizes: Sequence[int], end: int) -> bool:
         """Return whether a batch alone exceeds the limit and no message waits. It is then admitted anyway."""
@@ -270,9 +272,9 @@ class LengthLimiter:
         self, attributes: Sequence[RecordAttributes], sizes: Sequence[int], base_offset: int
     ) -> list[RecordAttributes]:
         """Add the result of `measure` to the attributes of a batch that is being proposed."""
-        self._proposed.remove(base_offset, HIGHEST_OFFSET - 1)  # sizes left by batches that were withdrawn
+        self._proposed_sizes.remove(base_offset, HIGHEST_OFFSET - 1)  # sizes left by batches that were withdrawn
         if self._state.next_offset:
-            self._proposed.remove(0, self._state.next_offset - 1)  # the window has the committed ones
+            self._proposed_sizes.remove(0, self._state.next_offset - 1)  # the window has the committed ones
         uncovered = subtract([(0, len(sizes) - 1)], [(attrs.first, attrs.last) for attrs in attributes])
         plain = [RecordAttributes(first, last) for first, last in uncovered]
         sized = []
@@ -281,7 +283,7 @@ class LengthLimiter:
             for size_bytes, run in groupby(sizes[first : attrs.last + 1]):
                 last = first + len(list(run)) - 1
                 sized.append(attrs._replace(first=first, last=last, size_bytes=size_bytes))
-                self._proposed.add(base_offset + first, base_offset + last, size_bytes)
+                self._proposed_sizes.add(base_offset + first, base_offset + last, size_bytes)
                 first = last + 1
         return sized
 
@@ -323,16 +325,17 @@ class LengthLimiter:
         commands: list[QueuedCommand] = []
         while len(commands) < EVICTIONS_PER_TURN_MAX:
             ranges: list[Range] = []
-            budget = ENTRY_RANGES_MAX
-            while budget > 0 and limit.is_exceeded_by(records, size_bytes):
+            # Each command has a budget, which bounds the work of applying it.
+            cost_budget = ENTRY_RANGES_MAX
+            while cost_budget > 0 and limit.is_exceeded_by(records, size_bytes):
                 surplus = 1 if limit.records is None else max(1, records - limit.records)
-                surplus = max(surplus, self._least_surplus(size_bytes))
-                if not (chosen := selector.choose(surplus, end, budget)):
+                surplus = max(surplus, self._min_evictions_for_bytes(size_bytes))
+                if not (chosen := selector.choose(surplus, end, cost_budget)):
                     break
                 for first, last in chosen:
                     records -= last - first + 1
                     size_bytes -= self._bytes_of(first, last)
-                    budget -= shared.cost(first, last)
+                    cost_budget -= shared.cost(first, last)
                     extend(ranges, first, last)
             if not ranges:
                 break
@@ -368,14 +371,16 @@ class LengthLimiter:
         if limit.records == 0:
             return [(first, last)]
         committed = self._shared.window.attributes.sizes.runs.within(first, last)
-        proposed = self._proposed.runs.within(first, last)
+        proposed = self._proposed_sizes.runs.within(first, last)
         return [(low, high) for low, high, size in (*committed, *proposed) if limit.is_exceeded_by(1, size)]
 
-    def _least_surplus(self, size_bytes: int) -> int:
+    def _min_evictions_for_bytes(self, size_bytes: int) -> int:
         """Return a lower bound on the records to evict for the byte limit, as if all had the largest size."""
         if self.limit is None or self.limit.size_bytes is None:
             return 0
-        largest_bytes = max(1, self._shared.window.attributes.sizes.largest_bytes, self._proposed.largest_bytes)
+        largest_bytes = max(
+            1, self._shared.window.attributes.sizes.largest_bytes, self._proposed_sizes.largest_bytes
+        )
         return (size_bytes - self.limit.size_bytes) // largest_bytes
 
     def _eviction(self, reserved: list[Range], *, dead_letters: bool) -> QueuedCommand:

@@ -1,7 +1,8 @@
 """The leader's side of a mirrored partition: it stores another broker's records at their own offsets.
 
-Requests run one at a time, and each waits until its entries are applied. So the state that a request checks is the
-state that its commands meet. Only the latest mirror can write, and only while clients have published nothing.
+Requests run one at a time, and each waits until its entries are applied. So no other request changes the state
+between a request's checks and its commands. Only the latest mirror can write, and only while clients have
+published nothing.
 
 A mirror is a client process, and each new one has a higher epoch. It claims the partition, copies pages of
 records, and finishes. A mirror in the return direction, from Plait to the other broker, stores only its plan here.
@@ -55,7 +56,7 @@ class MirroredPartition:
         async with self._exclusive() as leader:
             if epoch > self._state.mirror.epoch:
                 if locks:
-                    self._check_unused()
+                    self._check_no_client_records()
                 await self._apply(leader, mirrors.claim(epoch, locks))
             self._check_epoch(epoch)
             return self._status()
@@ -102,10 +103,11 @@ class MirroredPartition:
             yield leader
 
     def _check_epoch(self, epoch: int) -> None:
+        # Epoch 0 is never valid: it is that of a partition that no mirror has claimed.
         if not epoch or epoch != self._state.mirror.epoch or self._state.mirror.is_finished:
             raise InUse(f"{self._partition.name} was finished or taken over by another mirror")
 
-    def _check_unused(self) -> None:
+    def _check_no_client_records(self) -> None:
         """Raise if clients have published here, so that the log goes beyond what mirrors have copied."""
         if self._partition.publishes.proposed_next != self._state.mirror.copied_end:
             raise used_error(self._partition.name)
@@ -114,7 +116,7 @@ class MirroredPartition:
         partition = self._partition
         state = self._state
         self._check_epoch(page.epoch)
-        self._check_unused()
+        self._check_no_client_records()
         if not state.mirror.is_locked:
             raise InUse(f"{partition.name} is mirrored in the other direction; nothing was stored")
         leaves_gap = page.first > state.next_offset
@@ -138,25 +140,29 @@ class MirroredPartition:
         proposals = []
         position = self._state.next_offset
         for batch in batches:
-            proposals.append(self._entry(position, mirrors.skip_to(batch.first), mirrors.expect_batch(batch.gaps)))
+            proposals.append(
+                self._command_entry(position, mirrors.skip_to(batch.first), mirrors.expect_batch(batch.gaps))
+            )
             parts = assigned(batch.data, batch.first, self._partition.publishes.term)
             stamp = b"" if batch.stamp is None else batch.stamp.encode()
             payload = encode_batch(self._log_time_ms(), NO_FORWARD_ID, parts, stamp=stamp)
             proposals.append(Proposal(KIND_BATCH, batch.first, batch.end - batch.first, payload))
             position = batch.end
-        if end > position or not proposals:
-            proposals.append(self._entry(position, mirrors.skip_to(end)))
+        if end > position or not proposals:  # even an empty page needs an entry for `copy` to wait for
+            proposals.append(self._command_entry(position, mirrors.skip_to(end)))
         if page.source_start > self._state.start_offset:
-            proposals.append(self._entry(end, retention.trim(page.source_start)))
+            proposals.append(self._command_entry(end, retention.trim(page.source_start)))
         return proposals
 
     async def _apply(self, leader: PartitionLeader, command: list[Any]) -> None:
         leader.proposals.flush(self._partition.group)  # admitted batches have lower offsets, so they go first
-        entry = self._entry(self._partition.publishes.proposed_next, command)
+        entry = self._command_entry(self._partition.publishes.proposed_next, command)
         await leader.proposals.propose_now(self._partition.group, [entry]).wait()
 
-    def _entry(self, offset: int, *commands: list[Any]) -> Proposal:
-        return Proposal(KIND_COMMANDS, offset, 0, encode_commands(self._log_time_ms(), commands))
+    def _command_entry(self, offset: int, *commands: list[Any]) -> Proposal:
+        return Proposal(
+            KIND_COMMANDS, offset, record_count=0, payload=encode_commands(self._log_time_ms(), commands)
+        )
 
     def _log_time_ms(self) -> int:
         return self._partition.log_time_ms(self._context.clock.monotonic_ns())

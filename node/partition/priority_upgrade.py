@@ -39,6 +39,7 @@ RETRY_MS = 100
 
 def needs_upgrade(state: PartitionState, settings: QueueSettings, features: int) -> bool:
     is_due = features >= LEVEL_8 and not state.has_exact_priorities and not state.imported.is_active
+    # A queue whose priorities fit into the ten levels never had them scaled.
     return is_due and settings.rules.highest_priority > PRIORITY_MAX
 
 
@@ -55,7 +56,7 @@ async def upgrade_priorities(
     `is_wanted` must become false once FINISH_PRIORITIES is applied or the term ends.
     """
     offset = 0
-    newer_bytes = 0
+    bytes_since_scaled = 0
     has_barrier = False
     while is_wanted():
         window = state.shared[QUEUE_SUBSCRIPTION].window
@@ -66,17 +67,17 @@ async def upgrade_priorities(
                 # every entry with scaled priorities, and no leader writes another.
                 await submit([queues.settings_barrier(context.catalogue_version())]).wait()
                 has_barrier = True
-            elif offset >= state.next_offset or newer_bytes >= NEWER_BYTES_MAX:
+            elif offset >= state.next_offset or bytes_since_scaled >= NEWER_BYTES_MAX:
                 await submit([priorities.finish_priorities()]).wait()
             else:
                 entries = await _read_batches(log, offset)
-                older = [entry for entry in entries if _is_before_level_7(entry)]
-                if older:
-                    exact = await decode_in_thread(context.tasks, partial(_exact_priorities, older, settings))
+                scaled = [entry for entry in entries if _is_before_level_7(entry)]
+                if scaled:
+                    exact = await decode_in_thread(context.tasks, partial(_exact_priorities, scaled, settings))
                     await submit(_corrections(window.attributes, exact)).wait()
-                    newer_bytes = 0
+                    bytes_since_scaled = 0
                 else:
-                    newer_bytes += sum(len(entry.payload) for entry in entries)
+                    bytes_since_scaled += sum(len(entry.payload) for entry in entries)
                 read_end = max((entry.base_offset + entry.record_count for entry in entries), default=0)
                 offset = max(offset + 1, read_end)  # advance even if nothing was readable
         except PlaitError:
@@ -106,13 +107,13 @@ async def _read_batches(log: GroupLog, offset: int) -> list[Entry]:
 def _exact_priorities(entries: Sequence[Entry], settings: QueueSettings, max_bytes: int) -> list[list[int]]:
     """Return [first, last, priority] for the records that an AMQP publisher gave a priority."""
     runs: list[list[int]] = []
-    parsed: OptionCache = {}
+    option_cache: OptionCache = {}
     level_of = cache(partial(settings.rules.priority_level, max_priority=settings.max_priority))
     for entry in entries:
         batch = batch_of(entry.payload)
         base = entry.base_offset
         with suppress(BadRequest, BatchInvalid):
-            for run in parse_options(batch, read_header(batch), max_bytes, parsed) or ():
+            for run in parse_options(batch, read_header(batch), max_bytes, option_cache) or ():
                 if run.amqp_priority:
                     runs.append([base + run.first, base + run.last, level_of(run.amqp_priority)])
     return runs

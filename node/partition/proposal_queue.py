@@ -89,15 +89,16 @@ class ProposalQueue:
         proposals: list[Proposal] = []
         waiters: list[list[Waiter]] = []
         if publishes.openings is not None and publishes.openings.commands:
-            opening = publishes.openings.commands
+            opening_commands = publishes.openings.commands
             base_offset = publishes.proposed_next
             if publishes.proposals:
+                # This entry goes ahead of the batches, and base offsets must never decrease.
                 first_batch, _ = publishes.proposals[0]
                 base_offset = first_batch.base_offset
-            payload = encode_commands(publishes.log_time_ms, [command for command, _ in opening], LEVEL_9)
-            proposals.append(Proposal(KIND_COMMANDS, base_offset, 0, payload))
-            waiters.append([waiter for _, waiter in opening])
-            opening.clear()
+            payload = encode_commands(publishes.log_time_ms, [command for command, _ in opening_commands], LEVEL_9)
+            proposals.append(Proposal(KIND_COMMANDS, base_offset, record_count=0, payload=payload))
+            waiters.append([waiter for _, waiter in opening_commands])
+            opening_commands.clear()
         for proposal, publish in publishes.proposals:
             proposals.append(proposal)
             waiters.append([partial(self._on_published, publish)])
@@ -111,13 +112,16 @@ class ProposalQueue:
             commands = [command for command, _ in chunk]
             # Assume at least LEVEL_5, even if this node's catalogue is stale and shows a lower level.
             features = max(self._context.features(), LEVEL_5)
-            is_known = features >= FEATURES or all(
+            # FEATURES is the highest level of this release, and allows every command.
+            all_nodes_understand = features >= FEATURES or all(
                 declaration_of(command).since <= features for command in commands
             )
-            assert is_known, "a command needs a higher feature level and would stop replicas on older nodes"
+            assert all_nodes_understand, (
+                "a command needs a higher feature level and would stop replicas on older nodes"
+            )
             payload = encode_commands(publishes.log_time_ms, commands, features)
             base_offset = publishes.proposed_next or self._import_end  # `proposed_next` stays 0 during an import
-            proposals.append(Proposal(KIND_COMMANDS, base_offset, 0, payload))
+            proposals.append(Proposal(KIND_COMMANDS, base_offset, record_count=0, payload=payload))
             waiters.append([waiter for _, waiter in chunk])
         self.commands.clear()
         if not proposals:

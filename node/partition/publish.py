@@ -5,6 +5,8 @@ The state here covers publishes that are not committed yet. It is not replicated
 Begin with `PublishHandler.offer`, which answers retries, validates the batch and asks for admission. `_decide`
 acts on the answer, at once or after backpressure, and `_propose` builds the log entry. `on_committed` responds.
 
+A batch with a negative producer id has no idempotent producer of its own.
+
 A "merged" batch holds single records of several idempotent producers, which a node has combined. Producer ids from
 OUTBOX_PRODUCERS on belong to the broker itself, when it moves dead letters or redrives them. `refuse` confirms the
 leadership before it rejects a publish for good, since a deposed leader may have outdated state.
@@ -261,7 +263,8 @@ class PublishHandler:
 
         RabbitMQ applies the limit before the TTL. The order decides which reason their dead letters carry.
         """
-        if not 0 < self._newest_expiry_ms <= self.log_time_ms:
+        newest_are_due = 0 < self._newest_expiry_ms <= self.log_time_ms
+        if not newest_are_due:
             return False
         return self.length.has_drops or self.length.must_evict(self.proposed_next)
 
@@ -344,7 +347,10 @@ class PublishHandler:
         self._mark_leasable(publish)
         self._forget(publish)
         start_offset = self._state.start_offset
-        published = Published(self._partition, base_offset, log_time_ms, publish.throttle_ms, False, start_offset)
+        duplicate = False
+        published = Published(
+            self._partition, base_offset, log_time_ms, publish.throttle_ms, duplicate, start_offset
+        )
         publish.promise.resolve(published)
         for retry, duplicate in publish.retries:
             retry.resolve(Published(self._partition, base_offset, log_time_ms, publish.throttle_ms, duplicate))
@@ -416,13 +422,15 @@ class PublishHandler:
             return False
         first = self._by_forward_id.get(origin)
         if first is not None:
-            first.retries.append((publish.promise, False))
+            first.retries.append((publish.promise, False))  # not a `duplicate`: a node resent it, not the client
             return True
         original = self._state.forward_dedup.find(origin)
         if original is None:
             return False
         if isinstance(original, Stored):
-            stored = Published(self._partition, original.base_offset, original.log_time_ms, 0, False)
+            stored = Published(
+                self._partition, original.base_offset, original.log_time_ms, throttle_ms=0, duplicate=False
+            )
             publish.promise.resolve(stored)
         else:
             publish.promise.reject(
@@ -458,10 +466,12 @@ class PublishHandler:
             return False
         if isinstance(original, Duplicate):
             publish.promise.resolve(
-                Published(self._partition, original.base_offset, self._state.log_time_ms, 0, True)
+                Published(
+                    self._partition, original.base_offset, self._state.log_time_ms, throttle_ms=0, duplicate=True
+                )
             )
         elif original.key in self._in_flight:
-            self._in_flight[original.key].retries.append((publish.promise, True))
+            self._in_flight[original.key].retries.append((publish.promise, True))  # answered as a `duplicate`
         else:
             self._retry_of_part(original.key).then(publish.promise.complete_from)
         return True
@@ -502,7 +512,8 @@ class PublishHandler:
             self.on_failed(publish, behind_refused_error(), now_ns)
             return
         # An empty partition must stay empty while a restore may still fill it.
-        if self.is_importing or (not self.proposed_next and self._awaits_import()):
+        is_empty = self.proposed_next == 0
+        if self.is_importing or (is_empty and self._awaits_import()):
             cause = f"{self._name} is being restored from a backup; nothing was stored: wait for `plait restore`"
             self.on_failed(publish, Overloaded(cause, reason="restore", retry_after_ms=RESTORE_RETRY_MS), now_ns)
             return
@@ -547,25 +558,26 @@ class PublishHandler:
             return None
         if publish.options:
             publish.zero_ttl = self._zero_ttl_indexes(publish)
-        is_routed = header.producer_id >= ROUTED_PRODUCERS  # dead letters from an exchange
-        if is_routed and self.may_drop_from(header.producer_id - ROUTED_PRODUCERS):
+        # The producer id of dead letters from an exchange is ROUTED_PRODUCERS plus their source's Raft group.
+        is_from_exchange = header.producer_id >= ROUTED_PRODUCERS
+        if is_from_exchange and self.may_drop_from(header.producer_id - ROUTED_PRODUCERS):
             if not limit.is_quorum:  # a quorum queue takes such dead letters even if it is full
                 publish.dropped = list(self.length.rejected(header.count, publish.sizes, end, publish.zero_ttl))
             return None
         rejected = self.length.rejected(header.count, publish.sizes, end, publish.zero_ttl)
-        fits = next(rejected, header.count)  # the number of records before the first rejected one
-        is_blocked = is_routed and not fits and limit.records != 0
+        fitting_records = next(rejected, header.count)  # the number of records before the first rejected one
+        is_blocked = is_from_exchange and not fitting_records and limit.records != 0
         if is_blocked and self.length.admits_oversized(1, publish.sizes[:1], end):
-            fits = 1  # a dead letter that can never fit must not block the others
-        if fits == header.count:
+            fitting_records = 1  # a dead letter that can never fit must not block the others
+        if fitting_records == header.count:
             return None
-        is_indivisible = not is_routed and publish.kind == BatchKind.WHOLE
+        is_indivisible = not is_from_exchange and publish.kind == BatchKind.WHOLE
         if is_indivisible and self.length.admits_oversized(header.count, publish.sizes, end):
             return None  # otherwise it could never be published
-        full = self._admission.refuse_as_full(now_ns).error(self._name, self._partition)
-        if is_routed and isinstance(full, Overloaded):
-            full.details["fits"] = fits
-        return full
+        full_error = self._admission.refuse_as_full(now_ns).error(self._name, self._partition)
+        if is_from_exchange and isinstance(full_error, Overloaded):
+            full_error.details["fits"] = fitting_records
+        return full_error
 
     def _zero_ttl_indexes(self, publish: Publish) -> list[Range]:
         features = self.features()
@@ -581,7 +593,11 @@ class PublishHandler:
             return
         stamp = self.stream_ids.stamp_appends(appends, self.proposed_next, self.log_time_ms)
         if not stamp.runs:  # every append was refused or is a repeat, so nothing is stored
-            publish.promise.resolve(Published(self._partition, -1, self.log_time_ms, 0, False))
+            publish.promise.resolve(
+                Published(
+                    self._partition, base_offset=-1, timestamp_ms=self.log_time_ms, throttle_ms=0, duplicate=False
+                )
+            )
             self._release_permit(publish, now_ns)
             return
         if stamp.skipped:
@@ -697,8 +713,8 @@ class PublishHandler:
         except PlaitError as error:
             return error
         # The SQS gateway publishes without a producer id, so batches of idempotent clients need no search.
-        is_from_producer = publish.producers or 0 <= publish.header.producer_id < OUTBOX_PRODUCERS
-        may_be_from_sqs = not is_from_producer and not settings.rules.by_amqp
+        is_from_idempotent_client = publish.producers or 0 <= publish.header.producer_id < OUTBOX_PRODUCERS
+        may_be_from_sqs = not is_from_idempotent_client and not settings.rules.by_amqp
         if may_be_from_sqs and not self.has_sqs_groups:
             self.has_sqs_groups = may_have_sqs_groups(publish.batch)
             self.has_new_sqs_groups = self.has_sqs_groups
@@ -735,9 +751,9 @@ class PublishHandler:
         if self.features() < LEVEL_6:
             attributes = [attrs._replace(message_id="") for attrs in attributes]
         if any(not attrs.is_plain for attrs in attributes) and not publish.header.is_transactional:
-            direct = self._deliverable_at_once(attributes)
-            if direct < publish.header.count:
-                self._unleasable.append(self.proposed_next + direct)
+            leasable_records = self._deliverable_at_once(attributes)
+            if leasable_records < publish.header.count:
+                self._unleasable.append(self.proposed_next + leasable_records)
         return attributes
 
     def _deliverable_at_once(self, attributes: Sequence[RecordAttributes]) -> int:

@@ -153,12 +153,16 @@ class TenantScan:
         """Read the uncommitted records below `end`, so that a lease need not wait for their commit."""
         only_uncommitted_left = self._state.next_offset <= self._index.end < end
         is_caught_up = only_uncommitted_left and not self._is_running
-        if is_caught_up and self._backlogs.rotations and not self._reached_limit():
+        if not is_caught_up:
+            return
+        if not self._backlogs.rotations:  # no tenant waits for its turn, so a new record has none to overtake
+            return
+        if not self._reached_limit():
             self._read_from_memory(end)
 
     def limit(self) -> str:
         """Return the limit at which the scan has paused, or an empty string."""
-        return self._reached_limit() if self._index.end < self._end() else ""
+        return self._reached_limit() if self._index.end < self._scan_end() else ""
 
     def _reached_limit(self) -> str:
         runs = len(self._index.runs)
@@ -173,16 +177,17 @@ class TenantScan:
     def _now_ms(self) -> int:
         return self._context.clock.monotonic_ns() // NS_PER_MS
 
-    def _end(self) -> int:
+    def _scan_end(self) -> int:
+        """Return the offset after the committed records that the subscription's filter, if any, has checked."""
         return min(self._state.next_offset, self._shared.window.filtered_until)
 
     def _must_read(self) -> bool:
         """Advance the index over settled and archived records, and return whether it can read more now."""
         index = self._index
-        if index.end >= self._end():
+        if index.end >= self._scan_end():
             return False
         index.end, _ = index.next_unsettled(max(index.end, self._state.tier.end))
-        return index.end < self._end() and not self.limit()
+        return index.end < self._scan_end() and not self.limit()
 
     def _has_work(self) -> bool:
         if self._is_stopped:
@@ -190,7 +195,7 @@ class TenantScan:
         return bool(self._backlogs.unlisted) or self._index.needs_sweep or self._must_read()
 
     def _on_caught_up(self) -> None:
-        self._order.waits_until_ms = 0
+        self._order.waits_until_ms = 0  # deliveries no longer wait for the first scan
         if not self._index.unsettled:  # an idle queue keeps nothing
             self._reader.clear_cache()
             self._index.runs.clear()
@@ -234,7 +239,7 @@ class TenantScan:
 
     async def _read_next(self) -> None:
         first = self._index.end
-        end = self._end()
+        end = self._scan_end()
         try:
             entries = await self._log.read_from_offset(first, READ_BYTES)
         except PlaitError:  # consumers get the error when these records are delivered
@@ -251,7 +256,7 @@ class TenantScan:
         if self._is_stopped:
             return
         if self._index.end == first:  # compaction has removed the rest
-            self._backlogs.add((), end)
+            self._backlogs.add(starts=(), end=end)
         while self._backlogs.unlisted.count > STEP_RECORDS and not self._is_stopped:
             self._backlogs.list_some()
             await trio.lowlevel.checkpoint()
@@ -261,16 +266,17 @@ class TenantScan:
         batch = batch_of(entry.payload)
         with suppress(BatchInvalid):
             header = read_header(batch)
-            parts, first_section = await pacer.decode(partial(_open, batch, header), 0)
+            # `_open` parses no records, so only the size decides whether the pacer runs it in a thread.
+            parts, first_section = await pacer.decode(partial(_open, batch, header), records=0)
             section: Section | None = first_section
             while section is not None and not self._is_stopped:
                 await self._add_section(section)
                 _, section_header = section
                 if section_header is header:  # the batch has only this section
                     break
-                section = await pacer.offload(lambda _: next(parts, None))
+                section = await pacer.offload(lambda _max_bytes: next(parts, None))
         if not self._is_stopped:
-            self._backlogs.add((), entry.base_offset + entry.record_count)
+            self._backlogs.add(starts=(), end=entry.base_offset + entry.record_count)
 
     async def _add_section(self, section: Section) -> None:
         body, header = section

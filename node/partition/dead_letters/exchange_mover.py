@@ -87,15 +87,15 @@ class ExchangeMover:
         self._router = context.dead_letter_router
         self._submit = submit
         self._traffic = traffic
-        self._term = 0
-        self._tasks: dict[int, str] = {}
+        self._term = 0  # 0 while this replica does not lead
+        self._problem_by_task: dict[int, str] = {}
         """By target or ROUTING, the running tasks: the error that is blocking each, or an empty string."""
-        self._sends = trio.Semaphore(SENDS_MAX)
+        self._send_slots = trio.Semaphore(SENDS_MAX)
 
     @property
     def problem(self) -> str:
         """An error that is blocking dead letters, or an empty string."""
-        for problem in self._tasks.values():
+        for problem in self._problem_by_task.values():
             if problem:
                 return problem
         return ""
@@ -108,8 +108,8 @@ class ExchangeMover:
     def poll(self) -> None:
         """Start the tasks that have work to do."""
         for key in (ROUTING, *self._state.outbox.routed.pending):
-            if key not in self._tasks and self._has_work(key):
-                self._tasks[key] = ""
+            if key not in self._problem_by_task and self._has_work(key):
+                self._problem_by_task[key] = ""
                 step = self._route if key == ROUTING else partial(self._send, key)
                 self._context.tasks.spawn(f"{self._origin.queue}/dead-letter-exchange", self._run, key, step)
 
@@ -129,24 +129,24 @@ class ExchangeMover:
     async def _run(self, key: int, step: Callable[[int], Awaitable[None]]) -> None:
         clock = self._context.clock
         warning = BlockedWarning(self._origin.queue, self._context.clock)
-        full_ms = FULL_RETRY_MS
+        full_retry_ms = FULL_RETRY_MS
         try:
             while self._has_work(key):
                 try:
                     await step(self._term)
-                    self._tasks[key] = ""
-                    full_ms = FULL_RETRY_MS
+                    self._problem_by_task[key] = ""
+                    full_retry_ms = FULL_RETRY_MS
                 except PlaitError as error:
                     target = self._router.queue_name(key)
-                    self._tasks[key] = f"{target}: {error.message}" if target else error.message
+                    self._problem_by_task[key] = f"{target}: {error.message}" if target else error.message
                     warning.log(target, str(error))
                     is_full = isinstance(error, Overloaded) and error.fits is not None  # set by a length limit
-                    delay_ms = full_ms if is_full else MOVE_RETRY_MS
-                    full_ms = min(2 * full_ms, MOVE_RETRY_MS)
+                    delay_ms = full_retry_ms if is_full else MOVE_RETRY_MS
+                    full_retry_ms = min(2 * full_retry_ms, MOVE_RETRY_MS)
                     await clock.sleep_ms(delay_ms)
         finally:
-            del self._tasks[key]
-            if not self._tasks:
+            del self._problem_by_task[key]
+            if not self._problem_by_task:
                 self._source.clear()
 
     async def _route(self, term: int) -> None:
@@ -167,16 +167,17 @@ class ExchangeMover:
         copies = 0
         size_bytes = 0
         topic = self._context.topic(self._origin.queue)
-        waits_for_route = topic is not None and topic.settings.rules.dead_letters_at_least_once
+        must_have_target = topic is not None and topic.settings.rules.dead_letters_at_least_once
         for entry in entries:
             offset = entry.first
             while offset <= entry.last:
                 for record in await read_records(self._source, offset, min(entry.last, offset + MOVE_RECORDS)):
                     targets, is_cycle = await self._targets(route, entry, record)
-                    if waits_for_route and not targets and not is_cycle:
+                    if must_have_target and not targets and not is_cycle:
                         if choices:
                             return choices
                         raise Unavailable("a dead letter has no route; bind a queue to the dead-letter exchange")
+                    # Neighbours with the same outcome share a choice, but only within one outbox entry.
                     previous = choices[-1] if offset > entry.first else None
                     if previous is not None and previous.targets == targets and previous.is_cycle == is_cycle:
                         previous.last = offset
@@ -203,7 +204,8 @@ class ExchangeMover:
         )
         cycle = cycle_queues(counts)
         targets = sorted(match.groups[0] for match in matches if match.name not in cycle)
-        return targets, bool(matches) and not targets
+        is_cycle = bool(matches) and not targets
+        return targets, is_cycle
 
     async def _send(self, target: int, term: int) -> None:
         """Send a target its oldest batch, and commit how much it has stored, or that it no longer exists."""
@@ -215,7 +217,8 @@ class ExchangeMover:
         else:
             entries = batch.entries_for(target)
             name = await self._router.find_queue(target)
-            store = partial(self._store, TargetPartition(name, 0, target), term, sequence, batch.route, entries)
+            to = TargetPartition(name, partition=0, group=target)
+            store = partial(self._store, to, term, sequence, batch.route, entries)
             total = sum(entry.records for entry in entries)
             stored = await self._store_what_fits(store, sequence, total)
             if stored < total:
@@ -235,8 +238,8 @@ class ExchangeMover:
                 break
             except PlaitError as error:
                 records = _acceptable_records(error, sequence)
-                takes_part = 0 < records <= total
-                if attempt == PART_ATTEMPTS or not takes_part or self._context.features() < LEVEL_7:
+                may_accept_prefix = 0 < records <= total
+                if attempt == PART_ATTEMPTS or not may_accept_prefix or self._context.features() < LEVEL_7:
                     raise
         return records
 
@@ -246,9 +249,10 @@ class ExchangeMover:
         """Publish the first `records` of `entries`, unless the term has ended."""
         group = self._origin.group
         builder = BatchBuilder(producer_id=ROUTED_PRODUCERS + group, producer_epoch=0, base_sequence=sequence)
-        async with self._sends:
+        async with self._send_slots:
             for entry in entries:
-                await self._pack(builder, route, entry._replace(last=min(entry.last, entry.first + records - 1)))
+                last = min(entry.last, entry.first + records - 1)
+                await self._pack(builder, route, entry._replace(last=last))
                 records -= entry.records
                 if records <= 0:
                     break

@@ -30,7 +30,7 @@ class Movers:
     """The tasks that move a queue partition's records to its dead-letter queue, or back to their source queues."""
 
     __slots__ = (
-        "_backfills",
+        "_backfill_number",
         "_context",
         "_dead_letters",
         "_exchange",
@@ -62,8 +62,8 @@ class Movers:
         self._origin = DeadLetterSource(topic.name, topic.groups[number])
         self._state = state
         self._log = log
-        self._term = 0
-        self._backfills = 0
+        self._term = 0  # 0 while this replica does not lead
+        self._backfill_number = 0
         """The number of the current size backfill. Raising it stops the running one."""
         self._limits_bytes = False
         self._post = post
@@ -133,12 +133,12 @@ class Movers:
 
     def _backfill_sizes(self, *, wanted: bool) -> None:
         """Stop any running size backfill, and start a new one if it is `wanted` and this replica leads."""
-        self._backfills += 1
+        self._backfill_number += 1
         if wanted and self._term:
-            number = self._backfills
+            number = self._backfill_number
 
             def is_newest() -> bool:
-                return number == self._backfills
+                return number == self._backfill_number
 
             context = self._context
             source = RecordCache(self._log, context.tasks)
@@ -148,7 +148,7 @@ class Movers:
     def _poll_redrive(self) -> None:
         if self._redrive is not None:
             self._redrive.poll()
-        elif self._term and self._state.redrive.number:
+        elif self._term and self._state.redrive.number:  # the number is 0 until the first redrive starts
             self._redrive = RedriveMover(self._origin, self._state, self._log, self._context, self._submit)
             self._redrive.set_term(self._term)
 
@@ -163,7 +163,7 @@ class Movers:
         # A dead-letter queue that was replaced may have the next batch already, and must still store or refuse it.
         # Its mover takes that queue's name from the outbox.
         if outbox.former and self._dead_letters is None:
-            self._start_dead_letters("")
+            self._start_dead_letters(target="")
         if self._exchange is not None:
             self._exchange.poll()
         elif self._term and (outbox.target.queue == VIA_EXCHANGE or outbox.routed.pending):
@@ -180,8 +180,8 @@ class Movers:
         self._post(message)
         return message.promise
 
-    def _drop_cycle(self, gone: Range) -> Promise[Any]:
-        return self._submit(dead_letters.drop_cycle(QUEUE_SUBSCRIPTION, *gone))
+    def _drop_cycle(self, offsets: Range) -> Promise[Any]:
+        return self._submit(dead_letters.drop_cycle(QUEUE_SUBSCRIPTION, *offsets))
 
     def _submit(self, command: list[Any]) -> Promise[Any]:
         message = Submit(command)

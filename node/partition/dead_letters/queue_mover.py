@@ -2,6 +2,9 @@
 
 Rule: the mover removes a dead letter from the outbox only after its target has stored it, or to end a cycle.
 
+The outbox publishes as an idempotent producer, whose sequence number is the count of records moved so far. So a
+target recognizes a batch that is sent again, and stores it only once.
+
 The dead-letter queue can be changed while a batch is in flight, and the batch must not end up in both. So the
 leader "pins" a target, by writing it to the log, before it sends anything there. After a change, the pinned queue
 is the "former" target. The mover sends the oldest batch there once more. That batch goes to the new target only if
@@ -98,9 +101,9 @@ class DeadLetterMover:
         self._context = context
         self._pin = pin
         self._send = send
-        self._moved = moved
-        self._dropped = dropped or moved
-        self._term = 0
+        self._commit_moved = moved
+        self._commit_dropped = dropped or moved
+        self._term = 0  # 0 while this replica does not lead
         self._moving = False
         self.problem = ""
         """The error that is blocking the move, or an empty string."""
@@ -135,7 +138,8 @@ class DeadLetterMover:
         """
         await self._context.refresh_catalogue()  # a stale catalogue may not have the queue yet
         if (queue := self._context.topic(former.queue)) is not None:
-            fence = fence_outbox(producer_of(self._origin.group, former), former.epoch, former.moved % SEQUENCES)
+            next_sequence = former.moved % SEQUENCES
+            fence = fence_outbox(producer_of(self._origin.group, former), former.epoch, next_sequence)
             await self._context.submit_to_leader(queue.groups[0], fence).wait()
 
     async def _store(self, target: str, batch: bytes, term: int) -> bool:
@@ -161,7 +165,7 @@ class DeadLetterMover:
                 term = self._term
                 target = self._current_target
                 outbox = self._state.outbox
-                targets = outbox.target, outbox.former
+                targets_before = outbox.target, outbox.former
                 try:
                     if outbox.former:
                         await self._fence(outbox.former)
@@ -170,10 +174,10 @@ class DeadLetterMover:
                         continue
                     if not outbox.has_head:
                         break
-                    batch, moved = await pack_dead_letters(
+                    batch, offsets = await pack_dead_letters(
                         self._source, self._state.outbox, self._origin, self._state.delivery_state
                     )
-                    if targets != (self._state.outbox.target, self._state.outbox.former):
+                    if targets_before != (self._state.outbox.target, self._state.outbox.former):
                         continue  # the target changed while the batch was being built
                     if term == self._term and batch:
                         is_stored = await self._store(target, batch, term)
@@ -181,8 +185,8 @@ class DeadLetterMover:
                             continue
                     # The target has stored the batch, or the batch is empty because its records are in a cycle.
                     if term == self._term:
-                        commit = self._moved if batch else self._dropped
-                        await commit(moved).wait()
+                        commit = self._commit_moved if batch else self._commit_dropped
+                        await commit(offsets).wait()
                     self.problem = ""
                 except PlaitError as error:
                     self.problem = error.message

@@ -105,7 +105,7 @@ class RedriveMover:
         self._log = log
         self._context = context
         self._submit = submit
-        self._term = 0
+        self._term = 0  # 0 while this replica does not lead
         self._running = False
         self._is_source: dict[str, bool] = {}  # by queue, whether it dead-letters to this one; kept for one step
         self._bucket: TokenBucket | None = None  # not replicated: a new leader starts with a full one
@@ -123,13 +123,13 @@ class RedriveMover:
                 f"{self._origin.queue}/redrive", self._run, RecordCache(self._log, self._context.tasks)
             )
 
-    async def _run(self, source: RecordCache) -> None:
+    async def _run(self, cache: RecordCache) -> None:
         clock = self._context.clock
         try:
             while self._term and not self._state.redrive.is_finished:
                 term = self._term
                 before = self._progress
-                self.problem = await self._select_and_move(source, term)
+                self.problem = await self._select_and_move(cache, term)
                 if self.problem and self._progress == before:
                     _logger.warning("redrive waits", queue=self._origin.queue, error=self.problem)
                     await clock.sleep_ms(MOVE_RETRY_MS)
@@ -142,16 +142,16 @@ class RedriveMover:
         redrive = self._state.redrive
         return redrive.number, redrive.scan_offset, redrive.moved, redrive.passed_on
 
-    async def _select_and_move(self, source: RecordCache, term: int) -> str:
+    async def _select_and_move(self, cache: RecordCache, term: int) -> str:
         """Select more records and move one batch to each target. Return the last error message, if any."""
         problem = ""
         try:
-            await self._select(source, term)
+            await self._select(cache, term)
         except PlaitError as error:
             problem = error.message
         for target in list(self._state.redrive.outboxes):
             try:
-                await self._move(source, term, target)
+                await self._move(cache, term, target)
             except PlaitError as error:  # one failing target must not block the others
                 problem = f"{target}: {error.message}"
         if self._state.redrive.must_pass_on and term == self._term:
@@ -177,7 +177,7 @@ class RedriveMover:
         if term == self._term:
             await self._submit(redrive_commands.redrive_passed(QUEUE_SUBSCRIPTION, redrive.number)).wait()
 
-    async def _select(self, source: RecordCache, term: int) -> None:
+    async def _select(self, cache: RecordCache, term: int) -> None:
         """Read the next records and commit each one's target queue and partition, which is chosen by key."""
         redrive = self._state.redrive
         shared = self._state.shared[QUEUE_SUBSCRIPTION]
@@ -188,47 +188,47 @@ class RedriveMover:
                 "the skipped messages form too many separate ranges: consume or purge some of them",
                 reason="ranges",
             )
-        number = redrive.number
+        redrive_number = redrive.number
         scan_offset = redrive.scan_offset
         spec = redrive.spec
-        left = redrive.remaining
+        records_left = redrive.remaining
         if spec.rate_per_s:
             if redrive.waiting:  # a blocked target must not get a burst when it recovers
                 return
-            left = min(left, await self._wait_for_tokens(spec.rate_per_s))
-        allowed = left
+            records_left = min(records_left, await self._wait_for_tokens(spec.rate_per_s))
+        records_allowed = records_left
         first = max(scan_offset, shared.window.floor)
-        until = min(redrive.end_offset, first + MOVE_RECORDS)
+        scan_end = min(redrive.end_offset, first + MOVE_RECORDS)
         picks: dict[str, list[Range]] = {}  # offsets by target
         skipped: dict[str, int] = {}  # record counts by reason
         await self._context.refresh_catalogue()  # a key's partition depends on the target's partition count
         self._is_source.clear()
-        candidates = shared.window.free_ranges(first, until - 1) if first < until else []
-        for letter in await _read(source, candidates):
+        candidates = shared.window.free_ranges(first, scan_end - 1) if first < scan_end else []
+        for letter in await _read(cache, candidates):
             offset = letter.offset
             latest_origin = letter.origins[0] if letter.origins else None
             if spec.origin and spec.origin != latest_origin:
                 continue
             if spec.subscription and spec.subscription != letter.subscription:
                 continue
-            if not left:
-                until = offset
+            if not records_left:
+                scan_end = offset
                 break
-            name, reason = self._route(spec, letter)
-            if not name:
+            target, reason = self._route(spec, letter)
+            if not target:
                 skipped[reason] = skipped.get(reason, 0) + 1
                 continue
-            extend(picks.setdefault(name, []), offset, offset)
-            left -= 1
+            extend(picks.setdefault(target, []), offset, offset)
+            records_left -= 1
             if sum(map(len, picks.values())) == SELECT_RANGES_MAX:
-                until = offset + 1
+                scan_end = offset + 1
                 break
         if spec.rate_per_s and self._bucket is not None:
-            self._bucket.take(allowed - left, self._context.clock.monotonic_ns())
+            self._bucket.take(records_allowed - records_left, self._context.clock.monotonic_ns())
         if term == self._term:
             chosen = list(picks.items())
             command = redrive_commands.redrive_step(
-                QUEUE_SUBSCRIPTION, number, scan_offset, until, chosen, list(skipped.items())
+                QUEUE_SUBSCRIPTION, redrive_number, scan_offset, scan_end, chosen, list(skipped.items())
             )
             await self._submit(command).wait()
 
@@ -329,12 +329,12 @@ class RedriveMover:
             return None, FROM_TOPIC
         if origin not in self._is_source:
             router = self._context.dead_letter_router
-            own = self._origin.queue
-            is_routed = router is not None and router.leads_to(queue, own)
-            self._is_source[origin] = is_routed or queue.settings.dead_letter == own
+            this_queue = self._origin.queue
+            is_routed = router is not None and router.leads_to(queue, this_queue)
+            self._is_source[origin] = is_routed or queue.settings.dead_letter == this_queue
         return (queue, "") if self._is_source[origin] else (None, OTHER_DEAD_LETTER_QUEUE)
 
-    async def _move(self, source: RecordCache, term: int, target: str) -> None:
+    async def _move(self, cache: RecordCache, term: int, target: str) -> None:
         """Move the next batch for a target, if there is one."""
         redrive = self._state.redrive
         outbox = redrive.outboxes.get(target)
@@ -342,50 +342,50 @@ class RedriveMover:
             return
         number = redrive.number
         group = self._origin.group
-        name, part, target_group = target.rsplit("/", 2)
+        name, partition_or_subscription, target_group = target.rsplit("/", 2)
         if self._context.is_deleted(int(target_group)):  # its records stay in this queue
             if term == self._term:
                 await self._submit(redrive_commands.redrive_back(QUEUE_SUBSCRIPTION, number, target)).wait()
             return
-        if part.startswith("#"):
-            await self._redeliver(source, term, target, int(part[1:]), int(target_group))
+        if partition_or_subscription.startswith("#"):
+            await self._redeliver(cache, term, target, int(partition_or_subscription[1:]), int(target_group))
             return
         spec = redrive.spec
 
         def headers(record: Record) -> Headers:
-            if self._keeps_schedule(spec, record.headers, source.producer_id(record.offset)):
+            if self._keeps_schedule(spec, record.headers, cache.producer_id(record.offset)):
                 window = self._state.shared[QUEUE_SUBSCRIPTION].window
                 return scheduled_headers(record, window, target_has_delay=spec.target_has_delay)
             kept = with_source_route(kept_headers(record), name)
             if not spec.id_header:
                 return kept
-            return _renewed(kept, spec.id_header, seed=f"{spec.token}/{group}/{record.offset}")
+            return _with_new_id(kept, spec.id_header, seed=f"{spec.token}/{group}/{record.offset}")
 
         batch, moved = await pack_head(
-            source, outbox, redrive.producer_id(group), headers, restamp=bool(spec.id_header)
+            cache, outbox, redrive.producer_id(group), headers, restamp=bool(spec.id_header)
         )
         if term == self._term:
             await self._context.send_dead_letters(
-                TargetPartition(name, int(part), int(target_group)), group, batch
+                TargetPartition(name, int(partition_or_subscription), int(target_group)), group, batch
             ).wait()
         # The target has stored the batch. Record that only if the term has not changed.
         if term == self._term:
             await self._submit(redrive_commands.redriven(QUEUE_SUBSCRIPTION, number, target, *moved)).wait()
 
     async def _redeliver(
-        self, source: RecordCache, term: int, target: str, subscription_id: int, group: int
+        self, cache: RecordCache, term: int, target: str, subscription_id: int, group: int
     ) -> None:
         """Ask a shared subscription to deliver the originals of its next dead letters again."""
         number = self._state.redrive.number
         outbox = self._state.redrive.outboxes[target]
         head = outbox.head()
-        step = [number, outbox.moved]  # by this, the subscription recognizes a retry
+        dedup_key = [number, outbox.moved]  # by this, the subscription recognizes a retry
         first = head.first
         last = min(head.last, head.first + REDELIVER_RECORDS - 1)
-        offsets = [letter.original_offset for letter in await _read(source, [(first, last)])]
+        offsets = [letter.original_offset for letter in await _read(cache, [(first, last)])]
         if term != self._term:
             return
-        command = redrive_commands.redeliver(subscription_id, self._origin.group, step, offsets)
+        command = redrive_commands.redeliver(subscription_id, self._origin.group, dedup_key, offsets)
         if self._context.allows_large_windows():
             command.append(True)  # the optional argument `large`
         refusals = await self._context.submit_to_leader(group, command).wait()
@@ -395,9 +395,10 @@ class RedriveMover:
             ).wait()
 
 
-def _renewed(headers: Headers, id_header: str, seed: str) -> Headers:
+def _with_new_id(headers: Headers, id_header: str, seed: str) -> Headers:
     """Drop the dead-letter history, and set a UUID that depends only on `seed`, so every leader picks the same."""
     digits = blake2b(seed.encode(), digest_size=15).hexdigest()
+    # The fixed "4" and "8" are the version and variant digits of a random UUID.
     new_id = f"{digits[:8]}-{digits[8:12]}-4{digits[12:15]}-8{digits[15:18]}-{digits[18:]}"
     kept = [
         (name, value) for name, value in headers if name not in (id_header, COUNTS) and not name.startswith(PREFIX)
@@ -405,22 +406,22 @@ def _renewed(headers: Headers, id_header: str, seed: str) -> Headers:
     return [*kept, (id_header, new_id.encode())]
 
 
-async def _read(source: RecordCache, ranges: list[Range]) -> list[_DeadLetter]:
+async def _read(cache: RecordCache, ranges: list[Range]) -> list[_DeadLetter]:
     letters: list[_DeadLetter] = []
     for first, last in ranges:
         while first <= last:
-            runs, following = source.runs(first, last)
+            runs, first_uncached = cache.runs(first, last)
             for record in chain.from_iterable(iterate_run(run) for run in runs):
                 deaths = read_deaths(record.headers)
                 origins = [death.queue for death in deaths]
                 original = deaths[0].offset if deaths else -1
                 key = record.key if record.key is not None else partitioning_key(record.headers)
                 subscription = (dict(record.headers).get(SUBSCRIPTION) or b"").decode(errors="replace")
-                producer_id = source.producer_id(record.offset)
+                producer_id = cache.producer_id(record.offset)
                 letters.append(
                     _DeadLetter(record.offset, origins, key, subscription, original, producer_id, record.headers)
                 )
-            if following <= last:
-                await source.load(following)
-            first = following
+            if first_uncached <= last:
+                await cache.load(first_uncached)
+            first = first_uncached
     return letters

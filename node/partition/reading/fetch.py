@@ -28,6 +28,8 @@ WAITING_FETCHES = 20_000
 CROWD_FETCHES = 100
 CROWD_STEP_NS = 100_000_000
 """Once CROWD_FETCHES are waiting, timeouts are rounded up to this, so that many share one leadership check."""
+CROWD_WAIT_MS_MIN = 1_000
+"""A shorter wait is never rounded."""
 FETCH_BYTES_MAX = 8 << 20
 """Maximum bytes that one fetch returns, unless its first batch alone is larger."""
 STRIP_BYTES = 1 << 20
@@ -108,7 +110,7 @@ class FetchHandler:
         self._log = log
         self._tasks = tasks
         self._waiting: list[tuple[int, int, Fetch]] = []  # heap by (deadline_ns, number)
-        self._number = 0
+        self._number = 0  # counts the fetches that have waited, to order those with equal deadlines
         self.watchers: dict[Callable[[], None], None] = {}
         """Called when an end offset advances or the replica stops leading. A watcher must not change this dict."""
 
@@ -158,7 +160,7 @@ class FetchHandler:
         else:
             self._number += 1
             due_ns = now_ns + request.wait_ms * 1_000_000
-            if len(self._waiting) >= CROWD_FETCHES and request.wait_ms >= 1_000:
+            if len(self._waiting) >= CROWD_FETCHES and request.wait_ms >= CROWD_WAIT_MS_MIN:
                 due_ns = (due_ns + CROWD_STEP_NS - 1) // CROWD_STEP_NS * CROWD_STEP_NS  # rounded up
             heapq.heappush(self._waiting, (due_ns, self._number, request))
 
@@ -251,7 +253,7 @@ class FetchHandler:
         else:
             request.promise.resolve(self._fetched(request, entries, end))
 
-    async def _read(self, request: Fetch, max_bytes: int, committed: int) -> None:
+    async def _read(self, request: Fetch, max_bytes: int, readable_end: int) -> None:
         compacted = request.offset < self._state.compaction.end
         try:
             entries: Sequence[Entry] = await self._log.read_from_offset(
@@ -267,7 +269,7 @@ class FetchHandler:
         elif request.nearest and self._has_gap(request, entries):
             request.promise.reject(self._behind_error())
         else:
-            request.promise.resolve(self._fetched(request, entries, committed))
+            request.promise.resolve(self._fetched(request, entries, readable_end))
 
     def _has_gap(self, request: Fetch, entries: Sequence[Entry]) -> bool:
         """Return whether records are missing between the requested offset and `entries`.
@@ -286,22 +288,22 @@ class FetchHandler:
         )
         return await self._tasks.offload(THREAD_QUEUE, lambda: [strip_entry(entry, kept) for entry in entries])
 
-    def _fetched(self, request: Fetch, entries: Sequence[Entry], committed: int) -> Fetched:
-        """Build a result from the entries below the offset `committed`, the reader's end when the read began."""
+    def _fetched(self, request: Fetch, entries: Sequence[Entry], readable_end: int) -> Fetched:
+        """Build a result from the entries below `readable_end`, the reader's end when the read began."""
         state = self._state
-        offset = request.offset
-        may_be_removed = state.transactions.aborted or offset < state.compaction.end
+        next_offset = request.offset
+        may_be_removed = state.transactions.aborted or next_offset < state.compaction.end
         batches: list[Buffer] = []
         for entry in entries:
-            if entry.base_offset + entry.record_count > committed:
+            if entry.base_offset + entry.record_count > readable_end:
                 break  # uncommitted, or beyond the start of an open transaction
             # An empty payload was compacted away.
             if entry.payload and not (may_be_removed and self._is_removed(entry, request.uncommitted)):
                 batches.append(batch_of(entry.payload))
-            offset = entry.base_offset + entry.record_count
-        if offset == request.offset:  # the log may end in a gap whose batches are no longer on disk
-            offset = max(offset, min(state.compaction.next_kept(offset), committed))
-        return Fetched(state.start_offset, state.last_stable_offset, offset, batches, state.next_offset)
+            next_offset = entry.base_offset + entry.record_count
+        if next_offset == request.offset:  # the log may end in a gap whose batches are no longer on disk
+            next_offset = max(next_offset, min(state.compaction.next_kept(next_offset), readable_end))
+        return Fetched(state.start_offset, state.last_stable_offset, next_offset, batches, state.next_offset)
 
     def _is_removed(self, entry: Entry, uncommitted: bool) -> bool:
         """Return whether a batch was aborted or completely compacted away.
@@ -329,7 +331,7 @@ class FetchHandler:
         search = TimestampSearch(self._state, self._log, self._tasks)
         end = self.end_offset(request.uncommitted)
         try:
-            if not isinstance(request.at, int):
+            if not isinstance(request.at, int):  # "max_timestamp"
                 match = await search.latest(end)
             elif request.by_log_time:
                 match = await search.first_stored_at(request.at, end)

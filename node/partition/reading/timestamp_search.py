@@ -1,4 +1,7 @@
-"""Finds records by timestamp, scanning the log forward from the sparse time index."""
+"""Finds records by timestamp, scanning the log forward from the sparse time index.
+
+Old records may be in the archive (an object store). Its offset ranges are "spans", which consist of "extents".
+"""
 
 from __future__ import annotations
 
@@ -71,11 +74,12 @@ class TimestampSearch:
         # Each archived span knows its highest timestamp. If the span still has all its records, the result is at
         # least that high, so spans with lower timestamps need no download. The first span may have lost records to
         # retention, and any span to compaction.
-        whole = () if self._state.compaction else self._state.tier.spans[1:]
-        floor_ms = max((span.timestamp_ms for span in whole if span.end <= end), default=-1)
+        intact_spans = () if self._state.compaction else self._state.tier.spans[1:]
+        floor_ms = max((span.timestamp_ms for span in intact_spans if span.end <= end), default=-1)
         while entries := await self._read(offset, end, lambda span: span.timestamp_ms >= floor_ms):
             for entry in reversed(entries):  # usually the last batch wins, and the others need no decoding
-                matches = await self._matches(entry, -1 if best is None else best.timestamp_ms)
+                at_least_ms = -1 if best is None else best.timestamp_ms
+                matches = await self._matches(entry, at_least_ms)
                 if best is not None:
                     matches.append(best)
                 best = max(matches, key=_recency, default=None)

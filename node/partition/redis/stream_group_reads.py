@@ -3,6 +3,8 @@
 Reads of one group are pipelined. Each chooses the entries after those of the read that is still in flight, and the
 state machine refuses a read whose starting point turns out to be wrong.
 
+A group's "cursor" is its `last_id`: the ID of the last entry that it has delivered.
+
 A `request` is (incarnation, number): the process of the node that sent it, and that node's request counter.
 """
 
@@ -26,7 +28,7 @@ from node.state.redis.stream_groups import LIMITS, StreamGroup
 from plait.wire.errors import LimitReached
 from replication.runtime.promise import Promise, all_of, resolved
 
-_LIMITS = {
+_LIMIT_MESSAGES = {
     Status.TOO_MANY_GROUPS: "the stream has as many groups as its node can hold; destroy one first",
     Status.TOO_MANY_CONSUMERS: "the group has as many consumers as its node can hold; delete unused ones first",
     Status.TOO_MANY_PENDING: "the group has as many pending entries as its node can hold; acknowledge some first",
@@ -35,12 +37,12 @@ _LIMITS = {
 
 def limit_error(status: int, **details: Any) -> LimitReached:
     name = Status(status).name.lower().replace("too_many", "redis")
-    return LimitReached(_LIMITS[Status(status)], reason=name, **details)
+    return LimitReached(_LIMIT_MESSAGES[Status(status)], reason=name, **details)
 
 
 CLAIM_POLL_MS_MIN = 100
 """The shortest time after which a blocked read looks for idle entries again, if none is pending now."""
-_FIRST = resolved(None)
+_IMMEDIATE_TURN = resolved(None)
 """What `_Pipeline.enter` returns if no other read is ahead: a promise that is already resolved."""
 
 
@@ -80,7 +82,7 @@ class _Pipeline:
 
     def enter(self) -> Promise[None]:
         """Return a promise that resolves when the earlier reads have left. Always pass it to `leave`."""
-        self._turns.append(Promise() if self._turns else _FIRST)
+        self._turns.append(Promise() if self._turns else _IMMEDIATE_TURN)
         return self._turns[-1]
 
     def leave(self, turn: Promise[None]) -> None:
@@ -114,8 +116,8 @@ class StreamGroupReads:
     def propose(self, request: Sequence[int], operation: int, name: bytes, arguments: list[Any]) -> Promise[Any]:
         """Propose an operation on the group `name`. `request` identifies it, so that a retry is applied once."""
         context = self._context
-        has_room = context.features() >= LEVEL_7 and context.pressure.memory_percent < 100
-        limits = list(LIMITS) if has_room else []  # [] selects the lower defaults of `GroupLimits`
+        allows_high_limits = context.features() >= LEVEL_7 and context.pressure.memory_percent < 100
+        limits = list(LIMITS) if allows_high_limits else []  # [] selects the lower defaults of `GroupLimits`
         # Older nodes do not accept the optional arguments.
         if context.features() >= LEVEL_9:
             keeps_order = True
@@ -132,7 +134,7 @@ class StreamGroupReads:
     def _note_limit(self, done: Promise[Any]) -> None:
         if done.value is not None:
             status = done.value[0]
-            if status in _LIMITS:
+            if status in _LIMIT_MESSAGES:
                 self._limits.refused(limit_error(status))
 
     async def read(
@@ -149,7 +151,7 @@ class StreamGroupReads:
         replica = self._stream.replica
         is_pipelined = read.min_idle_ms is None  # a read that claims must see the result of earlier reads
         is_confirmed = False
-        leader = replica.leader
+        leader_at_start = replica.leader
         while True:
             turn = pipeline.enter()
             try:
@@ -161,13 +163,14 @@ class StreamGroupReads:
                 proposed = None
                 if group is not None:
                     after_id, entries = await self._choose(pipeline, group, read.limit)
-                    if replica.leader is not leader:
+                    if replica.leader is not leader_at_start:
                         raise replica.refusal()
                     if read.min_idle_ms is not None:
                         wakeup = wakeup._replace(after_ms=self._claimable_in_ms(group, read.min_idle_ms))
                     can_claim_now = wakeup.after_ms == 0
                     if entries or can_claim_now or self._needs_command(request, group, read.consumer):
-                        arguments = [*read, after_id, [[entry.id, entry.offset] for entry in entries]]
+                        ids_and_offsets = [[entry.id, entry.offset] for entry in entries]
+                        arguments = [*read, after_id, ids_and_offsets]
                         proposed = self.propose(request, Operation.READ, name, arguments)
                         pipeline.last = proposed
                         pipeline.last_id = entries[-1].id if entries else after_id

@@ -85,7 +85,9 @@ class IdAssigner:
                 return set_id
         if proposed:
             return proposed[-1].stamp.last_id
-        return implicit_id(log_time_ms, end - 1) if end > state.next_offset else state.stream.last_id
+        if end > state.next_offset:  # batches without a stamp are in flight
+            return implicit_id(log_time_ms, end - 1)
+        return state.stream.last_id
 
     def stamp_records(self, count: int, end: int, log_time_ms: int) -> Stamp:
         """Assign IDs to a batch from another protocol. The caller must check that enough IDs are left."""
@@ -109,22 +111,22 @@ class IdAssigner:
     def stamp_appends(self, request: AppendRequest, end: int, log_time_ms: int) -> Stamp:
         """Assign or check the ID of each append. The stamp has no runs if all of them are skipped."""
         last_id = self.last_id(end, log_time_ms)
-        now_id = log_time_ms << SEQUENCE_BITS
+        first_id_of_now = log_time_ms << SEQUENCE_BITS
         stored = 0
         runs: list[list[int]] = []  # [first ID, count] of consecutive IDs
         skipped: list[tuple[int, int]] = []  # (position, the original's ID or an error code)
         trims: list[tuple[int, Trim]] = []  # (records stored before it, trim)
         tokens: list[tuple[bytes, bytes, int]] = []  # (producer, idempotence token, ID)
-        recent: dict[tuple[bytes, bytes], int] = {}  # the IDs of uncommitted appends, by (producer, token)
+        uncommitted_ids: dict[tuple[bytes, bytes], int] = {}  # by (producer, token)
         for batch in self._proposed:
             for producer, token, entry_id in batch.stamp.tokens:
-                recent[producer, token] = entry_id
+                uncommitted_ids[producer, token] = entry_id
         for position, append in enumerate(request.appends):
-            original_id = self._find_repeated(append, recent, log_time_ms) if append.producer else None
+            original_id = self._find_repeated(append, uncommitted_ids, log_time_ms) if append.producer else None
             if original_id:
                 skipped.append((position, original_id))
                 continue
-            entry_id = _choose_id(append, last_id, now_id)
+            entry_id = _choose_id(append, last_id, first_id_of_now)
             if entry_id < 0:  # an error code
                 skipped.append((position, entry_id))
                 continue
@@ -135,7 +137,7 @@ class IdAssigner:
             last_id = entry_id
             stored += 1
             if append.producer:
-                recent[append.producer, append.token] = entry_id
+                uncommitted_ids[append.producer, append.token] = entry_id
                 tokens.append((append.producer, append.token, entry_id))
             if append.trim is not None:
                 if trims:
@@ -143,6 +145,7 @@ class IdAssigner:
                     if previous_trim == append.trim:
                         trims.pop()  # the later trim removes the same entries, and more
                 trims.append((stored, append.trim))
+        # The stamp names its request, so that a retry is recognized. A pipelined one also names its predecessor.
         identity = (*request.request, request.after) if request.after else request.request
         stamp = Stamp(runs, identity, skipped, trims, tokens)
         request.stamp = stamp
@@ -150,21 +153,23 @@ class IdAssigner:
             self._proposed.append(_ProposedBatch(end + stored, stamp))
         return stamp
 
-    def _find_repeated(self, append: Append, recent: dict[tuple[bytes, bytes], int], now_ms: int) -> int | None:
+    def _find_repeated(
+        self, append: Append, uncommitted_ids: dict[tuple[bytes, bytes], int], now_ms: int
+    ) -> int | None:
         """Return the ID of the earlier append with the same producer and token, if there is one."""
         idempotence = self._state.stream.idempotence
-        if (first_id := recent.get((append.producer, append.token))) is None:
+        if (original_id := uncommitted_ids.get((append.producer, append.token))) is None:
             return idempotence.find(append.producer, append.token, now_ms)
         idempotence.duplicates += 1
-        return first_id
+        return original_id
 
 
-def _choose_id(append: Append, last_id: int, now_id: int) -> int:
+def _choose_id(append: Append, last_id: int, first_id_of_now: int) -> int:
     """Return the ID for an append, or a negative error code."""
     if last_id == ID_MAX:
         return EXHAUSTED
     if append.id is None:
-        return max(last_id + 1, now_id)
+        return max(last_id + 1, first_id_of_now)
     if append.id > last_id:
         return append.id
     highest_in_millisecond = append.id | SEQUENCE_MAX

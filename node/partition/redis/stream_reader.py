@@ -79,7 +79,7 @@ class StreamReader:
         scan = self._scan()
         entries = {}
         for offset in sorted(offsets):
-            for entry in await scan.read(offset, offset + 1, 1):
+            for entry in await scan.read(offset, offset + 1, count=1):
                 entries[offset] = entry
         return entries
 
@@ -88,10 +88,11 @@ class StreamReader:
         scan = self._scan()
         offsets = {}
         for entry_id in sorted(set(ids)):
-            live = self._state.stream.live(await scan.seek(entry_id), self._state.next_offset)
-            if not live:
+            live_ranges = self._state.stream.live(await scan.seek(entry_id), self._state.next_offset)
+            if not live_ranges:
                 continue
-            offset, _ = live[0]
+            # Only the first remaining entry at or after the ID can have that ID.
+            offset, _ = live_ranges[0]
             if await scan.id_at(offset) == entry_id:
                 offsets[entry_id] = offset
                 self._positions.add(entry_id, offset)
@@ -116,9 +117,9 @@ class StreamReader:
         end = self._state.last_stable_offset
         counters = stream.length, stream.last_id, stream.max_deleted_id, stream.entries_added, stable_id
         if not with_entries:
-            return StreamInfo(*counters, None, None)
-        first = await scan.read(0, end, 1)
-        last = await scan.read(0, end, 1, reverse=True)
+            return StreamInfo(*counters, first=None, last=None)
+        first = await scan.read(first=0, end=end, count=1)
+        last = await scan.read(first=0, end=end, count=1, reverse=True)
         return StreamInfo(*counters, first[0] if first else None, last[0] if last else None)
 
     async def wait(self, offset: int, wait_ms: float) -> None:
@@ -132,7 +133,7 @@ class StreamReader:
                 ready.set()
 
         check()
-        replica.fetches.watchers[check] = None
+        replica.fetches.watchers[check] = None  # the dict is used as an ordered set
         try:
             with trio.move_on_after(wait_ms / 1_000):
                 await ready.wait()

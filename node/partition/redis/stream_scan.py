@@ -38,6 +38,8 @@ POSITIONS_MAX = 2_048
 """Maximum positions remembered per partition. Each takes about 150 bytes."""
 READ_BYTES = 64 << 10
 """The size of one sequential disk read."""
+ONE_BATCH = 1
+"""The byte limit for reading a single batch. The log returns the first one whatever its size."""
 AHEAD_ENTRIES = 512
 AHEAD_BYTES = 128 << 10
 """The most that is decoded ahead for a sequential reader. The amount doubles with each cache miss."""
@@ -117,7 +119,7 @@ class StreamScan:
         self._positions = positions
         self._cache = cache
         self._blocks = blocks
-        self._read: Sequence[Entry] = ()
+        self._last_disk_read: Sequence[Entry] = ()
         self._decoded: DecodedBatch | None = None
 
     async def seek(self, target: int) -> int:
@@ -136,15 +138,15 @@ class StreamScan:
             low = min(high, state.tier.end)  # a search for a recent entry must not need the archive
         while low < high:
             middle = (low + high) // 2
-            live = stream.live(middle, high)
-            if not live:
+            live_ranges = stream.live(middle, high)
+            if not live_ranges:
                 high = middle
                 continue
-            probe, _ = live[0]
+            probe, _ = live_ranges[0]
             if state.time_index.bytes_between(low, high) < READ_BYTES:  # one read serves the rest of the search
                 entry = await self._batch(probe, read_from=low, read_bytes=READ_BYTES)
             else:
-                entry = await self._batch(probe, read_from=probe, read_bytes=1)
+                entry = await self._batch(probe, read_from=probe, read_bytes=ONE_BATCH)
             if entry is None:  # the probed entry was removed during the read
                 continue
             ids = BatchIds(entry)
@@ -167,16 +169,18 @@ class StreamScan:
 
     async def id_at(self, offset: int) -> int | None:
         """Return the ID of the entry at an offset, or None if there is none."""
-        entry = await self._batch(offset, offset, 1) if self._stream.is_live(offset) else None
+        if not self._stream.is_live(offset):
+            return None
+        entry = await self._batch(offset, read_from=offset, read_bytes=ONE_BATCH)
         return None if entry is None else BatchIds(entry).between(offset, offset)[0]
 
     async def stable_id(self) -> int:
         """Return the stream's last ID, or the ID just below the first record of the oldest open transaction."""
         state = self._state
         while (offset := state.last_stable_offset) < state.next_offset:
-            if not (entries := self._log.cached_from_offset(offset, 1)):
+            if not (entries := self._log.cached_from_offset(offset, ONE_BATCH)):
                 await move_to_task()
-                entries = await self._log.read_from_offset(offset, 1)
+                entries = await self._log.read_from_offset(offset, ONE_BATCH)
             if (entry := _containing(entries, offset)) is not None:
                 return BatchIds(entry).between(offset, offset)[0] - 1
             if offset == state.last_stable_offset:  # if the transaction ended during the read, try again
@@ -189,10 +193,10 @@ class StreamScan:
         wanted = min(count, PAGE_ENTRIES)
         size_bytes = 0
         while wanted and size_bytes < PAGE_BYTES:
-            live = self._stream.live(first, end)
-            if not live:
+            live_ranges = self._stream.live(first, end)
+            if not live_ranges:
                 break
-            low, high = live[-1] if reverse else live[0]
+            low, high = live_ranges[-1] if reverse else live_ranges[0]
             block = self._cache.find(self._blocks, high if reverse else low)
             if not block:
                 block = await self._load(low, high, wanted, reverse)
@@ -252,25 +256,30 @@ class StreamScan:
         """
         mean_bytes = max(1, self._state.mean_record_bytes())
         start = high if reverse else low
-        span = min(high + 1 - low, READ_BYTES // mean_bytes + 1)
-        read_from = high + 1 - span if reverse else low
-        entry = await self._batch(start, read_from, read_bytes=2 * span * mean_bytes)
-        if entry is None or self._stream.count(low, high + 1) < high - low + 1:  # removed during the read
+        read_records = min(high + 1 - low, READ_BYTES // mean_bytes + 1)
+        read_from = high + 1 - read_records if reverse else low
+        # Read twice the estimated size, because these records may be larger than the mean.
+        log_entry = await self._batch(start, read_from, read_bytes=2 * read_records * mean_bytes)
+        if log_entry is None or self._stream.count(low, high + 1) < high - low + 1:  # removed during the read
             return []
-        entries = await self._entries(entry, low, high, start)
+        entries = await self._entries(log_entry, low, high, start)
         parts = [entries]
         size_bytes = 0
         while True:
             next_offset = entries[0].offset - 1 if reverse else entries[-1].offset + 1
             if not low <= next_offset <= high:
                 break
-            entry = self._in_memory(next_offset)
-            if entry is None or entry.base_offset < low or entry.base_offset + entry.record_count > high + 1:
+            log_entry = self._in_memory(next_offset)
+            if (
+                log_entry is None
+                or log_entry.base_offset < low
+                or log_entry.base_offset + log_entry.record_count > high + 1
+            ):
                 break
-            size_bytes += len(entry.payload)
+            size_bytes += len(log_entry.payload)
             if size_bytes > AHEAD_BYTES:
                 break
-            entries = _whole_batch(entry)
+            entries = _whole_batch(log_entry)
             if not entries:
                 break
             parts.append(entries)
@@ -282,6 +291,7 @@ class StreamScan:
         """Decode the entries first..last of a batch. In a large one, decode only the section with `start`."""
         batch = self._decoded
         if batch is None or not batch.first <= start <= batch.last:
+            # If `start` is in a later section of the same batch, decompression resumes where it stopped.
             rest = batch.take_rest(entry, start) if batch else None
             batch = await self._decode(entry, start, rest)
             self._decoded = batch
@@ -313,15 +323,16 @@ class StreamScan:
         for start in starts:
             end = self._state.next_offset  # later entries may be overwritten
             entries = await self._log.read_from_offset(start, read_bytes)
-            self._read = [batch for batch in entries if batch.base_offset < end]
+            self._last_disk_read = [batch for batch in entries if batch.base_offset < end]
             if not self._stream.is_live(offset):
                 return None
-            if (entry := _containing(self._read, offset)) is not None:
+            if (entry := _containing(self._last_disk_read, offset)) is not None:
                 return entry
         raise StorageDamaged(f"the record at offset {offset} is missing from disk; nothing was read")
 
     def _in_memory(self, offset: int) -> Entry | None:
-        return _containing(self._read, offset) or _containing(self._log.cached_from_offset(offset, 1), offset)
+        entry = _containing(self._last_disk_read, offset)
+        return entry or _containing(self._log.cached_from_offset(offset, ONE_BATCH), offset)
 
 
 def is_full_page(entries: Sequence[StreamEntry]) -> bool:
