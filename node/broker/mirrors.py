@@ -82,7 +82,11 @@ class MirrorOperations(BrokerService):
                 result = [await _failure(call) for call in calls]
             case ops.AddMessages(name, run, batch):
                 self._catalogue.mirrors.check_run(name, run)
-                result = await _failure(self._publisher.publish(name, 0, batch, "mirror", FULL_QUEUE_WAIT_MS))
+                result = await _failure(
+                    self._publisher.publish(
+                        name, partition=0, batch=batch, client="mirror", wait_ms=FULL_QUEUE_WAIT_MS
+                    )
+                )
         return msgpack.encode(result)
 
     def _describe_site(self, user: str) -> ops.Site:
@@ -117,8 +121,8 @@ class MirrorOperations(BrokerService):
         if topic.is_loading or self._catalogue.is_restoring:
             raise InUse(f"{claim.name} is being restored from a backup; wait for `plait restore`")
         self._catalogue.mirrors.check_route(claim)
-        locks = topic.kind == "topic" and claim.route.direction == "from"  # from the other broker into Plait
-        if locks:
+        must_lock = topic.kind == "topic" and claim.route.direction == "from"  # from the other broker into Plait
+        if must_lock:
             # Refuse a topic that has records of its own, before any of its partitions is locked.
             partitions = await self._inspect(topic)
             if any(status.end != status.copied_end for status in partitions):
@@ -128,12 +132,12 @@ class MirrorOperations(BrokerService):
         await self._visibility.wait()
         if topic.kind == "queue":
             return ops.Claimed(epoch, [])
-        request = ClaimMirrorRpc(epoch, locks)
+        request = ClaimMirrorRpc(epoch, must_lock)
         return ops.Claimed(epoch, await self._call_all([(group, request) for group in topic.groups]))
 
     async def _finish(self, epochs: dict[str, int]) -> None:
         """Unlock the mirrored queues and topics for clients. `epochs` has each claim's epoch, by name."""
-        await self._submit(Advance(epochs, "opening"))
+        await self._submit(Advance(epochs, "opening"))  # the claims' state while the partitions are being unlocked
         calls: list[tuple[int, Rpc[None]]] = []
         for name, epoch in epochs.items():
             topic = self._resolver.find(name, kind="")

@@ -132,7 +132,7 @@ class Publisher(BrokerService):
         check = partial(check_batch, batch, header, limits, features, timestamps=timestamps, needs_keys=needs_keys)
         checked: Promise[Buffer] = self._validator.validate(client, len(batch), header.count, check)
         if flow is not None and isinstance(checked.error, Overloaded):
-            # The validator's queue is full. Pause the connection, and queue the batch anyway by giving no size.
+            # The validator's queue is full. Pause the connection, and queue the batch anyway by passing size 0.
             overload = checked.error
             checked = self._validator.validate(client, 0, header.count, check)
             flow.on_wait(overload, checked)
@@ -141,6 +141,7 @@ class Publisher(BrokerService):
         if checked.done:
             return self._offer(topic, partition, header, client, wait_ms, flow, is_alone, checked.result())
         offer = partial(self._offer, topic, partition, header, client, wait_ms, flow, is_alone)
+        # A client that expects no acknowledgement may disconnect at once, and its batch must still be stored.
         return self._offer_later(checked, offer, outlives_client=flow is not None and flow.unacknowledged)
 
     @staticmethod
@@ -195,18 +196,19 @@ def publish_dead_letters(
 
     A queue name stands for its partition 0, so a retry is deduplicated even after a resize.
     """
-    expected = None  # the Raft group that a redrive's target partition must still have
+    expected_group = None  # the Raft group that a redrive's target partition must still have
     if isinstance(to, str):
         name = to
         partition = 0
     else:
-        name, partition, expected = to
+        name, partition, expected_group = to
     try:
-        target = resolver.raft_group(name, partition, kind="")
-        if expected not in (None, target):
+        target_group = resolver.raft_group(name, partition, kind="")
+        if expected_group not in (None, target_group):
             raise NotFound(f"{name} was deleted and recreated; nothing was stored in the new one")
     except PlaitError as error:
         return rejected(error)
     client = f"dead-letters/{group}"
-    wait_ms = PUBLISH_WAIT_MS if expected is None else REDRIVE_WAIT_MS
-    return forwarder.publish(target, f"{name}/{partition}", batch, read_header(batch), client, wait_ms)
+    is_redrive = expected_group is not None
+    wait_ms = REDRIVE_WAIT_MS if is_redrive else PUBLISH_WAIT_MS
+    return forwarder.publish(target_group, f"{name}/{partition}", batch, read_header(batch), client, wait_ms)

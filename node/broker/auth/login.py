@@ -71,13 +71,13 @@ class Authenticator(BrokerService):
         self._is_enabled_here = False
         """Whether this node was told to turn authentication on. The cluster may not have committed that yet."""
         self._mechanisms: dict[str, Any] = {}
-        self._hashing = trio.Lock()
+        self._hashing_lock = trio.Lock()
         self._passwords = PlainPasswords(context)
-        self._queue = trio.Lock()
+        self._barrier_lock = trio.Lock()
         self._arrivals = 0
         """How many logins have called `catch_up`."""
-        self._caught_up = 0
-        """The logins up to this number need no further read barrier. They return `_is_current`."""
+        self._answered_arrivals = 0
+        """How many of those, counted from the first, need no further read barrier. They return `_is_current`."""
         self._is_current = False
 
     @property
@@ -164,10 +164,10 @@ class Authenticator(BrokerService):
         date. They return one at a time, so other clients run in between.
         """
         self._arrivals += 1
-        number = self._arrivals
-        async with self._queue:
-            if self._caught_up < number:
-                arrivals = self._arrivals
+        arrival = self._arrivals
+        async with self._barrier_lock:
+            if self._answered_arrivals < arrival:
+                arrivals_before_barrier = self._arrivals
                 is_current = False
                 with trio.move_on_after(CATCH_UP_S), suppress(PlaitError):
                     if not self._metadata.has_confirmed_changes():
@@ -175,7 +175,7 @@ class Authenticator(BrokerService):
                     is_current = True
                 # Success covers the logins that arrived before the barrier began. A failure covers all that
                 # are waiting, so that none of them waits for a second timeout.
-                self._caught_up = arrivals if is_current else self._arrivals
+                self._answered_arrivals = arrivals_before_barrier if is_current else self._arrivals
                 self._is_current = is_current
             return self._is_current
 
@@ -187,7 +187,7 @@ class Authenticator(BrokerService):
 
     async def verify(self, who: Principal, password: str, **details: str) -> tuple[str, ...]:
         """Return the user's hashes that match `password`, or () if it is wrong. Raises LimitReached."""
-        async with self._hashing:  # one at a time, so that parallel connections get no extra guesses
+        async with self._hashing_lock:  # one at a time, so that parallel connections get no extra guesses
             self.check_rate(who, **details)
             hashes = await self._passwords.verify(who.user, password)
             if not hashes:
@@ -208,7 +208,8 @@ class Authenticator(BrokerService):
         """Log a failure that may be a guess, and count it toward the rate limits."""
         user = who.user[:USER_CHARACTERS_MAX]
         now_ms = self._now_ms()
-        if not self._throttle.wait_ms(who.source, user, now_ms):
+        wait_ms = self._throttle.wait_ms(who.source, user, now_ms)
+        if wait_ms == 0:  # attempts are not counted while the client is already throttled
             self._throttle.failed(who.source, user, now_ms)
         self.log_failure(who, reason, **details)
 
@@ -308,15 +309,15 @@ class Login:
             raise BadRequest("no login is in progress on this connection")
         who = self._principal_named(scram.user)
         auth.check_rate(who)  # at the proof, not the challenge, so that parallel connections get no extra guesses
-        stored, server_final = scram.verify(client_final)
-        if not stored:
+        matched_hash, server_final = scram.verify(client_final)
+        if not matched_hash:
             # Only the log mentions an imported hash, because the client must not learn that the user exists.
             details = {"fix": SCRAM_FIX} if is_imported(auth.accounts.password_hash(who.user)) else {}
             auth.record_failure(who, "credentials", **details)
             raise self._wrong_password(who.user)
         if self.required:
             auth.check_enabled()
-            self._admit(who.user, UsedPassword((stored,), scram.mechanism))
+            self._admit(who.user, UsedPassword((matched_hash,), scram.mechanism))
         else:
             self.skip()
         return server_final
@@ -334,12 +335,12 @@ class Login:
             if not await self._try_password(user, password):
                 raise self._wrong_password(user)
             return
-        why = await self._try_token(password)
-        if why:
+        why_refused = await self._try_token(password)
+        if why_refused:
             with suppress(LimitReached):
-                if await self._try_password(user, password, why=why):  # a password can look like a token
+                if await self._try_password(user, password, why=why_refused):  # a password can look like a token
                     return
-            raise self._refusal(why)
+            raise self._refusal(why_refused)
 
     async def check_token(self, text: str) -> None:
         """Log in with a token, or renew one for the same user. Raises AuthenticationFailed or Unavailable."""
@@ -347,9 +348,9 @@ class Login:
             self.skip()
             return
         await self._catch_up()
-        why = await self._try_token(text)
-        if why:
-            raise self.refuse(why, self.principal.user)
+        why_refused = await self._try_token(text)
+        if why_refused:
+            raise self.refuse(why_refused, self.principal.user)
 
     async def check_certificate(self, names: tuple[str, ...]) -> None:
         """Log in as the first of a certificate's names that is a user.
@@ -369,7 +370,7 @@ class Login:
         user = next((name for name in names if accounts.exists(name)), None)
         if user is None or not accounts.enabled:
             return False
-        self._admit(user, None)
+        self._admit(user, credential=None)
         return True
 
     def refuse_certificate(self, names: tuple[str, ...]) -> PlaitError:
@@ -426,11 +427,11 @@ class Login:
         if not user:
             return "authentication was turned on" if self.required else ""
         # A cluster with older nodes has no epochs, so there a changed hash must end the login.
-        follows_hash = self.ends_with_password or not self._auth.has_epochs
-        is_replaced = (
-            follows_hash and isinstance(credential, UsedPassword) and not self._is_valid(user, credential)
+        ends_with_hash = self.ends_with_password or not self._auth.has_epochs
+        is_hash_replaced = (
+            ends_with_hash and isinstance(credential, UsedPassword) and not self._is_valid(user, credential)
         )
-        if is_replaced or not accounts.exists(user) or accounts.epochs.get(user) != self._epoch:
+        if is_hash_replaced or not accounts.exists(user) or accounts.epochs.get(user) != self._epoch:
             return f"user {user!r} was deleted or has a new password, or an administrator disconnected it"
         if self.principal.namespace != accounts.principal(user).namespace:
             return f"user {user!r} has a new default namespace"

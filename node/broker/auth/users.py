@@ -118,13 +118,13 @@ class UserAdmin(BrokerService):
         await self._metadata.read_barrier()
         users = sorted(self._catalogue.definitions.users.all(), key=lambda user: user.name)
         return [
-            UserInfo(user.name, ADMINISTRATOR in user.tags, list(user.tags), _login(user.password))
+            UserInfo(user.name, ADMINISTRATOR in user.tags, list(user.tags), _login_kind(user.password))
             for user in users
         ]
 
     def set_password(self, name: str, password_hash: str) -> Promise[None]:
         """Change a password, which closes the user's connections. Fails with NotFound or BadRequest."""
-        command = ChangePassword(name, self._check_new(name, password_hash), self._clock.wall_ms())
+        command = ChangePassword(name, self._checked_new_pair(name, password_hash), self._clock.wall_ms())
         return self._spawn("set password", self._submit(command))
 
     @spawned("password salt")
@@ -201,25 +201,25 @@ class UserAdmin(BrokerService):
     async def hash_for(self, name: str, password: str) -> str:
         """Return a pair of hashes. The same password keeps its salts, so that the user's connections stay open."""
         accounts = self._catalogue.accounts
-        stored = accounts.password_hash(name)
-        current = accounts.saltings(name) if is_scram(stored) else None
+        stored_hash = accounts.password_hash(name)
+        current_saltings = accounts.saltings(name) if is_scram(stored_hash) else None
         # New salts are derived from a secret of the cluster (`decoy_key`), the name and the time.
-        unique = f"{name} {self._clock.wall_ms()} {self._clock.monotonic_ns()}"
-        sha256 = Salting(derived_salt(accounts.decoy_key, unique))
-        sha512 = Salting(derived_salt(accounts.decoy_key, f"{unique} {SHA_512}"))
+        salt_seed = f"{name} {self._clock.wall_ms()} {self._clock.monotonic_ns()}"
+        new_sha256 = Salting(derived_salt(accounts.decoy_key, salt_seed))
+        new_sha512 = Salting(derived_salt(accounts.decoy_key, f"{salt_seed} {SHA_512}"))
 
         def work() -> str:
             # `completed_hash` is empty unless the password matches the stored hash.
-            if current is None or not completed_hash(password, stored, sha256.salt):
-                return hash_pair(password, sha256, sha512)
+            if current_saltings is None or not completed_hash(password, stored_hash, new_sha256.salt):
+                return hash_pair(password, new_sha256, new_sha512)
             # The password is unchanged. Keep its SHA-256 hash, and compute the other with its current salt.
             # The `spellings` are the password's Unicode forms.
-            kept = current[SHA_512]
-            return join_pair(stored, hash_spellings(spellings(password), kept.salt, kept.iterations, SHA_512))
+            kept = current_saltings[SHA_512]
+            return join_pair(stored_hash, hash_spellings(spellings(password), kept.salt, kept.iterations, SHA_512))
 
         return readable_at(self._catalogue.features, await self._tasks.offload("auth", work))
 
-    def _check_new(self, name: str, pair: str) -> str:
+    def _checked_new_pair(self, name: str, pair: str) -> str:
         accounts = self._catalogue.accounts
         return check_new_hash(pair, accounts.saltings(name) if accounts.exists(name) else None)
 
@@ -238,7 +238,7 @@ class UserAdmin(BrokerService):
 
 def check_new_name(name: str) -> None:
     """Raises NameInvalid."""
-    check_short_text("user name", name, 1)
+    check_short_text("user name", name, min_bytes=1)
     if name == "*":
         raise NameInvalid("user name '*' means every user in Kafka's ACLs; choose another name")
     normal = normalize(name)
@@ -247,7 +247,7 @@ def check_new_name(name: str) -> None:
         raise NameInvalid(f"user name {name!a} is not in SASLprep form; {fix}")
 
 
-def _login(password_hash: str) -> str:
+def _login_kind(password_hash: str) -> str:
     if is_scram(password_hash):
         return "scram"
     return "imported" if password_hash else "none"

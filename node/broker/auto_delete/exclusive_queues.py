@@ -30,7 +30,7 @@ DRAIN_TIMEOUT_MS = 60_000
 UNREACHABLE_MS = 2_000
 """How long after a node has exited the exclusive queues that only it stores are deleted."""
 RESTART_MS = 5_000
-"""The same for a queue with a dead-letter target, whose pending dead letters a quick restart saves."""
+"""Replaces UNREACHABLE_MS for a queue with a dead-letter target, so a quick restart saves its dead letters."""
 DELETES_MAX = 64
 """Maximum deletions in flight."""
 
@@ -120,14 +120,17 @@ class ExclusiveQueues(Actor):
     def handle(self, messages: list[Any]) -> None:
         """Submit deletions for the queues of closed connections."""
         now_ns = self.host.clock.monotonic_ns()
-        for owner, until_ns in list(self._closed.items()):
+        for owner, drain_until_ns in list(self._closed.items()):
             topics = self._catalogue.exclusive_queues.get(owner)
             if not topics:
                 del self._closed[owner]
                 self._wake(owner)
                 continue
             for topic in list(topics.values()):
-                self._delete(owner, topic, self._delete_if_drained if now_ns < until_ns else self._submit)
+                if now_ns < drain_until_ns:
+                    self._delete(owner, topic, self._delete_if_drained)
+                else:  # even if dead letters are still pending
+                    self._delete(owner, topic, self._submit)
         for owner, since_ns in list(self._unreachable.items()):
             owned = self._catalogue.exclusive_queues.get(owner, {}).values()
             # A *pinned* queue has its only replica on its owner's node.
@@ -146,13 +149,13 @@ class ExclusiveQueues(Actor):
     def _grace_ms(self, settings: Settings) -> int:
         """Return how long a queue is kept while the only node that stores it is unreachable."""
         if not self._has_exited(pinned_node(settings)):
-            return SILENT_MS
+            return SILENT_MS  # the node may still be running
         return RESTART_MS if has_dead_letter_target(settings) else UNREACHABLE_MS
 
     def _delete(self, owner: str, topic: Topic, submit: Callable[[DeleteTopic], Promise[Any]]) -> None:
         assert getattr(topic.settings, "exclusive", None) == owner, "only a connection's own queues end with it"
-        is_next = topic.topic_id not in self._in_flight and topic.topic_id not in self._tried
-        if is_next and len(self._in_flight) < DELETES_MAX:
+        awaits_turn = topic.topic_id not in self._in_flight and topic.topic_id not in self._tried
+        if awaits_turn and len(self._in_flight) < DELETES_MAX:
             self._in_flight[topic.topic_id] = None
             self._tried[topic.topic_id] = None
             deletion = submit(DeleteTopic(topic.name, topic.topic_id, log_time_ms=0))

@@ -136,20 +136,20 @@ class Cuts(BrokerService):
             # Leave out the nodes that do not answer, so that a hung node does not keep the others paused.
             pings = self._ask(self._others_up(), Ping())
             others = list(await _answers(pings, PING_MS))
-            name = f"{self._metadata.node_id}.{self._metadata.incarnation}.{next(self._numbers)}"
+            cut_id = f"{self._metadata.node_id}.{self._metadata.incarnation}.{next(self._numbers)}"
             try:
-                cut, took_part = await self._attempt(name, others, wait_ms, request.known_version)
+                cut, answer_count = await self._attempt(cut_id, others, wait_ms, request.known_version)
             except PlaitError:
-                self.keep(name, keeps=False)
+                self.keep(cut_id, keeps=False)
                 raise
             # Retry only for an omitted partition that can still elect a leader. One that has lost its majority
             # cannot, and has the nodes that are down in `omitted.nodes`.
             is_final = all(omitted.nodes for omitted in cut.omitted)
             if is_final or self._clock.monotonic_ns() > until_ns:
                 return cut
-            self.keep(name, keeps=False)
+            self.keep(cut_id, keeps=False)
             await self._clock.sleep_ms(retry_ms)
-            if took_part < len(others):
+            if answer_count < len(others):
                 wait_ms = min(2 * wait_ms, WAIT_MS_MAX)
             retry_ms = min(2 * retry_ms, RETRY_MS_MAX)
 
@@ -175,13 +175,13 @@ class Cuts(BrokerService):
     async def find_unreadable(self, span: Span, on_all_nodes: bool) -> str:
         """Return why a node cannot read an archived range of records, or "" if all that were asked can."""
         calls = self._ask(self._others_up() if on_all_nodes else [], TryArchive(), span)
-        causes = [await self._try(span)]
+        causes = [await self._why_unreadable_here(span)]
         for call in calls.values():
             _, payload = await call.wait()
             causes.append(msgpack.decode(payload))
         return next((cause for cause in causes if cause), "")
 
-    async def _try(self, span: Span) -> str:
+    async def _why_unreadable_here(self, span: Span) -> str:
         """Return why this node cannot read the object that lists a span's contents, or "" if it can."""
         node = self._metadata.node_id
         if self._store is None:
@@ -198,11 +198,11 @@ class Cuts(BrokerService):
     def _others_up(self) -> list[int]:
         return [node for node in self._peers.nodes_up() if node != self._metadata.node_id]
 
-    def _new_cut(self, name: str) -> Cut:
+    def _new_cut(self, cut_id: str) -> Cut:
         """Describe the present moment. The parts other than the definitions are added later."""
         catalogue = self._catalogue
         return Cut(
-            id=name,
+            id=cut_id,
             cluster_id=catalogue.cluster_id,
             time_ms=self._clock.wall_ms(),
             pause_ms=0,
@@ -220,10 +220,10 @@ class Cuts(BrokerService):
             backup = marker.removeprefix(MARKER_PREFIX)
             raise InUse(f"the restore of backup {backup} into this cluster is incomplete; finish it first")
 
-    async def _attempt(self, name: str, others: list[int], wait_ms: int, known_version: int) -> tuple[Cut, int]:
+    async def _attempt(self, cut_id: str, others: list[int], wait_ms: int, known_version: int) -> tuple[Cut, int]:
         """Return a cut, and how many of the `others` took part in it."""
         catalogue = self._catalogue
-        paused = await self._pause(name, others, wait_ms)
+        paused = await self._pause(cut_id, others, wait_ms)
 
         # This is the cut's moment, which lasts until the next `await`.
         self._check_restored()
@@ -231,33 +231,33 @@ class Cuts(BrokerService):
         for state in paused.values():
             transactions.update(state.committed)
         committed = sorted(transactions)
-        self._local.begin(name, committed, after_pause=False)
-        calls = self._ask(list(paused), BeginCut(name), committed)
-        self._ask([node for node in others if node not in paused], KeepCut(name, keeps=False))
+        self._local.begin(cut_id, committed, after_pause=False)
+        calls = self._ask(list(paused), BeginCut(cut_id), committed)
+        self._ask([node for node in others if node not in paused], KeepCut(cut_id, keeps=False))
         if catalogue.version != known_version:  # otherwise the caller already has these definitions
-            self._local.add_definitions(name)
-        cut = self._new_cut(name)
+            self._local.add_definitions(cut_id)
+        cut = self._new_cut(cut_id)
         topics = list(catalogue.topics())
 
-        reports = {self._metadata.node_id: await self._local.report(name, pause_ms=0)}
+        reports = {self._metadata.node_id: await self._local.report(cut_id, pause_ms=0)}
         for node, answer in (await _answers(calls, READ_MS)).items():
             reports[node] = msgpack.decode(answer, type=Report)
         cut.pause_ms = max(report.pause_ms for report in reports.values())
         await self._add_parts(cut, topics, reports)
-        return cut, len(reports) - 1
+        return cut, len(reports) - 1  # without this node's own report
 
-    async def _pause(self, name: str, others: list[int], wait_ms: int) -> dict[int, Paused]:
+    async def _pause(self, cut_id: str, others: list[int], wait_ms: int) -> dict[int, Paused]:
         """Pause other nodes, and return those that answered in time.
 
         The cut's definitions come from this node, and must not be older than any part. So a node whose catalogue
         is newer is left out, unless this node catches up quickly.
         """
         catalogue = self._catalogue
-        answers = await _answers(self._ask(others, PauseForCut(name, limit_ms=2 * wait_ms)), wait_ms)
+        answers = await _answers(self._ask(others, PauseForCut(cut_id, limit_ms=2 * wait_ms)), wait_ms)
         paused = {node: msgpack.decode(answer, type=Paused) for node, answer in answers.items()}
         newest_version = max((state.catalogue_version for state in paused.values()), default=0)
         if newest_version > catalogue.version:
-            half_wait_s = wait_ms / 2_000
+            half_wait_s = wait_ms / 2 / 1_000
             with trio.move_on_after(half_wait_s), suppress(PlaitError):
                 await self._metadata.wait_for_version(newest_version)
         return {node: state for node, state in paused.items() if state.catalogue_version <= catalogue.version}
@@ -279,10 +279,12 @@ class Cuts(BrokerService):
                         )
                 elif not self._is_unused(group, reports):
                     missing.append((topic.name, number, group))
-        down = unavailable_partitions(self._catalogue, self._metadata.unreachable_nodes() if missing else [])
-        causes = {(name, number): nodes for name, number, nodes in down}
+        unavailable = unavailable_partitions(
+            self._catalogue, self._metadata.unreachable_nodes() if missing else []
+        )
+        down_nodes = {(name, number): nodes for name, number, nodes in unavailable}
         cut.omitted = [
-            Omitted(name, number, causes.get((name, number), []), group) for name, number, group in missing
+            Omitted(name, number, down_nodes.get((name, number), []), group) for name, number, group in missing
         ]
 
     def _is_unused(self, group: int, reports: dict[int, Report]) -> bool:
@@ -318,7 +320,7 @@ class Cuts(BrokerService):
             case KeepCut(cut, keeps):
                 self._local.keep(cut, keeps)
             case TryArchive():
-                result = self._spawn("cut/try", self._try(msgpack.decode(payload, type=Span)))
+                result = self._spawn("cut/try", self._why_unreadable_here(msgpack.decode(payload, type=Span)))
             case ReadCut():
                 result = self._spawn("cut/read", self._local.read(_decode_read(payload)))
             case _:

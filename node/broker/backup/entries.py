@@ -84,7 +84,9 @@ class BackupEntries(BrokerService):
             _check_size(encoded, "delete unused queues or topics")
             if count % ENTRIES_PER_STEP == 0:
                 await trio.lowlevel.checkpoint()
-        page = Page(b"", part=0 if with_strings else NO_NEXT_PAGE, after="")
+        # An older `plait backup` expects the Redis strings among the definitions.
+        first_bucket = 0 if with_strings else NO_NEXT_PAGE
+        page = Page(b"", part=first_bucket, after="")
         while page.part != NO_NEXT_PAGE:
             page = await self._export_strings(page.part, page.after)
             encoded += page.entries
@@ -100,12 +102,12 @@ class BackupEntries(BrokerService):
         coordinators = coordinator_groups(self._catalogue)
         if coordinator >= len(coordinators):
             return Page(b"", NO_NEXT_PAGE, after="")
-        groups = await self._rpc.call(coordinators[coordinator], ListOffsetsRpc(after)).wait()
-        if not groups:
-            return Page(b"", coordinator + 1, "")
+        consumer_groups = await self._rpc.call(coordinators[coordinator], ListOffsetsRpc(after)).wait()
+        if not consumer_groups:
+            return Page(b"", part=coordinator + 1, after="")
         await self._metadata.read_barrier()
         entries = []
-        for group in groups:
+        for group in consumer_groups:
             for topic_id, offsets in groupby(group.offsets, lambda row: row.topic_id):
                 topic = self._catalogue.topic_by_id(topic_id)
                 if topic is not None:
@@ -113,7 +115,7 @@ class BackupEntries(BrokerService):
                     entries.append(
                         OffsetsEntry(group.name, topic.name, rows, native=not group.expires, kafka=group.is_kafka)
                     )
-        return Page(b"".join(map(encode_entry, entries)), coordinator, groups[-1].name)
+        return Page(b"".join(map(encode_entry, entries)), coordinator, consumer_groups[-1].name)
 
     def strings(self, bucket: int, after: str) -> Promise[Page]:
         """List one page of strings. The first page is (0, "")."""
@@ -138,8 +140,8 @@ class BackupEntries(BrokerService):
                     expire = ChangeKeys("expire", [name], b"", "at", deadline_ms, topic_id=topic.topic_id)
                     await self._keys.change(expire).wait()
             case _:
-                avoid = self._metadata.unreachable_nodes()
-                for command in restore_commands(entry, self._catalogue, self._clock.wall_ms(), avoid):
+                nodes_to_avoid = self._metadata.unreachable_nodes()
+                for command in restore_commands(entry, self._catalogue, self._clock.wall_ms(), nodes_to_avoid):
                     await self._metadata.submit(command)
 
     async def find_strings(self, names: list[str]) -> list[str]:
@@ -155,14 +157,14 @@ class BackupEntries(BrokerService):
                 f"{entry.name!r} is now a Redis string, which a restore never overwrites; choose a name with --as"
             )
         kind = "queue" if isinstance(entry, QueueEntry) else "topic"
-        avoid = self._metadata.unreachable_nodes()
+        nodes_to_avoid = self._metadata.unreachable_nodes()
         owner = entry.owner or ""
         command = RestoreTopic(
             kind,
             entry.name,
             entry.settings,
             self._clock.wall_ms(),
-            avoid,
+            nodes_to_avoid,
             owner,
             source=request.source,
             deadline_ms=request.deadline_ms,

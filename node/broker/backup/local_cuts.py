@@ -38,7 +38,7 @@ from replication.runtime.pacing import paced
 
 CUTS_MAX = 8
 """Maximum open cuts. A further cut replaces the one that has been idle for longest."""
-NEW_ENTRIES = 2
+UNUSED_LOG_ENTRIES = 2
 """The entries in an unused group's log: its members, and its first leader's empty entry."""
 
 
@@ -102,7 +102,7 @@ class LocalCuts(BrokerService):
         self._gate = self._groups.gate
         self._key_of_string = key_of_string
         self._shares: dict[str, _Share] = {}  # the oldest first
-        self._paused_ns: dict[str, int] = {}
+        self._paused_since_ns: dict[str, int] = {}
 
     def pause(self, cut: str, limit_ms: int) -> Paused:
         """Apply no entries until `begin`, or for `limit_ms` at most."""
@@ -112,7 +112,7 @@ class LocalCuts(BrokerService):
             self._resume(cut)
 
         self._gate.closed_by.add(cut)
-        self._paused_ns[cut] = self._clock.monotonic_ns()
+        self._paused_since_ns[cut] = self._clock.monotonic_ns()
         self._tasks.spawn("cut/pause", end_pause)
         return Paused(self._catalogue.version, self.committed())
 
@@ -132,14 +132,15 @@ class LocalCuts(BrokerService):
 
         `after_pause` is False on the node that takes the cut, which does not pause.
         """
-        if after_pause and cut not in self._paused_ns:
+        if after_pause and cut not in self._paused_since_ns:
             raise Unavailable("the pause for a backup has timed out")
         if len(self._shares) >= CUTS_MAX:
             longest_idle = min(self._shares, key=lambda other: self._shares[other].expires_ns)
             self.keep(longest_idle, keeps=False)
         share = _Share(unreported=dict(self._groups.opened), committed=set(committed))
         self._shares[cut] = share
-        # `_note` fills in the open replicas. One that is only on disk may hold anything, so it counts as used.
+        # `_record_replica` fills in the open replicas. One that is only on disk may hold anything, so it
+        # counts as used.
         share.replicas = dict.fromkeys(self._groups.stored_groups(), Replica(term=0, is_used=True))
         self._gate.observer = self
         self.keep(cut, keeps=True)
@@ -153,13 +154,13 @@ class LocalCuts(BrokerService):
     async def report(self, cut: str, pause_ms: float) -> Report:
         share = self._find(cut)
         async for group in paced(self._clock, list(share.unreported)):
-            self._note(share, group)
+            self._record_replica(share, group)
         return Report(pause_ms, share.replicas)
 
     def keep(self, cut: str, keeps: bool) -> None:
         """Renew a cut, or release it."""
         share = self._shares.get(cut)
-        if share is None:
+        if share is None:  # this node may have paused for a cut that never began here
             self._resume(cut)
         elif keeps:
             share.expires_ns = self._clock.monotonic_ns() + CUT_IDLE_MS * NS_PER_MS
@@ -208,16 +209,16 @@ class LocalCuts(BrokerService):
     def before_apply(self, group: int) -> None:
         for share in self._shares.values():
             if group in share.unreported:
-                self._note(share, group)
+                self._record_replica(share, group)
             if group in share.led:
-                share.led[group].saved()
+                share.led[group].saved()  # saves the state now, before the entry changes it
 
     def before_install(self, group: int) -> None:
         """Give up a group whose log a Raft snapshot is about to replace. The definitions need no log."""
         if group == METADATA_GROUP:
             return
         for share in self._shares.values():
-            self._note(share, group)
+            self._record_replica(share, group)
             share.led.pop(group, None)
 
     def with_pinned(self, group: object, live: Sequence[Range]) -> Sequence[Range]:
@@ -249,7 +250,7 @@ class LocalCuts(BrokerService):
         """End the pause for a cut, and return how long it was in milliseconds, or 0 if there was none."""
         now_ns = self._clock.monotonic_ns()
         self._gate.open(cut)
-        return (now_ns - self._paused_ns.pop(cut, now_ns)) / NS_PER_MS
+        return (now_ns - self._paused_since_ns.pop(cut, now_ns)) / NS_PER_MS
 
     def _find(self, cut: str) -> _Share:
         share = self._shares.get(cut)
@@ -264,20 +265,20 @@ class LocalCuts(BrokerService):
             raise cut_lost(f"a replica on node {self._metadata.node_id} was replaced")
         return led.saved()
 
-    def _note(self, share: _Share, number: int) -> None:
+    def _record_replica(self, share: _Share, group_id: int) -> None:
         """Record a replica's term for the report and, if it leads, how to save its state.
 
         This runs after the cut, but before the replica applies another entry. A leader becomes `ready` by applying
         one, so a leader that is ready now was ready at the cut.
         """
-        group = share.unreported.pop(number, None)
+        group = share.unreported.pop(group_id, None)
         replicas = self._replicas
-        if group is None or group is not replicas.group(number):
-            return  # it is already noted, was replaced, or is the metadata's group
-        partition = replicas.partition_of(number)
-        is_used = partition is None or partition.log.last_index > NEW_ENTRIES or bool(group.failure)
+        if group is None or group is not replicas.group(group_id):
+            return  # it is already recorded, was replaced, or is the metadata's group
+        partition = replicas.partition_of(group_id)
+        is_used = partition is None or partition.log.last_index > UNUSED_LOG_ENTRIES or bool(group.failure)
         replica = Replica(group.term, is_used)
-        share.replicas[number] = replica
+        share.replicas[group_id] = replica
         if not group.ready:
             return
         replica.voters = [list(voter_set.values()) for voter_set in group.membership.voter_sets()]
@@ -288,10 +289,10 @@ class LocalCuts(BrokerService):
                 return
             if not partition.state.transactions.open:
                 adds_commits = False
-            share.led[number] = _Led(group, partial(partition.save, share.committed))
-        elif (coordinator := replicas.coordinator(number)) is not None:
-            share.led[number] = _Led(group, partial(save_offsets, coordinator.state, share.committed))
-        elif (strings := replicas.strings(number)) is not None:
+            share.led[group_id] = _Led(group, partial(partition.save, share.committed))
+        elif (coordinator := replicas.coordinator(group_id)) is not None:
+            share.led[group_id] = _Led(group, partial(save_offsets, coordinator.state, share.committed))
+        elif (strings := replicas.strings(group_id)) is not None:
             adds_commits = False
-            share.led[number] = _Led(group, partial(save_strings, strings, self._key_of_string))
+            share.led[group_id] = _Led(group, partial(save_strings, strings, self._key_of_string))
         replica.version = -group.applied_index if adds_commits else group.applied_index

@@ -93,7 +93,7 @@ class Attachment:
         self._stalled = False  # from a lease's timeout until `alive`
         self._prefetch = 0  # 0 until `set_prefetch`
         self._suspect: tuple[int, int] | None = None  # (partition, lease id) of the isolated record
-        self._claims_uncounted = False
+        self._has_uncounted_claims = False
         """Whether this consumer has used `claim` without raising the records' delivery counts.
 
         Its records must then not be *released*. That lowers the count, and would undo another consumer's delivery.
@@ -157,7 +157,7 @@ class Attachment:
         """
         if not 0 <= partition < len(self._proxies):
             return rejected(NotFound(f"there is no partition {partition}; nothing was settled"))
-        if action == "release" and (self._attachments.catalogue.features < LEVEL_6 or self._claims_uncounted):
+        if action == "release" and (self._attachments.catalogue.features < LEVEL_6 or self._has_uncounted_claims):
             action = "return"
         try:
             text = text if self._attachments.catalogue.features >= LEVEL_6 else ""
@@ -176,14 +176,14 @@ class Attachment:
         if self._suspect is not None:
             for lease_id, _, _ in items:
                 self._end_isolation((partition, lease_id))
-        command = settle_command(self._subscription, action, 0, items)
+        command = settle_command(self._subscription, action, span_ms=0, items=items)
         return self._proxies[partition].call_until_applied(SettleLeasesRpc(command))
 
     def set_prefetch(self, prefetch: int) -> None:
         """Change the prefetch limit of an AMQP-style consumer (`ConsumerOptions.hold`). It must be positive."""
         self._prefetch = prefetch
-        for consumer in self._proxies:
-            consumer.set_prefetch(max(1, prefetch // len(self._proxies)))
+        for proxy in self._proxies:
+            proxy.set_prefetch(max(1, prefetch // len(self._proxies)))
 
     def claim(
         self, partition: int, ranges: Sequence[tuple[int, int]], idle_ms: int, limit: int, counts: bool
@@ -200,7 +200,7 @@ class Attachment:
             error = f"ranges of more than {CLAIM_OFFSETS_MAX:,} offsets; nothing was claimed: name fewer, or none"
             return rejected(BadRequest(error))
         if not counts:
-            self._claims_uncounted = True
+            self._has_uncounted_claims = True
         proxy = self._proxies[partition]
         encoded = [list(offsets) for offsets in ranges]
         command = leases.claim_idle(
@@ -235,50 +235,50 @@ class Attachment:
         the last partition, and none has attached; or only another node can reach its leader, so that the error
         sends the client there.
         """
-        first: ConsumerProxy | None = None
-        missing: dict[ConsumerProxy, PlaitError] = {}
-        for consumer in self._proxies:  # the list can grow during the loop
-            is_last_chance = first is None and consumer is self._proxies[-1]
-            is_served_elsewhere = self._rpc.leaders.outages.is_served_elsewhere(consumer.group)
-            is_needed = consumer.options.exclusive or is_last_chance or is_served_elsewhere
+        first_attached: ConsumerProxy | None = None
+        to_retry: dict[ConsumerProxy, PlaitError] = {}
+        for proxy in self._proxies:  # the list can grow during the loop
+            is_last_chance = first_attached is None and proxy is self._proxies[-1]
+            is_served_elsewhere = self._rpc.leaders.outages.is_served_elsewhere(proxy.group)
+            is_needed = proxy.options.exclusive or is_last_chance or is_served_elsewhere
             if is_needed:
                 search_ms = SEARCH_MS
-            elif missing:  # the client has already waited for one partition
+            elif to_retry:  # the client has already waited for one partition
                 search_ms = 0
             else:
                 search_ms = PARTITION_SEARCH_MS
             # All partitions use the first one's attach time, so that they agree on the order of the consumers.
-            consumer.copy_attach_time(first or consumer)
+            proxy.copy_attach_time(first_attached or proxy)
             try:
-                await consumer.attach(search_ms)
-                if first is None:
-                    first = consumer
+                await proxy.attach(search_ms)
+                if first_attached is None:
+                    first_attached = proxy
             except PlaitError as error:
                 if is_needed or not is_transient(error):
                     raise
-                missing[consumer] = error
-        for consumer, refusal in missing.items():
-            consumer.copy_attach_time(first or consumer)
-            consumer.on_detached(refusal)  # starts the retries
+                to_retry[proxy] = error
+        for proxy, refusal in to_retry.items():
+            proxy.copy_attach_time(first_attached or proxy)
+            proxy.on_detached(refusal)  # starts the retries
 
     def _is_served(self) -> bool:
-        return any(consumer.is_attached for consumer in self._proxies)
+        return any(proxy.is_attached for proxy in self._proxies)
 
     def grow(self, groups: Sequence[int]) -> None:
         """Create a `ConsumerProxy` for each new partition. `groups` has the Raft group id of every partition."""
         for number in range(len(self._proxies), len(groups)):
-            consumer = self._create_proxy(number, groups[number], len(groups))
-            self._proxies.append(consumer)
-            consumer.timed_out = self._timed_out
-            consumer.admits = partial(self._admits, number)
-            consumer.is_served = self._is_served
-            consumer.copy_attach_time(self._proxies[0])
+            proxy = self._create_proxy(number, groups[number], len(groups))
+            self._proxies.append(proxy)
+            proxy.timed_out = self._timed_out
+            proxy.admits = partial(self._admit_suspect, number)
+            proxy.is_served = self._is_served
+            proxy.copy_attach_time(self._proxies[0])
             if self._attached:
-                consumer.throttle(self._proxies[0].throttled)
-                consumer.pause(self._is_paused(number))
-                consumer.on_detached(Unavailable("not yet attached to the new partition"))  # triggers the attach
+                proxy.throttle(self._proxies[0].throttled)
+                proxy.pause(self._is_paused(number))
+                proxy.on_detached(Unavailable("not yet attached to the new partition"))  # triggers the attach
                 if self._prefetch:
-                    consumer.set_prefetch(max(1, self._prefetch // len(groups)))
+                    proxy.set_prefetch(max(1, self._prefetch // len(groups)))
 
     def pause(self) -> None:
         """Stop deliveries to this consumer until `resume` is called."""
@@ -289,8 +289,8 @@ class Attachment:
         """Stop or resume new leases. Unlike after `pause`, what is already leased is still delivered."""
         self._throttled = throttled
         if self._attachments.catalogue.features >= LEVEL_6:
-            for consumer in self._proxies:
-                consumer.throttle(throttled or self.is_over_quota)
+            for proxy in self._proxies:
+                proxy.throttle(throttled or self.is_over_quota)
 
     def set_over_quota(self, is_over_quota: bool) -> None:
         """Like `throttle`, for a consume quota. New leases need both to allow them."""
@@ -320,14 +320,14 @@ class Attachment:
         self._suspect = None
         self._update_paused()
 
-    def _admits(self, partition: int, leased: LeasedRun) -> bool:
+    def _admit_suspect(self, partition: int, leased: LeasedRun) -> bool:
         """Return whether a suspected poison message may be delivered now, and requeue it if not.
 
         Other partitions pause while the consumer holds it, so a consumer crash can be blamed on that message.
         """
         # Two kinds of consumer get the message without isolation: one whose records must not be released (see
-        # `_claims_uncounted`), and one with prefetch 0, which receives only what it has claimed.
-        if self._claims_uncounted or not self._proxies[partition].prefetch:
+        # `_has_uncounted_claims`), and one with prefetch 0, which receives only what it has claimed.
+        if self._has_uncounted_claims or not self._proxies[partition].prefetch:
             return True
         proxy = self._proxies[partition]
         offset = leased.run.first_offset
@@ -355,8 +355,8 @@ class Attachment:
         return partition != suspect_partition
 
     def _update_paused(self) -> None:
-        for number, consumer in enumerate(self._proxies):
-            consumer.pause(self._is_paused(number))
+        for number, proxy in enumerate(self._proxies):
+            proxy.pause(self._is_paused(number))
 
     def _loss(self, partition: int, seen: Mapping[int, Delivered] | None, excused: bool, keep: bool) -> Loss:
         """Describe how the leaving consumer's leases in one partition end. `detach` explains the arguments.
@@ -366,7 +366,7 @@ class Attachment:
         the last delivery that may have reached the application. Later deliveries are undone.
         """
         blame = Blame.NONE if excused else Blame.SOLE
-        if self._claims_uncounted:  # give no position, so that no delivery is undone
+        if self._has_uncounted_claims:  # give no position, so that no delivery is undone
             return Loss(blame)
         delivered = self._proxies[partition].delivered
         if seen is None:
@@ -394,8 +394,8 @@ class Attachment:
         self._closed = True
         self._attachments.remove(self)
         ends = [
-            consumer.close(cancelled=cancelled, loss=self._loss(number, seen, excused, keep))
-            for number, consumer in enumerate(self._proxies)
+            proxy.close(cancelled=cancelled, loss=self._loss(number, seen, excused, keep))
+            for number, proxy in enumerate(self._proxies)
         ]
         if on_detached is None:
             return all_of(ends)

@@ -83,9 +83,11 @@ class Receiver(BrokerService):
                 topic, _ = self._consumers.find_source(name, subscription, consumer)
                 if (options.partition or 0) >= len(topic.groups):
                     raise NotFound(f"{topic.name} has no partition {options.partition}")
-                single = isinstance(topic.settings, QueueSettings) and topic.settings.single_active_consumer
+                is_single_active = (
+                    isinstance(topic.settings, QueueSettings) and topic.settings.single_active_consumer
+                )
                 # As in RabbitMQ, only basic.get on a classic queue may bypass a single active consumer.
-                if single and (not options.hold or topic.settings.rules.is_quorum):
+                if is_single_active and (not options.hold or topic.settings.rules.is_quorum):
                     raise single_active_error(topic.name)
             except PlaitError as error:
                 return rejected(error)
@@ -209,7 +211,7 @@ class _Request:
         self._options = options
         self._owner = owner
         self._deadline_ns = clock.monotonic_ns() + options.wait_ms * NS_PER_MS
-        self._runs: dict[int, list[LeasedRun]] = {}
+        self._runs: dict[int, list[LeasedRun]] = {}  # the records leased so far, by partition
         self._times: dict[int, list[LeaseTimes]] = {}
         self._calls: dict[int, Promise[ReceiveResult]] = {}  # the latest call to each partition
         self._asked: dict[int, None] = {}  # partitions that were asked to lease
@@ -274,9 +276,9 @@ class _Request:
             self.abandon()
 
     def _result(self) -> ReceivedRecords:
-        ready = sum([call.value.ready for call in self._calls.values() if call.value is not None])
+        ready_count = sum([call.value.ready for call in self._calls.values() if call.value is not None])
         settle = partial(_settle_until_applied, self._router, self._topic.groups, self._subscription)
-        return ReceivedRecords(self._topic.topic_id, self._runs, ready, settle, self._times)
+        return ReceivedRecords(self._topic.topic_id, self._runs, ready_count, settle, self._times)
 
     def abandon(self) -> None:
         """Stop waiting, and requeue the records, including any that are on their way to this node."""
@@ -296,12 +298,15 @@ class _Request:
         start = zlib.crc32(self._owner.encode()) % len(partitions)  # spreads requests over the partitions
         rotated = partitions[start:] + partitions[:start]
         # A call for 0 records only asks whether there are any.
-        calls = {partition: self._call(partition, 0, RECEIVE_BYTES, wait) for partition in rotated}
+        calls = {
+            partition: self._call(partition, max_records=0, max_bytes=RECEIVE_BYTES, wait=wait)
+            for partition in rotated
+        }
         if wait:
-            first: Promise[None] = Promise()
+            first_answer: Promise[None] = Promise()
             for call in calls.values():
-                call.then(lambda _: first.resolve(None))
-            await first.wait()
+                call.then(lambda _: first_answer.resolve(None))
+            await first_answer.wait()
         else:
             await self._wait_for_answers(list(calls.values()))
         calls = {partition: call for partition, call in calls.items() if call.done}
@@ -329,7 +334,8 @@ class _Request:
                 may_proceed.resolve(None)
 
         finished.then(may_proceed.complete_from)
-        if not self._options.attempt:
+        is_first_attempt = self._options.attempt == 0
+        if is_first_attempt:
             for call in calls:
                 call.then(proceed_if_available)
         await may_proceed.wait()
@@ -422,7 +428,7 @@ def _settle_until_applied(
     action: str,
     items: Sequence[tuple[int, int, int]],
 ) -> Promise[None]:
-    command = settle_command(subscription, action, 0, items)
+    command = settle_command(subscription, action, span_ms=0, items=items)
     return router.call_until_applied(groups[partition], SettleLeasesRpc(command))
 
 

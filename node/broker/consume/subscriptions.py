@@ -138,10 +138,11 @@ class TopicSubscriptions(BrokerService):
         topic = await self._resolver.find_or_refresh(name, "topic")
         if partition >= len(topic.groups):
             raise NotFound(f"{name} has the partitions 0 to {len(topic.groups) - 1}; nothing was changed")
-        numbers = range(len(topic.groups)) if partition < 0 else [partition]
+        seeks_all = partition < 0
+        numbers = range(len(topic.groups)) if seeks_all else [partition]
         if shared:
             request = SeekSharedRpc(subscription, self.find(topic, subscription).subscription_id, start, start_ms)
-            if partition < 0 and start == "end":  # a purge
+            if seeks_all and start == "end":  # a purge
                 moved = await self._ask_available(topic, request)
                 left_out = [number for number in numbers if number not in moved]
                 if left_out:
@@ -182,7 +183,7 @@ class TopicSubscriptions(BrokerService):
         it, and the SDK also detects added partitions itself.
         """
         added = range(len(topic.groups), partitions)
-        listing = FetchOffsetsRpc("", topic.topic_id)
+        listing = FetchOffsetsRpc("", topic.topic_id)  # "" asks for all subscriptions
         coordinators = coordinator_groups(self._catalogue)
         commits = []
         listings = [(coordinator, self._rpc.call(coordinator, listing)) for coordinator in coordinators]
@@ -252,18 +253,18 @@ class TopicSubscriptions(BrokerService):
         stored = self.find(topic, subscription)
         for pending in [self._rpc.call(group, SubscribeRpc(stored)) for group in groups]:
             await pending.wait()
-        missing = check_dead_letter(self._catalogue, dead_letter, topic.name, subscription)
-        return convert(describe_subscription(stored) | missing, SubscriptionInfo)
+        dead_letter_warning = check_dead_letter(self._catalogue, dead_letter, topic.name, subscription)
+        return convert(describe_subscription(stored) | dead_letter_warning, SubscriptionInfo)
 
-    async def _position(self, name: str, subscription: str, known: int, wait_ms: int) -> Position:
-        if known > 0 and self._metadata.resolve(name) is None:  # a reader that has seen the topic before
+    async def _position(self, name: str, subscription: str, known_epoch: int, wait_ms: int) -> Position:
+        if known_epoch > 0 and self._metadata.resolve(name) is None:  # a reader that has seen the topic before
             # This error is retriable, so that the reader is still watching if the topic is recreated.
             raise Unavailable(f"there is no topic {name!r} at present; try again")
         topic = await self._resolver.find_or_refresh(name, "topic")
         check_subscription_name(subscription)
         coordinator = coordinator_of(self._catalogue, subscription)
         try:
-            last_seek = resolve_seek_epoch(known, topic.topic_id)
+            last_seek = resolve_seek_epoch(known_epoch, topic.topic_id)
             recreated = False
         except StaleGeneration:
             last_seek = UNKNOWN_SEEK

@@ -68,7 +68,8 @@ class ExchangeAdmin(BrokerService):
 
         def command(host: str) -> DeclareExchange | None:
             existing = self._definitions.exchanges.get(host, exchange.name)
-            if exchange.name and existing is not None and _exchange_info(existing) == exchange:
+            is_default_exchange = exchange.name == ""
+            if not is_default_exchange and existing is not None and _exchange_info(existing) == exchange:
                 return None
             return DeclareExchange(
                 host,
@@ -104,7 +105,9 @@ class ExchangeAdmin(BrokerService):
         is_lasting = binding.to == "queue" and self._metadata.is_known_to_exist(
             self._catalogue.topic(binding.destination)
         )
-        return self._spawn("bind", self._change(namespace, command, binding.destination, is_lasting=is_lasting))
+        return self._spawn(
+            "bind", self._change(namespace, command, queue=binding.destination, is_lasting=is_lasting)
+        )
 
     def is_bound(self, namespace: str, binding: BindingInfo) -> bool:
         host = self._definitions.hosts.name_of(namespace)
@@ -118,7 +121,7 @@ class ExchangeAdmin(BrokerService):
             self._check_owner(binding, client)
             return Unbind(host, *fields, log_time_ms=0)
 
-        return self._spawn("unbind", self._remove(namespace, command, binding.destination))
+        return self._spawn("unbind", self._remove(namespace, command, queue=binding.destination))
 
     def configure_fanout(
         self, namespace: str, name: str, queue: str, create: bool, attributes: Mapping[str, str | None]
@@ -130,7 +133,7 @@ class ExchangeAdmin(BrokerService):
             exchanges = self._definitions.exchanges
             exchanges.attributes.merged((host, name, queue), attributes)  # raises if they are too large
             if queue:
-                self._check_owner(BindingInfo(name, queue), "")
+                self._check_owner(BindingInfo(source=name, destination=queue), client="")
             return ConfigureFanout(host, name, queue, create, dict(attributes), log_time_ms=0)
 
         return self._spawn("configure fanout", self._change(namespace, command))
@@ -151,7 +154,7 @@ class ExchangeAdmin(BrokerService):
     async def bindings(self, namespace: str, source: str, local: bool = False) -> list[BindingInfo]:
         """List the bindings of an exchange in creation order. Fails with NotFound."""
         host = await self._host(namespace, local)
-        self._definitions.exchanges.find(host, source)
+        self._definitions.exchanges.find(host, source)  # raises NotFound
         bindings = self.find_bindings(namespace, source, to="", destination=None)
         return [binding async for binding in paced(self._clock, bindings)]
 

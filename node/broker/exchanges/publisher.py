@@ -131,13 +131,13 @@ class ExchangePublisher(BrokerService):
         # default exchange uses the sender for every temporary queue. A named exchange uses it only for a queue
         # that has earlier messages waiting in the sender, so as not to overtake them.
         if exchange:
-            temporary = {topic.name for topic in topics if topic.name in sender.waiting}
+            via_sender = {topic.name for topic in topics if topic.name in sender.waiting}
         else:
-            temporary = {topic.name for topic in topics if node_of_queue(topic.name)}
+            via_sender = {topic.name for topic in topics if node_of_queue(topic.name)}
         targets = []
         for topic in topics:
             puts: list[Put]
-            if topic.name in temporary:
+            if topic.name in via_sender:
                 puts = [partial(sender.put, topic.name)]
             else:
                 puts = [self._accumulators.of(topic, partition).put for partition in range(len(topic.groups))]
@@ -160,15 +160,15 @@ class ExchangePublisher(BrokerService):
         headers = [(EXCHANGE, exchange.encode())] if exchange else []
         if routing_key is not None:
             headers.append((ROUTING_KEY, routing_key.encode(errors="surrogateescape")))
-        only = None
+        put_all = None
         if all(len(target.partitions) == 1 and not (target.needs_key or target.delayed) for target in targets):
             if len(targets) == 1:
-                only = targets[0].partitions[0]
-            elif len(targets) >= QUEUES_MIN and not (temporary or destinations.deferred):
+                put_all = targets[0].partitions[0]
+            elif len(targets) >= QUEUES_MIN and not (via_sender or destinations.deferred):
                 accumulators = tuple(self._accumulators.of(topic, 0) for topic in topics)
-                only = self._fanout(accumulators).put
+                put_all = self._fanout(accumulators).put
         packed_without_count = packed_headers(headers)[1:]
-        return Plan(targets, tuple(headers), packed_without_count, only, lowest_limit_bytes(targets))
+        return Plan(targets, tuple(headers), packed_without_count, put_all, lowest_limit_bytes(targets))
 
     def _fanout(self, queues: tuple[Accumulator, ...]) -> Fanout:
         if queues not in self._fanouts:
@@ -187,7 +187,7 @@ class ExchangePublisher(BrokerService):
         flow: FlowControl | None = None,
     ) -> Promise[int]:
         """Store a copy in each target. Raises PlaitError, and stores nothing, if any copy is invalid."""
-        targets, route_headers, packed_route_headers, only, limit_bytes = plan
+        targets, route_headers, packed_route_headers, put_all, limit_bytes = plan
         if not targets:
             return resolved(0)
         packed = self._valid_headers.get(headers) if type(headers) is bytes else None
@@ -206,29 +206,31 @@ class ExchangePublisher(BrokerService):
         if size_bytes > limit_bytes:
             raise too_large("message", size_bytes, limit_bytes)
         # If the client's earlier messages wait in a different fanout, send them first to keep the order.
-        if client in self._collecting and self._collecting[client].put != only:
+        if client in self._collecting and self._collecting[client].put != put_all:
             self._collecting[client].send()
-        if only is not None:
+        if put_all is not None:
             message = WaitingMessage(client, value, key, packed, size_bytes, flow)  # also its own promise
-            only(message)
+            put_all(message)
             return message
 
         # Check all targets before storing any copy.
-        delayed = packed  # the headers for targets behind a delayed exchange; `packed` itself if there is no delay
+        packed_with_delay = packed  # for targets behind a delayed exchange; `packed` itself if there is no delay
         for target in targets:
             if target.needs_key and key is None:
                 raise BatchInvalid(f"the message for {target.name} {NO_KEY}; nothing was stored")
             if target.delayed:
-                if delayed is packed:
-                    delayed = _with_delay(packed)
-                if delayed is not packed and not target.is_queue:
+                if packed_with_delay is packed:
+                    packed_with_delay = _with_delay(packed)
+                if packed_with_delay is not packed and not target.is_queue:
                     raise BadRequest(
                         f"{target.name} is a topic, which cannot delay messages; nothing was stored: "
                         f"bind a queue, or omit {EXCHANGE_DELAY}"
                     )
         copies: list[Promise[int]] = []
         for target in targets:
-            copy = WaitingMessage(client, value, key, delayed if target.delayed else packed, size_bytes, flow)
+            copy = WaitingMessage(
+                client, value, key, packed_with_delay if target.delayed else packed, size_bytes, flow
+            )
             copies.append(copy)
             partition_count = len(target.partitions)
             partition = 0 if partition_count == 1 else _partition(key, client, partition_count)
@@ -240,7 +242,7 @@ class ExchangePublisher(BrokerService):
         self, exchange: str, copies: Sequence[tuple[Topic, bytes, Headers]], client: str
     ) -> list[Promise[int]]:
         """Store a different message in each destination. Raises RecordTooLarge before storing any."""
-        plans = [self.plan(Destinations([topic]), exchange, "") for topic, _, _ in copies]
+        plans = [self.plan(Destinations([topic]), exchange, routing_key="") for topic, _, _ in copies]
         packed = [self._checked(headers) for _, _, headers in copies]
         for plan, headers, (_, value, _) in zip(plans, packed, copies, strict=True):
             size_bytes = len(value) + len(headers) + len(plan.packed_route_headers)

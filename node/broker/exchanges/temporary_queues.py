@@ -2,7 +2,8 @@
 
 Most live for a single reply, so their creation is *deferred*: a queue enters the catalogue (the replicated
 metadata) when a request needs it there, or within a second. Messages go straight to its consumer, until the
-first one has to be stored. The queue's name ends with the id of that consumer's node.
+first one has to be stored. The queue's name ends with the id of that consumer's node. A queue's *key*
+is its name with its namespace's prefix.
 
 A name is *settled* once its queue has entered the catalogue or has ended. Other nodes then need only
 the catalogue, so a reply to a deleted queue does not wait for the node that had it.
@@ -129,11 +130,11 @@ class TemporaryQueues(BrokerService):
         self._deferred[key] = _Deferred(create)
         if not self._has_timer:
             self._has_timer = True
-            self._tasks.spawn("temporary queues", self._create_lasting)
+            self._tasks.spawn("temporary queues", self._create_periodically)
         return True
 
     def forget(self, key: str) -> None:
-        """Stop deferring a queue, because it was created or has ended. `_create_lasting` tells the other nodes."""
+        """Stop deferring a queue, because it was created or has ended. The other nodes are told later."""
         if self._deferred.pop(key, None) is not None:
             self._unannounced.append(key)
 
@@ -148,7 +149,7 @@ class TemporaryQueues(BrokerService):
         """Return whether another node's queue may exist although the catalogue lacks it."""
         return key not in self._settled
 
-    async def _create_lasting(self) -> None:
+    async def _create_periodically(self) -> None:
         """Periodically create the queues that have existed for at least DEFER_MS."""
         while self._deferred or self._unannounced:
             keys = list(self._deferred)
@@ -211,11 +212,11 @@ class TemporaryQueues(BrokerService):
             return receive(value, key, headers)
         # `proposed_next` is the partition's next offset. Once any message has gone to the log, all later ones
         # must too, or they could overtake it.
-        if partition.publishes.proposed_next:
+        if partition.publishes.proposed_next > 0:
             return False
         has_other_consumers = len(partition.dispatcher.ids()) > 1
         has_policy = bool(topic.overlay)
-        if has_other_consumers or has_policy or _holds_back(topic.settings):
+        if has_other_consumers or has_policy or _delays_deliveries(topic.settings):
             return False
         if not receive(value, key, headers):
             return False
@@ -243,15 +244,15 @@ class TemporaryQueues(BrokerService):
             del answers.counts[number]
         if request.number >= answers.oldest_unanswered and request.number not in answers.counts:
             count = 0
-            for value, key, headers in msgpack.decode(payload):
-                if not self.deliver(request.queue, value, key, headers):
+            for value, message_key, headers in msgpack.decode(payload):
+                if not self.deliver(request.queue, value, message_key, headers):
                     break
                 count += 1
             answers.counts[request.number] = count
         return answers.counts.get(request.number, 0)
 
 
-def _holds_back(settings: Settings) -> bool:
+def _delays_deliveries(settings: Settings) -> bool:
     """Return whether a queue's settings delay deliveries. An administrator can change a temporary queue too."""
     if not isinstance(settings, QueueSettings):
         return True

@@ -41,6 +41,10 @@ __all__ = ["BATCHES_REQUEST", "SHARE_REQUEST", "Place", "Position", "ShareGroup"
 T = TypeVar("T")
 REJOIN_MS = 2_000
 """The time beyond a heartbeat interval that members are given to find a coordinator's new leader."""
+_HEARTBEAT_WAIT_MS_MAX = 15_000
+"""Caps the heartbeat interval in that wait."""
+_JOINING_EPOCH = 0
+_LEAVING_EPOCH = -1
 
 
 class ShareGroup(Struct, frozen=True):
@@ -94,7 +98,7 @@ class ShareGroups(BrokerService):
         _check(member)
         member = replace(member, client=member.client[:MEMBER_CLIENT_CHARACTERS_MAX])
         session_ms = self.configs(group).number("share.session.timeout.ms")
-        if member.epoch == 0:  # it is joining
+        if member.epoch == _JOINING_EPOCH:
             await self._metadata.read_barrier()
         return await self._call(group, ShareHeartbeatRpc(group, member, session_ms)).wait()
 
@@ -116,7 +120,9 @@ class ShareGroups(BrokerService):
         report = await self._call(group, DescribeShareGroupRpc(group)).wait()
         await self._metadata.read_barrier()
         topics = set(self.topics_by_group().get(group, ()))
-        rejoin_ms = min(self.configs(group).number("share.heartbeat.interval.ms"), 15_000) + REJOIN_MS
+        rejoin_ms = (
+            min(self.configs(group).number("share.heartbeat.interval.ms"), _HEARTBEAT_WAIT_MS_MAX) + REJOIN_MS
+        )
         if must_be_empty:
             # A coordinator's new leader learns of the members from their heartbeats. So the group is known to be
             # empty only once that leader has led (`led_ms`) for long enough.
@@ -157,17 +163,17 @@ class ShareGroups(BrokerService):
         """Return the group's positions in the topic or queue `key`, for the partitions in which it has one."""
         topic = self._resolver.find(key)
         positions = {}
-        name = QUEUE_SUBSCRIPTION if topic.kind == "queue" else group
+        subscription = QUEUE_SUBSCRIPTION if topic.kind == "queue" else group
         calls = [self._rpc.call(raft_group, DescribeRpc()) for raft_group in topic.groups]
         for number, pending in enumerate(calls):
             stats = await pending.wait()
-            if name not in stats.shared:
+            if subscription not in stats.shared:
                 continue
-            backlog, *_ = stats.shared[name]
+            backlog, *_ = stats.shared[subscription]
             start_offset = stats.partition["start"]
             subscriptions = stats.partition.get("subscriptions", {})  # a queue has none
-            if name in subscriptions:
-                start_offset, *_ = subscriptions[name]
+            if subscription in subscriptions:
+                start_offset, *_ = subscriptions[subscription]
             positions[number] = Position(start_offset, lag=backlog)
         return positions
 
@@ -193,7 +199,7 @@ def _check(member: ShareMember) -> None:
     ):
         if text is not None and not (0 < len(text) <= limit and text.isprintable()):
             raise BadRequest(f"the {what} must have 1 to {limit} printable characters, got {text!r:.300}")
-    if member.epoch < -1 or (member.epoch == 0 and member.topics is None):
+    if member.epoch < _LEAVING_EPOCH or (member.epoch == _JOINING_EPOCH and member.topics is None):
         raise BadRequest("a member joins with epoch 0 and its topics, and leaves with epoch -1")
     if sum(len(name) + 1 for name in member.topics or ()) > SUBSCRIPTION_CHARACTERS_MAX:
         raise BadRequest(f"a member's topic names may have {SUBSCRIPTION_CHARACTERS_MAX:,} characters in all")

@@ -134,37 +134,37 @@ class TopicLogs(BrokerService):
 
     async def _wait(self, local: _Local, remote: _Remote, options: FetchOptions) -> None:
         """Return once `min_bytes` are available, a partition has an error to report, or the wait has ended."""
-        available = [0] * len(local)  # the bytes that each local partition has for this fetch
-        missing = options.min_bytes
+        available_bytes = [0] * len(local)  # the bytes that each local partition has for this fetch
+        missing_bytes = options.min_bytes
         ready = trio.Event()
 
         def check(index: int) -> None:
-            nonlocal missing
+            nonlocal missing_bytes
             fetch, replica = local[index]
             state = replica.state
             is_served = replica.failure is None or _follower_serves(fetch, replica)
             if not is_served or not state.start_offset <= fetch.offset <= state.next_offset:
-                missing = 0  # report the error at once
+                missing_bytes = 0  # report the error at once
             else:
                 end = replica.fetches.end_offset(options.uncommitted)
                 if fetch.offset < end:
-                    size = max(1, min(fetch.max_bytes, state.time_index.bytes_between(fetch.offset, end)))
-                    missing -= size - available[index]
-                    available[index] = size
-            if missing <= 0:
+                    size_bytes = max(1, min(fetch.max_bytes, state.time_index.bytes_between(fetch.offset, end)))
+                    missing_bytes -= size_bytes - available_bytes[index]
+                    available_bytes[index] = size_bytes
+            if missing_bytes <= 0:
                 ready.set()
 
         wait_ms = min(options.wait_ms, FETCH_MANY_WAIT_MS_MAX)
         watchers = []
         polls = []
         try:
-            for first in range(0, len(local), LONG_STEP_ITEMS):
-                if first:
+            for step_start in range(0, len(local), LONG_STEP_ITEMS):
+                if step_start > 0:
                     await take_turn(self._clock)
-                step = range(first, min(first + LONG_STEP_ITEMS, len(local)))
+                step = range(step_start, min(step_start + LONG_STEP_ITEMS, len(local)))
                 for index in step:
                     check(index)
-                    if missing <= 0:
+                    if missing_bytes <= 0:
                         return
                 for index in step:  # before the next turn, or a record could arrive unnoticed
                     _, replica = local[index]
@@ -175,7 +175,12 @@ class TopicLogs(BrokerService):
                 if count % LONG_STEP_ITEMS == 0:
                     await take_turn(self._clock)
                 # A fetch of 0 bytes only waits for a record.
-                poll = self._rpc.call(group, IsolatedFetchRpc(fetch.offset, 0, wait_ms, options.uncommitted))
+                poll = self._rpc.call(
+                    group,
+                    IsolatedFetchRpc(
+                        fetch.offset, max_bytes=0, max_wait_ms=wait_ms, uncommitted=options.uncommitted
+                    ),
+                )
                 poll.then(lambda _: ready.set())
                 polls.append(poll)
             with trio.move_on_after(wait_ms / 1_000):
@@ -231,7 +236,7 @@ class TopicLogs(BrokerService):
             if replica.failure is not None and not _follower_serves(fetch, replica):
                 fetch.result = replica.refusal()
             elif not state.start_offset <= offset <= state.next_offset:
-                request = Fetch(offset, budget.limit(fetch), 0, uncommitted=uncommitted)
+                request = Fetch(offset, budget.limit(fetch), wait_ms=0, uncommitted=uncommitted)
                 # An out-of-range error makes the client reset its offset, so confirm the leadership first.
                 replica.when_confirmed(request, partial(handler.fetch, request, 0))
                 running.append((fetch, request.promise))
@@ -252,7 +257,9 @@ class TopicLogs(BrokerService):
         for count, (fetch, group) in enumerate(remote, 1):
             if count % LONG_STEP_ITEMS == 0:
                 await take_turn(self._clock)
-            request = IsolatedFetchRpc(fetch.offset, min(share, budget.limit(fetch)), 0, uncommitted)
+            request = IsolatedFetchRpc(
+                fetch.offset, min(share, budget.limit(fetch)), max_wait_ms=0, uncommitted=uncommitted
+            )
             reads.append(self._rpc.call(group, request))
         for (fetch, _), read in zip(remote, reads, strict=True):
             await budget.take(fetch, read)
@@ -272,10 +279,10 @@ class _Budget:
 
     def __init__(self, max_bytes: int) -> None:
         self.left_bytes = max_bytes
-        self._is_empty = True
+        self._awaits_first_batch = True
 
     def limit(self, fetch: PartitionFetch) -> int:
-        least_bytes = 1 if self._is_empty else 0  # any positive limit returns a whole batch
+        least_bytes = 1 if self._awaits_first_batch else 0  # any positive limit returns a whole batch
         return max(min(fetch.max_bytes, self.left_bytes), least_bytes)
 
     async def take(self, fetch: PartitionFetch, read: Promise[Fetched]) -> None:
@@ -286,10 +293,10 @@ class _Budget:
             fetch.result = error.with_traceback(None)
             return
         limit = self.limit(fetch)
-        fitted = fetched.within(limit, fetch.offset, keep_first=self._is_empty)
+        fitted = fetched.within(limit, fetch.offset, keep_first=self._awaits_first_batch)
         fetch.result = fitted
         if fitted.batches:
-            self._is_empty = False
+            self._awaits_first_batch = False
         was_cut_by_budget = fitted is not fetched and limit >= self.left_bytes
         if was_cut_by_budget:
             self.left_bytes = 0  # reading the other partitions would most likely be wasted

@@ -54,6 +54,12 @@ _UNKNOWN_SERIAL = 1 << 62
 
 It is above every real serial, so the coordinator assumes that its own state may be stale, and confirms it first.
 """
+_ResendIfRefused = bool
+"""The result of preparing a partition for a write. It applies if the write then finds no open transaction.
+
+True: the preparation may have been lost, as in a change of leader, so the write must be sent again.
+False: the refusal is final.
+"""
 _Begin = Callable[[int, int], Rpc[Any]]
 """Builds the request that opens a transaction on a participant, from its serial and deadline."""
 
@@ -101,9 +107,9 @@ class TransactionalProducers(BrokerService):
     def __init__(self, context: BrokerContext, transactions: BrokerTransactions) -> None:
         super().__init__(context)
         self._transactions = transactions
-        self._joining: dict[tuple[TransactionKey, str | None], tuple[list[int], Promise[bool]]] = {}
+        self._joining: dict[tuple[TransactionKey, str | None], tuple[list[int], Promise[_ResendIfRefused]]] = {}
         """By (transaction, owner): the Raft groups that a task is about to register, and that task's result."""
-        self._pending: dict[tuple[TransactionKey, str | None, int], Promise[bool]] = {}
+        self._pending: dict[tuple[TransactionKey, str | None, int], Promise[_ResendIfRefused]] = {}
         """By (transaction, owner, Raft group): the result of a `join_partition` in flight.
 
         Later batches wait for that result too, and so keep their order.
@@ -136,42 +142,43 @@ class TransactionalProducers(BrokerService):
 
     def join_partition(
         self, key: TransactionKey, name: str, number: int, owner: str | None, is_added: bool = False
-    ) -> Promise[bool] | None:
+    ) -> Promise[_ResendIfRefused] | None:
         """Prepare a partition for a write, or return None if the transaction is certainly open there.
 
         `is_added` means protocol 1, in which the producer has registered the partition itself. `owner` is the user
         to whom the transactional id must belong, or None for any.
-
-        The promise's value says what it means if the write then finds no open transaction. True: the preparation
-        may have been lost, as in a change of leader, so the write must be sent again. False: the refusal is final.
         """
         group = self._resolver.raft_group(name, number, kind="")
+        is_protocol_1 = is_added
         if (key, owner, group) in self._pending:
-            # That request began before this write, so its answer may be outdated: resolve to True.
+            # That request began before this write, so its answer may be outdated. Resend if refused.
             return self._pending[key, owner, group].map(lambda _: True)
         partition = self._replicas.partition_of(group)
         if partition is not None:
             if partition.state.transactions.is_open(key.producer_id, key.epoch):
                 # In protocol 1, a stale replica may still show the previous transaction of the same epoch.
-                return resolved(True) if is_added else None
+                return resolved(True) if is_protocol_1 else None
             # A leader's `openings` are the transactions that it may open when their first batch arrives.
             openings = partition.publishes.openings if partition.failure is None else None
             if openings and openings.is_allowed(partition.publishes.log_time_ms, key.producer_id, key.epoch):
                 return resolved(True)
         check_transaction_name(key.name)
-        joined = self._spawn("verify", self._verify(key, group)) if is_added else self._add(key, group, owner)
+        if is_protocol_1:
+            joined = self._spawn("verify", self._verify(key, group))
+        else:
+            joined = self._add(key, group, owner)
         self._pending[key, owner, group] = joined
 
-        def forget(_: Promise[bool]) -> None:
+        def forget(_: Promise[_ResendIfRefused]) -> None:
             del self._pending[key, owner, group]
 
         joined.then(forget)
         return joined
 
-    def _add(self, key: TransactionKey, group: int, owner: str | None) -> Promise[bool]:
+    def _add(self, key: TransactionKey, group: int, owner: str | None) -> Promise[_ResendIfRefused]:
         """Register a partition in protocol 2. All partitions of one Produce request share one task and promise."""
 
-        async def add() -> bool:
+        async def add() -> _ResendIfRefused:
             groups, _ = self._joining.pop((key, owner))
             registered = await self._join(key, groups, owner)
             if registered is None:
@@ -185,7 +192,7 @@ class TransactionalProducers(BrokerService):
         groups.append(group)
         return added
 
-    async def _verify(self, key: TransactionKey, group: int) -> bool:
+    async def _verify(self, key: TransactionKey, group: int) -> _ResendIfRefused:
         """In protocol 1, ask the coordinator whether a partition is registered, and if so open the transaction.
 
         Otherwise this does nothing, and the partition refuses the write.
@@ -203,11 +210,19 @@ class TransactionalProducers(BrokerService):
         serial, until_ms = registered
         return await self._open_partitions(key, [group], serial, until_ms)
 
-    async def _open_partitions(self, key: TransactionKey, groups: list[int], serial: int, until_ms: int) -> bool:
-        """Open the transaction in registered partitions. Return whether any will open it only with its batch."""
-        others = [group for group in groups if not self._allow_opening(group, key.producer_id, serial, until_ms)]
-        await self._open(key, others, partial(self._transactions.begin_request, key.producer_id), serial, until_ms)
-        return len(others) < len(groups)
+    async def _open_partitions(
+        self, key: TransactionKey, groups: list[int], serial: int, until_ms: int
+    ) -> _ResendIfRefused:
+        """Open the transaction in registered partitions.
+
+        Where possible, the opening is deferred until the first batch. Only the leader's memory records that, so it
+        can be lost, and a refused write must then be resent.
+        """
+        open_now = [group for group in groups if not self._allow_opening(group, key.producer_id, serial, until_ms)]
+        await self._open(
+            key, open_now, partial(self._transactions.begin_request, key.producer_id), serial, until_ms
+        )
+        return len(open_now) < len(groups)  # whether any opening was deferred
 
     def _allow_opening(self, group: int, producer_id: int, serial: int, until_ms: int) -> bool:
         """Try to let a partition that this node leads open the transaction with its first batch, saving a sync."""

@@ -238,15 +238,15 @@ class ClusterOverview(BrokerService):
                 ]
         return reasons
 
-    def _lacks_quorum(self, group: int) -> bool:
+    def _lacks_quorum(self, raft_group: int) -> bool:
         """Return whether this node cannot reach a majority of a Raft group's replicas."""
-        nodes = self._nodes(group)
+        nodes = self._nodes(raft_group)
         reachable = [node for node in nodes if self._local.is_up(node)]
         return bool(nodes) and 2 * len(reachable) <= len(nodes)
 
-    def _nodes(self, group: int) -> list[int]:
-        own = [self._node_id] if self._replicas.group(group) is not None else []
-        return [*self._leaders.replicas(group), *own]
+    def _nodes(self, raft_group: int) -> list[int]:
+        own = [self._node_id] if self._replicas.group(raft_group) is not None else []
+        return [*self._leaders.replicas(raft_group), *own]
 
     async def _collect(self) -> Overview:
         """Build an overview. Committed offsets come first, so that the partition leaders can report their ages."""
@@ -267,16 +267,16 @@ class ClusterOverview(BrokerService):
             if "no_quorum" in outages and self._metadata.lacks_quorum():
                 outages.append(NO_MAJORITY)
             reports = [partitions.get(group) for group in topic.groups]
-            counted = sum_traffic(reports)
-            if counted:
-                traffic[topic.name] = counted
+            topic_traffic = sum_traffic(reports)
+            if topic_traffic:
+                traffic[topic.name] = topic_traffic
             shared = catalogue.subscriptions.of_topic(topic.topic_id)
-            replicas = len(self._nodes(topic.groups[0]))
+            replica_count = len(self._nodes(topic.groups[0]))
             readers = survey.readers.get(topic.topic_id, ())
             purpose = purposes.get(topic.name, "")
             row = build_destination(
                 topic,
-                replicas,
+                replica_count,
                 reports,
                 outages,
                 shared,
@@ -290,8 +290,8 @@ class ClusterOverview(BrokerService):
             for subscription in row.subscriptions:
                 if subscription.kind in ("group", "stream"):
                     reasons[subscription.name] |= {reason.code: reason for reason in subscription.stuck}
-            for group in readers:
-                positions[group.name] += group_offsets(topic, reports, group)
+            for reader in readers:
+                positions[reader.name] += group_offsets(topic, reports, reader)
         has_all_partitions = not any(row.unavailable_partitions for row in destinations)
         self._acks.end_overview(is_complete=survey.is_complete and has_all_partitions)
         groups = [_group(group, positions[group.name], reasons[group.name]) for group in survey.groups]
@@ -337,26 +337,26 @@ class ClusterOverview(BrokerService):
         silent = survey.unresponsive_nodes.union(arguments).difference(responses)
         return reports, silent
 
-    def _outage(self, group: int, silent: set[int]) -> str:
+    def _outage(self, raft_group: int, silent: set[int]) -> str:
         """Return the code that says why a partition has no report.
 
         It is "" if the partition may be healthy, because its leader may be a `silent` node: one that is up, but
         has not responded.
         """
-        if self._lacks_quorum(group):
+        if self._lacks_quorum(raft_group):
             return "no_quorum"
-        return "" if silent.intersection(self._leaders.replicas(group)) else "no_leader"
+        return "" if silent.intersection(self._leaders.replicas(raft_group)) else "no_leader"
 
-    def _holders(self, group: int) -> list[int]:
+    def _possible_leaders(self, raft_group: int) -> list[int]:
         """Return the nodes that may lead a Raft group."""
-        assignment = self._catalogue.assignment(group)
+        assignment = self._catalogue.assignment(raft_group)
         return [replica.node for replica in (*assignment.target, *assignment.leaving)] if assignment else []
 
     def _coordinator_peers(self) -> list[int]:
         topic = self._catalogue.topic(COORDINATOR_TOPIC)
         if topic is None:
             return []
-        holders = {node for group in topic.groups for node in self._holders(group)}
+        holders = {node for raft_group in topic.groups for node in self._possible_leaders(raft_group)}
         return [node for node in self._peers.nodes_up() if node in holders]
 
     async def _offsets_by_node(self, offsets: Offsets, peers: list[int]) -> dict[int, Offsets]:
@@ -365,35 +365,35 @@ class ClusterOverview(BrokerService):
         # Every node has a replica of the catalogue, so only a second replica is a partition.
         holders = [node for node in peers if replicas_on(node) > 1]
         by_node: dict[int, Offsets] = {node: {} for node in (self._node_id, *holders)}
-        async for group, wanted in paced(self.clock, offsets.items()):
-            for node in self._holders(group):
+        async for raft_group, wanted in paced(self.clock, offsets.items()):
+            for node in self._possible_leaders(raft_group):
                 if node in by_node:
-                    by_node[node][group] = wanted
+                    by_node[node][raft_group] = wanted
         return by_node
 
-    async def _ask(self, peers: Iterable[int], request: Query, argument: Any, result: type[T]) -> dict[int, T]:
+    async def _ask(self, peers: Iterable[int], query: Query, argument: Any, result_type: type[T]) -> dict[int, T]:
         """Return the response of this node and of each of `peers` that gives one."""
-        return await self._ask_each(dict.fromkeys((self._node_id, *peers), argument), request, result)
+        return await self._ask_each(dict.fromkeys((self._node_id, *peers), argument), query, result_type)
 
     async def _ask_each(
-        self, arguments: Mapping[int, Any], request: Query, result: type[T], extra_ms: int = 0
+        self, arguments: Mapping[int, Any], query: Query, result_type: type[T], extra_ms: int = 0
     ) -> dict[int, T]:
         calls = {
             node: self._peers.call(
                 node,
                 CHANNEL,
-                AskOverview(request).to_head(),
+                AskOverview(query).to_head(),
                 [msgpack.encode(argument)],
                 PEER_TIMEOUT_MS + extra_ms,
             )
             for node, argument in arguments.items()
             if node != self._node_id
         }
-        responses = {self._node_id: await self._handle(request, arguments[self._node_id])}
+        responses = {self._node_id: await self._handle(query, arguments[self._node_id])}
         for node, call in calls.items():
             try:
                 _, payload = await call.wait()
-                responses[node] = msgpack.decode(payload, type=result)
+                responses[node] = msgpack.decode(payload, type=result_type)
             except PlaitError:
                 continue
         return responses
@@ -444,8 +444,8 @@ class ClusterOverview(BrokerService):
         query = AskOverview.from_head(head).query
         result = await self._handle(query, msgpack.decode(payload))
         if query == "partitions" and self._catalogue.features < LEVEL_8:
-            known = LEVEL_6_FIELDS if self._catalogue.features < LEVEL_7 else LEVEL_7_FIELDS
-            result = {group: report[:known] for group, report in result.items()}
+            field_count = LEVEL_6_FIELDS if self._catalogue.features < LEVEL_7 else LEVEL_7_FIELDS
+            result = {group: report[:field_count] for group, report in result.items()}
         if query == "groups" and self._catalogue.features < LEVEL_7:
             result = {
                 group: [report[:LEVEL_6_GROUP_FIELDS] for report in reports] for group, reports in result.items()

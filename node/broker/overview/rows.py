@@ -54,23 +54,23 @@ def build_destination(
                 _subscription(name.decode(errors="backslashreplace"), "redis", [stream], [delivery], codes)
             )
 
-    available = len(present) == len(reports)
-    has_all_rows = available and (is_queue or groups_complete)
+    all_reported = len(present) == len(reports)
+    has_all_rows = all_reported and (is_queue or groups_complete)
     return Destination(
         name=topic.name,
         kind=topic.kind,
         partitions=len(reports),
         replicas=replicas,
-        records=sum([report.records for report in present]) if available else None,
+        records=sum([report.records for report in present]) if all_reported else None,
         backlog=largest([row.backlog for row in rows]) if has_all_rows else None,
-        size_bytes=sum([report.size_bytes for report in present]) if available else None,
-        leased=total([row.leased for row in rows]) if available else None,
-        delayed=largest([row.delayed for row in rows]) if available else None,
+        size_bytes=sum([report.size_bytes for report in present]) if all_reported else None,
+        leased=total([row.leased for row in rows]) if all_reported else None,
+        delayed=largest([row.delayed for row in rows]) if all_reported else None,
         consumers=total([row.consumers for row in rows]) if has_all_rows else None,
-        published=sum([report.end for report in present]) if available else None,
+        published=sum([report.end for report in present]) if all_reported else None,
         consumed=total([row.consumed for row in rows]) if has_all_rows else None,
         oldest_age_ms=largest([row.oldest_age_ms for row in rows]) if has_all_rows else None,
-        dead_letters=total([row.dead_letters for row in rows]) if available else None,
+        dead_letters=total([row.dead_letters for row in rows]) if all_reported else None,
         paused=is_paused(topic),
         unavailable_partitions=len(reports) - len(present),
         under_replicated_partitions=len([report for report in present if report.under_replicated]),
@@ -155,7 +155,7 @@ def _group_subscription(
         key = (topic.groups[partition], "stream", group.name)
         acked.append(acks.advance(key, read_up_to, floor=report.start))
     kind = "group" if group.members else "stream"
-    return _subscription(group.name, kind, reports, lags, codes + _unattended(group, lags, time_ms), acked)
+    return _subscription(group.name, kind, reports, lags, codes + _idle_group_codes(group, lags, time_ms), acked)
 
 
 def _lag(partition: PartitionReport, offset: int, members: int) -> DeliveryReport:
@@ -165,7 +165,7 @@ def _lag(partition: PartitionReport, offset: int, members: int) -> DeliveryRepor
     return DeliveryReport(backlog=lag, leased=0, delayed=0, consumers=members, oldest_age_ms=age_ms, stuck=[])
 
 
-def _unattended(group: GroupReport, lags: Sequence[DeliveryReport | None], time_ms: int) -> list[str]:
+def _idle_group_codes(group: GroupReport, lags: Sequence[DeliveryReport | None], time_ms: int) -> list[str]:
     """Return the codes for a group whose lag no consumer seems to work on.
 
     A reader need not join the group, so a recent commit counts as activity even without members.
@@ -176,7 +176,8 @@ def _unattended(group: GroupReport, lags: Sequence[DeliveryReport | None], time_
     # The group is idle for as long as it has both had records to read and made no commit.
     idle_ms = min(time_ms - group.committed_ms, max(ages_ms))
     if group.members:  # a group that has never committed may keep its offsets elsewhere
-        return ["uncommitted"] if group.committed_ms and idle_ms >= UNACKNOWLEDGED_MS else []
+        has_committed = group.committed_ms != 0
+        return ["uncommitted"] if has_committed and idle_ms >= UNACKNOWLEDGED_MS else []
     # UNREAD selects the wording for a group. "no_members" is only a notice.
     return ["no_consumers", UNREAD] if idle_ms >= POLLED_MS else ["no_members"]
 
@@ -185,20 +186,20 @@ def _subscription(
     name: str,
     kind: str,
     partitions: Reports,
-    reports: Sequence[DeliveryReport | None],
+    deliveries: Sequence[DeliveryReport | None],
     codes: list[str],
     acked: Sequence[int] = (),
 ) -> Subscription:
-    """Combine one subscription's `reports` and `acked` totals, which are by partition.
+    """Combine one subscription's `deliveries` and `acked` totals, which are by partition.
 
     Redis groups and older nodes have no such totals, so all records that have left the backlog count instead.
     """
-    present = [report for report in reports if report is not None]
+    present = [report for report in deliveries if report is not None]
     consumers = max([report.consumers for report in present], default=0)  # a consumer attaches to every partition
     own_codes = [code for report in present for code in report.stuck]
     stuck = explain(codes + own_codes, consumers)
-    backlogs = [report.backlog if report is not None else None for report in reports]
-    if len(present) < len(reports):
+    backlogs = [report.backlog if report is not None else None for report in deliveries]
+    if len(present) < len(deliveries):
         return Subscription(
             name=name,
             kind=kind,
@@ -228,5 +229,5 @@ def _subscription(
         complete=True,
         stuck=stuck,
         dead_letters=sum([report.dead_letters for report in present]),
-        acked=sum(acked) if len(acked) == len(reports) else consumed,
+        acked=sum(acked) if len(acked) == len(deliveries) else consumed,
     )

@@ -60,11 +60,11 @@ class KeyService(BrokerService):
         self._admin = admin
         self._visibility = visibility
         self._removed_version = 0  # the last catalogue version that may have removed a topic
-        self._visible_version = 0  # the version that the other nodes have been told to apply
+        self._announced_version = 0  # the version that the other nodes have been told to apply
         self._next_expiry_ms: float = 0  # at or before the next deadline of a topic
-        self._refreshed_ms = 0  # the other nodes know of every expiry up to this time
+        self._expiries_announced_ms = 0  # the other nodes know of every expiry up to this time
         self._numbers = count(1)
-        self._is_expiring = False
+        self._has_expiry_task = False
         self._topics: list[Topic] | None = None  # the cache of `topics_from`
         self.changed = trio.Event()
         """Set, and replaced, when the local catalogue changes."""
@@ -77,7 +77,7 @@ class KeyService(BrokerService):
         # These can move any deadline, or the log time, so make the next `refresh` check them all.
         if result is None or isinstance(result.command, RewindTime | FinishRestore):
             self._next_expiry_ms = 0
-            self._refreshed_ms = 0
+            self._expiries_announced_ms = 0
         elif isinstance(result.command, DeleteTopic):
             self._removed_version = self._catalogue.version
         elif isinstance(result.command, ChangeKeys) and result.command.topic_id:
@@ -86,8 +86,8 @@ class KeyService(BrokerService):
         changed = self.changed
         self.changed = trio.Event()
         changed.set()
-        if self._table.deadlines and not self._is_expiring:
-            self._is_expiring = True
+        if self._table.deadlines and not self._has_expiry_task:
+            self._has_expiry_task = True
             self._tasks.spawn("keys/expiry", self._expire_periodically)
 
     def peek(self, name: str) -> KeyState | None:
@@ -102,7 +102,7 @@ class KeyService(BrokerService):
         if deadline_ms is None:
             return KeyState(topic, deadline_ms=None, ttl_ms=None)
         ttl_ms = max(0, deadline_ms - self._now_ms())
-        if ttl_ms == 0 and deadline_ms <= self._refreshed_ms:
+        if ttl_ms == 0 and deadline_ms <= self._expiries_announced_ms:
             return None
         return KeyState(topic, deadline_ms, ttl_ms)
 
@@ -125,14 +125,14 @@ class KeyService(BrokerService):
         if self._next_expiry_ms <= now_ms:
             await self._record_expiries()
         await self.announce_removals()
-        self._refreshed_ms = max(self._refreshed_ms, now_ms)
+        self._expiries_announced_ms = max(self._expiries_announced_ms, now_ms)
 
     async def announce_removals(self) -> None:
         """Wait until the other nodes know of every topic that is missing here."""
-        if self._visible_version < self._removed_version:
+        if self._announced_version < self._removed_version:
             version = self._catalogue.version
             await self._visibility.wait()
-            self._visible_version = max(self._visible_version, version)
+            self._announced_version = max(self._announced_version, version)
 
     @spawned("keys-create")
     async def create_topic(self, name: str, settings: dict[str, Any], user: str = "") -> None:
@@ -156,7 +156,8 @@ class KeyService(BrokerService):
             for name in command.names:
                 check_topic_name(name)
         metadata = self._metadata
-        if not command.topic_id:
+        changes_topic = command.topic_id != 0
+        if not changes_topic:
             await self._delete_if_expired(command.names)
         request_id = [metadata.node_id, metadata.incarnation, next(self._numbers)]
         await through_failover(
@@ -166,7 +167,7 @@ class KeyService(BrokerService):
         outcome = self._table.outcome(request_id)
         if outcome is None:
             raise OutcomeUnknown("the request was applied, but this node was too slow to read its outcome")
-        if command.topic_id:  # a node that missed the deadline would accept entries after it
+        if changes_topic:  # a node that missed the deadline would accept entries after it
             await self._delete_if_expired(command.names)
             await self._visibility.wait()
         return outcome
@@ -223,7 +224,7 @@ class KeyService(BrokerService):
                 with suppress(PlaitError):  # the next search tries again
                     await self._expire(names)
             await self._clock.sleep_ms(EXPIRY_INTERVAL_MS)
-        self._is_expiring = False
+        self._has_expiry_task = False
 
     def _deletable(self) -> list[str]:
         """Return the expired keys, except those that are kept for a while after a jump of the clock."""

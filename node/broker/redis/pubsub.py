@@ -2,6 +2,8 @@
 
 Messages are not stored, so each is delivered at most once. A node knows only its own subscribers. It sends a query
 to all connected nodes, and a publish to those that may have a subscriber (interest.py).
+
+Each channel name hashes to a bit. A node's *interest bitmap* has the bits of the channels that it subscribes to.
 """
 
 from __future__ import annotations
@@ -122,12 +124,14 @@ class PubSub(BrokerService):
         calls = self._call_peers(nodes, PublishToChannel(namespace, int(kind), channel), message)
         for node, call in zip(nodes, calls, strict=True):
             call.then(partial(self._on_published, node))
-        local = self._deliver(namespace, kind, channel, message)
+        local_deliveries = self._deliver(namespace, kind, channel, message)
 
         async def total() -> int:
-            return local + sum(int(Deliveries.from_head(head).count) for head, _ in await _responses(calls))
+            return local_deliveries + sum(
+                int(Deliveries.from_head(head).count) for head, _ in await _responses(calls)
+            )
 
-        return self._spawn("pubsub publish", total()) if calls else resolved(local)
+        return self._spawn("pubsub publish", total()) if calls else resolved(local_deliveries)
 
     def count(
         self, namespace: str, kind: SubscriptionKind, names: Sequence[bytes] | None
@@ -161,7 +165,7 @@ class PubSub(BrokerService):
             case PublishToChannel(namespace, SubscriptionKind.CHANNEL | SubscriptionKind.SHARD as kind, channel):
                 is_wanted = self.interest.has_any(bit_of(namespace, channel), bit_of(namespace, None))
                 if not is_wanted and self._catalogue.features >= LEVEL_9:
-                    return resolved(Deliveries(0).to_response(self.interest.bitmap_for(node)))
+                    return resolved(Deliveries(count=0).to_response(self.interest.bitmap_for(node)))
                 count = self._deliver(namespace, SubscriptionKind(kind), channel, bytes(payload))
                 return resolved(Deliveries(count).to_response())
             case CountSubscribers(namespace, kind) if kind in list(SubscriptionKind):
@@ -179,8 +183,8 @@ class PubSub(BrokerService):
                 if self._patterns[namespace, pattern].fullmatch(channel):
                     targets += [(SubscriptionKind.PATTERN, pattern, deliver) for deliver in subscribers]
         taken = 0
-        for matched, name, deliver in targets:
-            if deliver(matched, name, channel, message):
+        for subscription_kind, name, deliver in targets:
+            if deliver(subscription_kind, name, channel, message):
                 taken += 1
         return taken
 
