@@ -1,6 +1,7 @@
 """Topic and queue settings.
 
-Each field declares its default, validator and feature level. For limits, None means unlimited.
+Each field declares its default, validator and feature level. For limits, None means unlimited. A *feature
+level* is a cluster-wide version number: a setting can be used once the cluster has reached its level.
 """
 
 from __future__ import annotations
@@ -190,6 +191,7 @@ def _setting(default: Any, check: Check, since: int = FIRST_FEATURE, *, policy: 
 
 
 def _limit(default: int | None, low: int, high: int, unit: str, since: int = FIRST_FEATURE) -> Any:
+    """Declare an optional limit. If both the client and a policy set it, the lower value applies."""
     return _setting(default, IntegerCheck(low, high, unit, optional=True), since, policy="lower")
 
 
@@ -342,8 +344,8 @@ _CLASSES: dict[Kind, type[TopicSettings] | type[QueueSettings]] = {"topic": Topi
 
 def has_dead_letter_target(settings: Settings) -> bool:
     """Return whether a dead-letter queue or exchange is set."""
-    routed = isinstance(settings, QueueSettings) and settings.dead_letter_exchange is not None
-    return routed or settings.dead_letter is not None
+    has_exchange = isinstance(settings, QueueSettings) and settings.dead_letter_exchange is not None
+    return has_exchange or settings.dead_letter is not None
 
 
 def is_compacted(settings: Settings) -> bool:
@@ -385,7 +387,8 @@ def check_tiering(new: Settings, has_archive: bool, old: Settings | None = None)
 def pinned_node(settings: Settings) -> int:
     """Return the node of the connection that owns an exclusive queue with one replica, and otherwise 0."""
     if isinstance(settings, QueueSettings) and settings.exclusive and settings.replicas == 1:
-        return int(settings.exclusive.partition(".")[0])
+        node_id, _, _ = settings.exclusive.partition(".")  # see CONNECTION
+        return int(node_id)
     return 0
 
 
@@ -502,8 +505,8 @@ def declared_feature(settings: type, names: Collection[object]) -> int:
 
 
 def feature_of_partitions(count: object) -> int:
-    is_new = isinstance(count, int) and LEVEL_6_PARTITIONS_MAX < count <= PARTITIONS_MAX
-    return LEVEL_7 if is_new else FIRST_FEATURE
+    needs_level_7 = isinstance(count, int) and LEVEL_6_PARTITIONS_MAX < count <= PARTITIONS_MAX
+    return LEVEL_7 if needs_level_7 else FIRST_FEATURE
 
 
 def record_limit_bytes(settings: Settings, broker_limit_bytes: int) -> int:

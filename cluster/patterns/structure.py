@@ -4,7 +4,8 @@ For example, `ab*|c` is a *choice* between two *sequences*. The first has the *a
 `b`. An atom is a character, a class, an assertion or a backreference, and its meaning is left to the `regex`
 library. Every group is a choice, even if it has only one branch.
 
-The parser also translates the pattern from Python's or RE2's syntax to the library's.
+The parser also translates the pattern from Python's or RE2's syntax to the library's. Patterns are matched
+against names, such as those of queues.
 """
 
 from __future__ import annotations
@@ -60,7 +61,7 @@ LOOKAROUNDS = ("(?=", "(?!", "(?<=", "(?<!")
 """How the groups open that look ahead or behind."""
 _BOUNDS = {"*": "{0,}", "+": "{1,}", "?": "{0,1}"}
 _UNSUPPORTED = ("(", r"\g", r"\k", r"\G", r"\K", r"\L", r"\R", r"\X")
-""""(" is an atom only if it opens a kind of group that _TOKEN does not know, such as `(?R)`."""
+"""Atoms that are refused. "(" is an atom only if it opens a group that _TOKEN does not know, such as `(?R)`."""
 _RESPELLED = {"{": r"\{", r"\C": "(?s:.)", r"\z": r"\Z"}
 """The library's way to write these atoms."""
 
@@ -77,7 +78,7 @@ class Part(Struct, eq=False):
     mode: str = ""
     """What follows a repetition: "?" if it is lazy, and "+" if it is possessive."""
     captures: int = 0
-    """The number of a capturing group."""
+    """Which capturing group this is, counted from 1, or 0 if it captures nothing."""
     reference: str = ""
     """The name or number of the group that a backreference or a condition refers to."""
     flags: str = ""
@@ -98,17 +99,17 @@ class Part(Struct, eq=False):
 
     def ways(self, length: int) -> float:
         """Return an upper bound on the ways in which it can match at one position of a name of this length."""
-        inner = [part.ways(length) for part in self.parts]
+        ways_of_parts = [part.ways(length) for part in self.parts]
         if self.kind == "choice":
-            return sum(inner)
+            return sum(ways_of_parts)
         if self.kind != "repeat":
-            return math.prod(inner, start=1.0)
-        ways_per_round = inner[0]
+            return math.prod(ways_of_parts, start=1.0)
+        ways_per_round = ways_of_parts[0]
         most_rounds = int(min(self.high, length))
         # A round is one match of the repeated part. `a{2,5}` can stop after four different numbers of rounds.
-        round_counts = min(self.high - self.low, length) + 1
+        stopping_points = min(self.high - self.low, length) + 1
         # The product is `ways_per_round ** most_rounds`, but it overflows to infinity instead of raising an error.
-        return round_counts * math.prod([ways_per_round] * most_rounds)
+        return stopping_points * math.prod([ways_per_round] * most_rounds)
 
 
 class Structure:
@@ -141,7 +142,7 @@ class Structure:
             self.needs_backtracking = True
         if opening in LOOKAROUNDS:
             self.has_lookaround = True
-        captures = self._number_group(opening)
+        group_number = self._number_group(opening)
         branches = [Part("sequence")]
         while match := self._next_token(is_verbose="x" in flags):
             token = match.group()
@@ -168,7 +169,7 @@ class Structure:
             else:
                 parts.extend(self._atoms(match, flags))
         reference = _group_name(opening) if is_condition else ""
-        return Part("choice", opening, branches, captures=captures, reference=reference)
+        return Part("choice", opening, branches, captures=group_number, reference=reference)
 
     def _next_token(self, is_verbose: bool) -> re.Match[str] | None:
         """Consume the next token, skipping comments and, in verbose mode, spaces. Return None at the end."""

@@ -142,8 +142,12 @@ class Assignment(Struct, frozen=True, gc=False):
         )
 
     def on_request(self, placements: Sequence[Placement], replicas: int) -> Assignment:
-        """Return the assignment after an administrator's request. Zero `replicas` cancel the move in progress."""
-        if replicas:
+        """Return the assignment after an administrator's request to move the group, or to cancel that move.
+
+        `replicas` is how many replicas the administrator placed. A cancellation has 0, and ignores `placements`.
+        """
+        is_cancellation = not replicas
+        if not is_cancellation:
             origin = self.origin or Origin(self.placements, self.requested)
             return replace(self.reassigned(placements), requested=replicas, origin=origin, home=0)
         if self.origin is None:
@@ -156,13 +160,18 @@ class Assignment(Struct, frozen=True, gc=False):
 
 def initial_assignment(placements: Sequence[Placement], home: int = 0) -> Assignment:
     replicas = tuple(Replica(number, node, votes) for number, (node, votes) in enumerate(placements, start=1))
-    return Assignment(replicas, replicas, (), INITIAL_REPLICAS_MAX + 1, home=home)
+    return Assignment(
+        initial=replicas, target=replicas, leaving=(), next_replica=INITIAL_REPLICAS_MAX + 1, home=home
+    )
 
 
 def initial_metadata_assignment(nodes: Mapping[int, bool]) -> Assignment:
-    """Build the metadata group's first assignment, in which replica ids equal node ids."""
+    """Build the metadata group's first assignment, in which replica ids equal node ids.
+
+    `nodes` says, by node id, whether the node votes.
+    """
     replicas = tuple(Replica(node, node, votes) for node, votes in sorted(nodes.items()))
-    return Assignment(replicas, replicas, (), max(nodes, default=0) + 1)
+    return Assignment(initial=replicas, target=replicas, leaving=(), next_replica=max(nodes, default=0) + 1)
 
 
 def has_majority(placements: Iterable[Placement | Replica], is_up: Callable[[int], bool]) -> bool:

@@ -60,9 +60,9 @@ class Assignments:
         ]
 
     def put(self, group: int, assignment: Assignment) -> None:
-        self._count(group, -1)
+        self._count(group, delta=-1)
         self._by_group[group] = assignment
-        self._count(group, 1)
+        self._count(group, delta=1)
         if assignment.settled:
             self._unsettled.pop(group, None)
         else:
@@ -88,7 +88,7 @@ class Assignments:
         return True
 
     def drop(self, group: int) -> None:
-        self._count(group, -1)
+        self._count(group, delta=-1)
         del self._by_group[group], self._encoded[group]
         self._unsettled.pop(group, None)
 
@@ -126,12 +126,14 @@ def _encode(group: int, assignment: Assignment) -> bytes:
 
 @lru_cache(maxsize=SHARED_MAX)
 def _encode_for_group_0(assignment: Assignment) -> bytes:
-    row: list[Any] = [0]
+    row: list[Any] = [0]  # a placeholder for the group, so that equal assignments share a cache entry
     for replicas in (assignment.initial, assignment.target, assignment.leaving):
         row.append([list(replica) for replica in replicas])
     row += [assignment.next_replica, assignment.epoch, assignment.settled]
     needs_level_9 = assignment.home or assignment.reason
-    if assignment.requested or needs_level_9:  # only from feature level 7 on
+    # Newer fields are stored only when in use, so that older nodes can read the row. Fields are found by
+    # position, so the pair of feature level 9 needs that of level 7 before it.
+    if assignment.requested or needs_level_9:
         row += [assignment.requested, assignment.origin]
     if needs_level_9:
         row += [assignment.home, assignment.reason]

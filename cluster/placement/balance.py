@@ -79,21 +79,23 @@ class Balance(Struct, frozen=True):
     def of_replica_move(self, donor: NodeLoad, recipient: NodeLoad) -> Gain | None:
         """Return the gain of moving the partition's replica, or None if it should stay."""
         disks = self.survey.disks
-        source = self.nodes[donor.node].host_id
-        target = self.nodes[recipient.node].host_id
-        if disks.relieves(self.group, source, target):
-            return Gain(_LOAD_GOAL, disks.level_with(self.group, target) - disks.level(source), Reason.DISK)
-        gain = self._of_totals(donor.replicas, recipient.replicas)
+        donor_host = self.nodes[donor.node].host_id
+        recipient_host = self.nodes[recipient.node].host_id
+        if disks.relieves(self.group, donor_host, recipient_host):
+            return Gain(
+                _LOAD_GOAL, disks.level_with(self.group, recipient_host) - disks.level(donor_host), Reason.DISK
+            )
+        gain = self._gain_in_totals(donor.replicas, recipient.replicas)
         if self.topic is not None:
             gain = self._with_topic(gain, self.topic.replicas, donor.node, recipient.node, TOPIC_REPLICAS_GAP)
-        return gain if gain is not None and disks.allows(self.group, target) else None
+        return gain if gain is not None and disks.allows(self.group, recipient_host) else None
 
     def of_leader_move(self, donor: NodeLoad, recipient: NodeLoad) -> Gain | None:
         """Return the gain of changing the partition's preferred leader, or None if it should stay."""
         cores = self.survey.cores
         if cores.relieves(self.group, donor.node, recipient.node):
             return Gain(_LOAD_GOAL, cores.level(recipient.node) - cores.level(donor.node), Reason.TRAFFIC)
-        gain = self._of_totals(donor.preferred, recipient.preferred)
+        gain = self._gain_in_totals(donor.preferred, recipient.preferred)
         if self.topic is not None:
             gain = self._with_topic(gain, self.topic.leaders, donor.node, recipient.node, COUNT_GAP)
         return gain if gain is not None and cores.allows(self.group, recipient.node) else None
@@ -104,7 +106,8 @@ class Balance(Struct, frozen=True):
         Nodes with spare CPU come first, and then those that lead the fewest of the topic's partitions.
         """
         topic_leaders = self.topic.leaders.on_node(node) if self.topic is not None else 0
-        return not self.survey.cores.has_room(self.group, node), topic_leaders
+        is_busy = not self.survey.cores.has_room(self.group, node)
+        return is_busy, topic_leaders
 
     def prepare_candidates(self, loads: Iterable[NodeLoad]) -> None:
         """Fill in what `pick` needs to choose a node for a missing replica."""
@@ -115,17 +118,17 @@ class Balance(Struct, frozen=True):
                 self.topic.replicas.copy_to([load])
 
     def lot(self, node: int) -> int:
-        """Return a pseudo-random number that breaks ties between nodes."""
+        """Return a pseudo-random number that breaks ties between nodes. Without `topic`, it is 0 for all nodes."""
         return draw_lot(self.group, node) if self.topic is not None else 0
 
-    def _of_totals(self, on_donor: int, on_recipient: int) -> Gain | None:
-        gap = COUNT_GAP
-        if self.topic is not None:
-            gap += on_donor * COUNT_GAP_PERCENT // 100
-        return _of_counts(_TOTALS_GOAL, on_donor, on_recipient, gap, Reason.COUNTS)
+    def _gain_in_totals(self, on_donor: int, on_recipient: int) -> Gain | None:
+        min_gap = COUNT_GAP
+        if self.topic is not None:  # topics are being spread, which leaves the totals a little uneven
+            min_gap += on_donor * COUNT_GAP_PERCENT // 100
+        return _gain_from_counts(_TOTALS_GOAL, on_donor, on_recipient, min_gap, Reason.COUNTS)
 
     def _with_topic(
-        self, totals_gain: Gain | None, counts: TopicCounts, donor: int, recipient: int, gap: int
+        self, totals_gain: Gain | None, counts: TopicCounts, donor: int, recipient: int, min_gap: int
     ) -> Gain | None:
         """Judge a move by goals 2 and 3.
 
@@ -138,12 +141,12 @@ class Balance(Struct, frozen=True):
         for goal, on_donor, on_recipient in compared:
             if on_donor <= on_recipient:  # the move would widen the gap
                 return None
-            if gain := _of_counts(goal, on_donor, on_recipient, gap, Reason.TOPIC):
+            if gain := _gain_from_counts(goal, on_donor, on_recipient, min_gap, Reason.TOPIC):
                 return gain
         return totals_gain
 
 
-def _of_counts(goal: int, on_donor: int, on_recipient: int, gap: int, reason: Reason) -> Gain | None:
-    if on_donor - on_recipient < gap:
+def _gain_from_counts(goal: int, on_donor: int, on_recipient: int, min_gap: int, reason: Reason) -> Gain | None:
+    if on_donor - on_recipient < min_gap:
         return None
     return Gain(goal, on_recipient - on_donor, reason)

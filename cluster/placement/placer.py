@@ -65,7 +65,8 @@ def replica_counts(replicas: int | None, nodes: int, default: int = REPLICAS_DEF
     """
     target = replicas or default
     count = max(1, min(target, nodes))
-    if count == target and replicas is not None:
+    is_explicit_and_met = count == target and replicas is not None
+    if is_explicit_and_met:
         return count, 0
     if count % 2 == 0:
         return count - 1, 1
@@ -86,10 +87,10 @@ def place(
     """
     voters, learners = replica_counts(replicas, len(loads), default)
     if voter is None:
-        chosen = pick(voters + learners, loads, ())
+        chosen = pick(voters + learners, loads, existing=())
     else:
         others = [load for load in loads if load is not voter]
-        chosen = [voter, *pick(voters + learners - 1, others, [voter])]
+        chosen = [voter, *pick(voters + learners - 1, others, existing=[voter])]
     leader = pick_leader(chosen[:voters])
     chosen.remove(leader)
     chosen.insert(0, leader)
@@ -112,16 +113,20 @@ def pick(count: int, loads: Iterable[NodeLoad], existing: Iterable[NodeLoad]) ->
 
 
 def _spread(count: int, ranked: list[NodeLoad], rack_counts: dict[str, int]) -> list[NodeLoad]:
-    """Take nodes in order from racks without a replica, then from racks with one, and so on."""
+    """Take nodes in order from racks without a replica, then from racks with one, and so on.
+
+    `rack_counts` has the replicas per rack, and is raised for each node examined. A node without a rack counts
+    as alone in its rack.
+    """
     # rounds[n] has the nodes whose rack would already hold n replicas when they are taken.
     rounds: defaultdict[int, list[NodeLoad]] = defaultdict(list)
     for load in ranked:
         in_rack = rack_counts.get(load.rack, 0) if load.rack else 0
         rack_counts[load.rack] = in_rack + 1
         rounds[in_rack].append(load)
-        if in_rack == 0 and len(rounds[0]) == count:
+        if in_rack == 0 and len(rounds[0]) == count:  # enough nodes in unused racks
             return rounds[0]
     in_order = []
-    for in_rack in sorted(rounds)[:count]:
+    for in_rack in sorted(rounds)[:count]:  # each round has a node, so `count` rounds are enough
         in_order += rounds[in_rack]
     return in_order[:count]

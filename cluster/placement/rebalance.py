@@ -76,15 +76,15 @@ class ClusterLoad:
         if not self.further_shards:
             return assignment, self
         hosts = self._hosts
-        chosen = hosts.choose(first_group, partition, assignment.nodes)
+        shard_of_host = hosts.choose(first_group, partition, assignment.nodes)
         narrowed = copy(self)
-        narrowed.eligible = self.eligible.intersection(chosen.values())
-        narrowed.absent = self.absent.intersection(chosen.values())
-        moves = {host: node for host, node in chosen.items() if node in self.up}
+        narrowed.eligible = self.eligible.intersection(shard_of_host.values())
+        narrowed.absent = self.absent.intersection(shard_of_host.values())
+        live_shard_of_host = {host: node for host, node in shard_of_host.items() if node in self.up}
         target = []
         for replica in assignment.target:
             host = hosts.host_of(replica.node)
-            target.append(replica._replace(node=moves.get(host, replica.node)))
+            target.append(replica._replace(node=live_shard_of_host.get(host, replica.node)))
         return replace(assignment, target=tuple(target)), narrowed
 
     def replica_counts(self, replicas: int | None, nodes: int) -> tuple[int, int]:
@@ -114,6 +114,7 @@ def plan_move(
     """Return a better placement for a group, or None to leave it. `replicas` is None for the default factor."""
     # First move each replica to the right shard of its host, and then look for better hosts.
     on_shards, cluster = cluster.for_partition(assignment, first_group, partition)
+    # The loads follow both steps. If the move is unsafe, the second update undoes the first.
     _update_loads(assignment, on_shards.placements, cluster)
     move, is_safe = _best_placement(on_shards, replicas, cluster)
     placements = move.placements if is_safe else list(assignment.placements)
@@ -122,7 +123,8 @@ def plan_move(
         return None
     had_majority = cluster.has_majority(assignment.placements)
     assert cluster.has_majority(placements) or not had_majority, "a move would lose the group's live majority"
-    return move if on_shards.target == assignment.target else Move(placements, Reason.SHARDS)
+    keeps_shards = on_shards.target == assignment.target
+    return move if keeps_shards else Move(placements, Reason.SHARDS)
 
 
 def plan_metadata_reassignment(assignment: Assignment, cluster: ClusterLoad) -> list[Placement] | None:
@@ -158,7 +160,7 @@ def is_obsolete(assignment: Assignment, placements: Sequence[Placement], cluster
 
 def _best_placement(assignment: Assignment, replicas: int | None, cluster: ClusterLoad) -> tuple[Move, bool]:
     """Return the best placement on the nodes available now, and whether the group may move to it."""
-    count = sum(cluster.replica_counts(replicas, cluster.size))
+    count = sum(cluster.replica_counts(replicas, cluster.size))  # voters plus learners
     current = assignment.nodes
     chosen = _choose_nodes(assignment, count, cluster)
     if not chosen:  # the group stays, and counts as deferred if a node that is down could take it
@@ -215,14 +217,14 @@ def _best_metadata_placement(assignment: Assignment, cluster: ClusterLoad) -> tu
     if not candidates:  # the group stays, and counts as deferred if a node is down
         return list(assignment.placements), not cluster.absent
     candidates_if_all_up = cluster.absent.intersection(first_shards).union(candidates)
-    wanted = len(_metadata_voters(candidates_if_all_up, current_voters, cluster, avoid=()))
+    wanted_voters = len(_metadata_voters(candidates_if_all_up, current_voters, cluster, avoid=()))
     # A voter that is down may only be restarting, so first try to let it keep its vote. If the group would
     # then be too weak, try again without such voters.
     down = set(candidates) - cluster.up
     for avoid in ((), down):
         voting = _metadata_voters(candidates, current_voters, cluster, avoid)
         placements = [Placement(node, node in voting) for node in nodes]
-        if _keeps_votes(assignment, placements, wanted, cluster):
+        if _keeps_votes(assignment, placements, wanted_voters, cluster):
             return placements, True
     return placements, False
 
@@ -325,7 +327,7 @@ class _Swap(NamedTuple):
 
 def _best_swap(chosen: list[int], cluster: ClusterLoad) -> tuple[list[int], Reason | None]:
     """Replace at most one node, to improve rack spread or else the balance without worsening the spread."""
-    free = cluster.candidates(chosen)
+    recipients = cluster.candidates(chosen)
     swaps = []
     for position, node in enumerate(chosen):
         if not cluster.is_healthy(node):
@@ -333,16 +335,16 @@ def _best_swap(chosen: list[int], cluster: ClusterLoad) -> tuple[list[int], Reas
         donor = cluster.loads[node]
         others = [other for other in chosen if other != node]
         rack_counts = Counter(load.rack for load in _loads(cluster, others))
-        for load in free:
-            overlap = _rack_overlap_delta(load, donor, rack_counts)
+        for recipient in recipients:
+            added_overlap = _rack_overlap_delta(recipient, donor, rack_counts)
             gain = None
-            if overlap < 0:
-                gain = Gain(_RACKS_GOAL, load.replicas - donor.replicas, Reason.RACKS)
-            elif overlap == 0:
-                gain = cluster.balance.of_replica_move(donor, load)
+            if added_overlap < 0:
+                gain = Gain(_RACKS_GOAL, recipient.replicas - donor.replicas, Reason.RACKS)
+            elif added_overlap == 0:
+                gain = cluster.balance.of_replica_move(donor, recipient)
             if gain is not None:
-                lot = cluster.balance.lot(load.node)
-                swaps.append(_Swap(overlap, gain, load.preferred, lot, load.node, position))
+                lot = cluster.balance.lot(recipient.node)
+                swaps.append(_Swap(added_overlap, gain, recipient.preferred, lot, recipient.node, position))
     if not swaps:
         return chosen, None
     best = min(swaps)
@@ -361,7 +363,7 @@ def _rack_overlap_delta(recipient: NodeLoad, donor: NodeLoad, rack_counts: Mappi
 
 
 def _ordered(
-    assignment: Assignment, chosen: Sequence[int], voters: int, cluster: ClusterLoad
+    assignment: Assignment, chosen: Sequence[int], voter_count: int, cluster: ClusterLoad
 ) -> tuple[list[Placement], Reason | None]:
     """Choose the voters and the leader preference order, keeping the current ones where possible.
 
@@ -379,12 +381,12 @@ def _ordered(
             node,
         ),
     )
-    if voters < len(chosen):
-        voting = _choose_voters(voters, chosen, current_voters, cluster, set(chosen) - cluster.up)
+    if voter_count < len(chosen):
+        voting = _choose_voters(voter_count, chosen, current_voters, cluster, avoid=set(chosen) - cluster.up)
         ranked.sort(key=lambda node: node not in voting)  # voters first
-    first, reason = _leader(assignment, ranked[:voters], cluster)
-    ranked.remove(first)
-    return [Placement(node, number < voters) for number, node in enumerate([first, *ranked])], reason
+    leader, reason = _leader(assignment, ranked[:voter_count], cluster)
+    ranked.remove(leader)
+    return [Placement(node, number < voter_count) for number, node in enumerate([leader, *ranked])], reason
 
 
 def _leader(assignment: Assignment, voters: Sequence[int], cluster: ClusterLoad) -> tuple[int, Reason | None]:

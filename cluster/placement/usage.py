@@ -51,6 +51,7 @@ class Usage:
         self._margin = min(max(self._mean * margin.percent / 100, margin.least), margin.most)
         self._limit = self._mean + self._margin / 2
         self._about_mean = self._mean + margin.least / 2
+        """The highest level that is not noticeably above the mean."""
         self._surveys_above: dict[int, int] = {}
         """By place: in how many surveys in a row its level was too high."""
 
@@ -59,7 +60,8 @@ class Usage:
         before = previous._surveys_above if previous is not None else {}
         for place in places:
             surveys = before.get(place, 0)
-            threshold = self._limit if surveys >= SURVEYS_IN_A_ROW else self._mean + self._margin
+            was_overloaded = surveys >= SURVEYS_IN_A_ROW
+            threshold = self._limit if was_overloaded else self._mean + self._margin
             if self.level(place) > threshold:
                 self._surveys_above[place] = surveys + 1
 
@@ -115,8 +117,9 @@ class Survey(Struct, frozen=True):
     ) -> None:
         """Move a group's load. Both lists have the group's nodes, with the preferred leader first."""
         self.disks.move(group, set(map(host_of, before)), set(map(host_of, after)))
-        self.cores.move(group, before[:1], after[:1])
+        self.cores.move(group, before[:1], after[:1])  # only the leader's core counts
 
 
 def no_survey() -> Survey:
+    """Return a survey without measurements, which neither asks for a move nor prevents one."""
     return Survey(Usage({}, {}, {}, Margin(0, 0, 0)), Usage({}, {}, {}, Margin(0, 0, 0)))

@@ -24,10 +24,10 @@ from plait.wire.queue_arguments import interval_ms
 
 Target = Literal["exchange", "classic", "quorum", "stream"]
 _QUEUES: tuple[Target, ...] = ("classic", "quorum")
-_ALL: tuple[Target, ...] = (*_QUEUES, "stream")
+_QUEUES_AND_STREAMS: tuple[Target, ...] = (*_QUEUES, "stream")
 APPLY_TO: dict[str, tuple[Target, ...]] = {
-    "all": (*_ALL, "exchange"),
-    "queues": _ALL,
+    "all": (*_QUEUES_AND_STREAMS, "exchange"),
+    "queues": _QUEUES_AND_STREAMS,
     "exchanges": ("exchange",),
     "classic_queues": ("classic",),
     "quorum_queues": ("quorum",),
@@ -83,7 +83,7 @@ KEYS = {
     "message-ttl": _Key(_integers(0, "milliseconds"), _QUEUES, for_operators=True),
     "expires": _Key(_integers(1, "milliseconds"), _QUEUES, for_operators=True),
     "max-length": _Key(_integers(0), _QUEUES, for_operators=True),
-    "max-length-bytes": _Key(_integers(0, "bytes"), _ALL, for_operators=True),
+    "max-length-bytes": _Key(_integers(0, "bytes"), _QUEUES_AND_STREAMS, for_operators=True),
     "overflow": _Key(
         _one_of("drop-head", "reject-publish", "reject-publish-dlx", *OVERFLOWS), _QUEUES, for_operators=True
     ),
@@ -93,10 +93,10 @@ KEYS = {
     "dead-letter-exchange": _Key(_NAMES, _QUEUES),
     "dead-letter-routing-key": _Key(_NAMES, _QUEUES),
     "dead-letter-strategy": _Key(_one_of("at-most-once", "at-least-once"), ("quorum",)),
-    "consumer-timeout": _Key(_integers(0, "milliseconds"), _ALL),
+    "consumer-timeout": _Key(_integers(0, "milliseconds"), _QUEUES_AND_STREAMS),
     "max-age": _Key(_AGES, ("stream",)),
-    "alternate-exchange": _Key(_NAMES, _ALL),
-    "queue-leader-locator": _Key(_LOCATORS, _ALL),
+    "alternate-exchange": _Key(_NAMES, _QUEUES_AND_STREAMS),
+    "queue-leader-locator": _Key(_LOCATORS, _QUEUES_AND_STREAMS),
     "queue-master-locator": _Key(_LOCATORS, ("classic",), for_operators=True),
 }
 RETRY_KEYS = {
@@ -106,13 +106,13 @@ RETRY_KEYS = {
 }
 IGNORED_KEYS = {
     "queue-mode": _Key(_one_of("default", "lazy"), ("classic",)),
-    "queue-version": _Key(_one_of(1, 2), _ALL, for_operators=True),
+    "queue-version": _Key(_one_of(1, 2), _QUEUES_AND_STREAMS, for_operators=True),
     "target-group-size": _Key(_integers(1), ("quorum",), for_operators=True),
     "max-in-memory-length": _Key(_integers(0), ("quorum",), for_operators=True),
     "max-in-memory-bytes": _Key(_integers(0), ("quorum",), for_operators=True),
     "initial-cluster-size": _Key(_integers(0), ("stream",)),
     "stream-max-segment-size-bytes": _Key(_integers(0), ("stream",)),
-    "stream-filter-size-bytes": _Key(_integers(16), _ALL),
+    "stream-filter-size-bytes": _Key(_integers(16), _QUEUES_AND_STREAMS),
 }
 """These tune RabbitMQ's storage and placement, and have no effect here."""
 _ANY = _Values("any value", lambda value: True, {})
@@ -120,11 +120,11 @@ _MIRRORING = ("mode", "params", "sync-mode", "sync-batch-size", "promote-on-shut
 _PLUGINS = ("federation-upstream", "federation-upstream-set", "federation-upstream-pattern", "shards-per-node")
 IMPORTED_KEYS = {f"ha-{name}": _Key(_ANY, ("classic",), for_operators=True) for name in _MIRRORING}
 """Keys of RabbitMQ 3 and of plugins, which only an import accepts. Their only effect is on `Policy.targets`."""
-IMPORTED_KEYS |= {name: _Key(_ANY, _ALL) for name in (*_PLUGINS, "routing-key")}
+IMPORTED_KEYS |= {name: _Key(_ANY, _QUEUES_AND_STREAMS) for name in (*_PLUGINS, "routing-key")}
 
-_OF_QUEUES = {setting.name: setting for setting in fields(QueueSettings) if setting.metadata["policy"]}
-_OF_TOPICS = {setting.name: setting for setting in fields(TopicSettings) if setting.metadata["policy"]}
-NATIVE = _OF_TOPICS | _OF_QUEUES
+_QUEUE_SETTINGS = {setting.name: setting for setting in fields(QueueSettings) if setting.metadata["policy"]}
+_TOPIC_SETTINGS = {setting.name: setting for setting in fields(TopicSettings) if setting.metadata["policy"]}
+NATIVE = _TOPIC_SETTINGS | _QUEUE_SETTINGS
 """The declarations of the settings that a policy can carry under their own names."""
 
 
@@ -135,9 +135,9 @@ def _native_key(name: str) -> _Key:
     only limits, for which the lower of two values applies.
     """
     queue_types: tuple[Target, ...] = ()
-    if name in _OF_QUEUES:
+    if name in _QUEUE_SETTINGS:
         queue_types += _QUEUES
-    if name in _OF_TOPICS:
+    if name in _TOPIC_SETTINGS:
         queue_types += ("stream",)
     is_limit = NATIVE[name].metadata["policy"] == "lower"
     return _Key(_ANY, queue_types, for_operators=is_limit)
@@ -170,7 +170,7 @@ class Policy(Struct, frozen=True):
         """What the policy can apply to: `apply_to`, without the queue types that lack one of its keys."""
         targets = set(APPLY_TO[self.apply_to])
         for key in self.definition:
-            targets &= {*KEYS[key].queue_types, "exchange"}
+            targets &= {*KEYS[key].queue_types, "exchange"}  # no key rules out exchanges
         return targets
 
 
@@ -197,18 +197,20 @@ def combine(policy: Policy | None, operator: Policy | None) -> AppliedPolicies:
     """
     if operator is None:
         return NO_POLICIES if policy is None else AppliedPolicies(policy.name, None, policy.definition)
-    own = policy.definition if policy else {}
+    ordinary = policy.definition if policy else {}
     imposed = {}
     for key, value in operator.definition.items():
         is_limit = isinstance(value, int | None) and key not in IMPORTED_KEYS
-        own_is_stricter = is_limit and key in own and _stricter(key, value, own[key]) != value
-        if not own_is_stricter:
+        ordinary_is_stricter = is_limit and key in ordinary and _stricter(key, value, ordinary[key]) != value
+        if not ordinary_is_stricter:
             imposed[key] = value
-    return AppliedPolicies(policy.name if policy else None, operator.name, own | imposed, tuple(imposed))
+    return AppliedPolicies(policy.name if policy else None, operator.name, ordinary | imposed, tuple(imposed))
 
 
 def _stricter(key: str, first: Any, second: Any) -> Any:
-    return max(first, second) if key == "delayed-retry-min" else lower(first, second)
+    if key == "delayed-retry-min":  # a lower bound, so the higher value is stricter
+        return max(first, second)
+    return lower(first, second)
 
 
 def lower(first: Any, second: Any) -> Any:
@@ -239,7 +241,7 @@ def check_policy(policy: Policy) -> None:
 
 def check_fields(policy: Policy) -> None:
     """Check all but the pattern, whose validity may depend on the version of Plait."""
-    check_short_text("policy name", policy.name, 1)
+    check_short_text("policy name", policy.name, min_bytes=1)
     encode_arguments(policy.definition)  # raises if it cannot be stored
     if policy.apply_to not in APPLY_TO:
         raise SettingInvalid(f"apply-to must be one of {', '.join(APPLY_TO)}, not {policy.apply_to!r:.60}")

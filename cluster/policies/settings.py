@@ -37,7 +37,7 @@ _LIMITS = {
     "max-length-bytes": ("max_backlog_bytes", QUANTITY_MAX),
 }
 """For each of RabbitMQ's keys that sets a limit: the setting, and its highest value."""
-_KEEPING = (
+_RETENTION_LIMITS = (
     "message_ttl_ms",
     "expires_ms",
     "max_backlog_records",
@@ -89,7 +89,7 @@ def overlay(declared: Settings, policies: AppliedPolicies, dead_letter: str | No
             merge.overflow(base)
     else:
         merge.retention()
-    merge.record_number("consumer-timeout")
+    merge.store_lower_argument("consumer-timeout")
     values = merge.values
     if merge.arguments:
         values = values | {"attributes": {**(declared.attributes or {}), **merge.arguments}}
@@ -136,7 +136,7 @@ def _without_dead_letter_conflicts(
 
 def may_discard(old: Settings, new: Settings) -> bool:
     """Return whether a change of settings can remove messages that would otherwise stay."""
-    for name in _KEEPING:
+    for name in _RETENTION_LIMITS:
         old_limit = getattr(old, name, None)
         if lower(old_limit, getattr(new, name, None)) != old_limit:
             return True
@@ -182,7 +182,7 @@ class _Merge:
                     self._set(setting, value, key)
                 # RabbitMQ allows a limit of 0, which `value` has raised to 1, so record the exact number too.
                 if self._is_amqp:
-                    self.record_number(key)
+                    self.store_lower_argument(key)
 
     def dead_letters(self, declared: QueueSettings) -> None:
         exchange = "dead-letter-exchange"
@@ -210,15 +210,16 @@ class _Merge:
         """
         limit = self._definition.get("delivery-limit")
         current = declared.max_deliveries
-        # `is_default` says that this is a quorum queue for which no client has chosen a limit.
-        has_default = self._is_quorum and "x-delivery-limit" not in self._declared_arguments
-        is_default = has_default and current in (None, DELIVERY_LIMIT_DEFAULT + 1)
+        # A quorum queue has the default limit if no client has chosen one, by argument or by setting.
+        is_quorum_without_argument = self._is_quorum and "x-delivery-limit" not in self._declared_arguments
+        has_default_limit = is_quorum_without_argument and current in (None, DELIVERY_LIMIT_DEFAULT + 1)
         if limit is None:
-            if is_default and "dead_letter_exchange" in self.values:  # with a target, RabbitMQ's default applies
+            # Once the policy gives the queue a dead-letter exchange, RabbitMQ's default limit applies.
+            if has_default_limit and "dead_letter_exchange" in self.values:
                 self._set("max_deliveries", DELIVERY_LIMIT_DEFAULT + 1, "dead-letter-exchange")
             return
         is_stricter = current is None or 0 <= limit < current
-        if is_default or is_stricter:
+        if has_default_limit or is_stricter:
             max_deliveries = limit + 1 if 0 <= limit < DELIVERIES_MAX else None
             self._set("max_deliveries", max_deliveries, "delivery-limit")
 
@@ -229,37 +230,38 @@ class _Merge:
 
     def overflow(self, declared: QueueSettings) -> None:
         """Apply RabbitMQ's overflow mode. On a quorum queue, the policy wins even over a declared mode."""
-        # `is_default` says that no client has chosen a mode. AMQP chooses with `x-overflow`, and has no "block".
+        # An AMQP client chooses a mode with `x-overflow`. That cannot express "block", so an AMQP queue that
+        # blocks has had its mode chosen through the native setting.
         if "x-overflow" in self._declared_arguments:
-            is_default = False
+            has_default_mode = False
         elif self._is_amqp:
-            is_default = declared.overflow != "block"
+            has_default_mode = declared.overflow != "block"
         else:
-            is_default = declared.overflow == "refuse"
-        lengths = [key for key in ("max-length", "max-length-bytes") if key in self._definition]
+            has_default_mode = declared.overflow == "refuse"
+        length_keys = [key for key in ("max-length", "max-length-bytes") if key in self._definition]
         given_mode = self._definition.get("overflow")
         is_rabbitmq_mode = given_mode is not None and given_mode not in OVERFLOWS
-        if is_rabbitmq_mode and (is_default or self._is_quorum):
-            key = "overflow"
+        if is_rabbitmq_mode and (has_default_mode or self._is_quorum):
+            source_key = "overflow"
             mode = self._definition["overflow"]
             if self._is_amqp:
-                self._record(key, mode)
-        elif self._is_amqp and is_default and lengths:  # a length limit brings RabbitMQ's default mode
-            key = lengths[0]
+                self._record(source_key, mode)
+        elif self._is_amqp and has_default_mode and length_keys:  # a length limit brings RabbitMQ's default mode
+            source_key = length_keys[0]
             mode = "drop-head"
         else:
             return
         # A quorum queue has no "reject-publish-dlx", and treats it as "drop-head".
         evicts = mode == "drop-head" or (self._is_quorum and mode == "reject-publish-dlx")
         # A queue without a limit of its own gets the cluster's default limit, which must never drop messages.
-        has_limit = bool(lengths or declared.max_backlog_records or declared.max_backlog_bytes)
+        has_limit = bool(length_keys or declared.max_backlog_records or declared.max_backlog_bytes)
         if evicts and has_limit:
             has_target = self._has_dead_letter_exchange() or declared.dead_letter is not None
-            self._set("overflow", "dead-letter" if has_target else "drop-oldest", key)
+            self._set("overflow", "dead-letter" if has_target else "drop-oldest", source_key)
         else:
-            self._set("overflow", "refuse", key)
+            self._set("overflow", "refuse", source_key)
 
-    def record_number(self, key: str) -> None:
+    def store_lower_argument(self, key: str) -> None:
         """Store the lower of the policy's value and the declared argument, if the policy has the key."""
         value = self._definition.get(key)
         if value is not None:
@@ -276,5 +278,6 @@ class _Merge:
         return self.values.get("dead_letter_exchange", own) is not None
 
     def _set(self, setting: str, value: object, key: str) -> None:
+        """Change a setting, and note the policy that has `key` as its source."""
         self.values[setting] = value
         self.sources[setting] = self._policies.source(key)

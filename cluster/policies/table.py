@@ -71,14 +71,14 @@ class _Chooser:
 
     def choose(self, name: str, target: Target) -> AppliedPolicies:
         indexes = self._patterns.matching(name)
-        key = indexes, target
-        chosen = self._choices.get(key)
+        cache_key = indexes, target
+        chosen = self._choices.get(cache_key)
         if chosen is None:
             if len(self._choices) >= CACHED_MAX:
                 self._choices.clear()
             matching = [self._policies[index] for index in sorted(indexes)]
             chosen = choose_among(matching, target)
-            self._choices[key] = chosen
+            self._choices[cache_key] = chosen
         return chosen
 
     def alike(self, keys: list[str], names: list[str]) -> Iterable[list[str]]:
@@ -100,15 +100,15 @@ class _Chooser:
         # No queue gets its own dead letters.
         dead_letter = key_of(dead_letter) if dead_letter and dead_letter != name else None
         attributes = repr(declared.attributes)  # unlike ==, this tells 1 from True
-        key = (chosen.policy, chosen.operator_policy, dead_letter, attributes)
-        cached = self._overlays.get(key)
-        # `key` has only part of the declaration, so a cached overlay may belong to other settings.
+        cache_key = (chosen.policy, chosen.operator_policy, dead_letter, attributes)
+        cached = self._overlays.get(cache_key)
+        # `cache_key` has only part of the declaration, so a cached overlay may belong to other settings.
         # The identity test is for speed: most queues share one object for their declaration.
         if cached is None or (cached.declared is not declared and cached.declared != declared):
             if len(self._overlays) >= CACHED_MAX:
                 self._overlays.clear()
             cached = overlay(declared, chosen, dead_letter)
-            self._overlays[key] = cached
+            self._overlays[cache_key] = cached
         return cached
 
 
@@ -170,7 +170,8 @@ class Policies:
         """Return the key of a name in a virtual host. This is the inverse of `owner`."""
         if host != ROOT:
             return f"{self._hosts.namespace_of(host)}.{name}"
-        return name if self.owner(name) == (ROOT, name) else ESCAPE + name
+        is_unambiguous = self.owner(name) == (ROOT, name)
+        return name if is_unambiguous else ESCAPE + name
 
     def copy(self) -> Policies:
         """Return a table on which a change can be tried."""
@@ -185,7 +186,7 @@ class Policies:
         host = self._hosts.of_namespace(namespace) if namespace and dot else None
         if host is None:
             return ROOT, key
-        if key.startswith(ESCAPE):
+        if key.startswith(ESCAPE):  # a name in the default host that only looks like a key of `host`
             return ROOT, key.removeprefix(ESCAPE)
         return host.name, name
 

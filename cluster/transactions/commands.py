@@ -5,6 +5,7 @@ An `epoch` field usually holds a serial, which combines the producer's epoch wit
 InitProducer, ExtendTransaction, CompleteTransaction and StageGroupOffsets.
 
 `name` is the transactional id. To *stage* offsets is to store them until their transaction commits or aborts.
+`groups` are Raft groups, not consumer groups. The number in each `@command` identifies the command in the log.
 """
 
 from __future__ import annotations
@@ -142,8 +143,9 @@ class CompleteTransaction(Struct, frozen=True):
     committed: bool
     log_time_ms: int
     next_id: int = -1
-    """With KIP-890, the producer id for the next transaction, which differs only after the highest epoch.
-    Encoded only if set; needs level 8.
+    """The producer id for the next transaction in protocol 2 (KIP-890), or -1 in protocol 1.
+
+    It equals `producer_id` until the epochs of that id run out. Encoded only if set; needs level 8.
     """
 
 

@@ -252,6 +252,7 @@ class TransactionTable:
         name = command.name
         previous = self._by_name.get(name)
         attempt = command.attempt if isinstance(command, BeginAttempt) else 0
+        # Refuse a request that a later one of the same client has overtaken. Attempt 0 means unnumbered.
         if previous is not None and 0 < attempt < previous.attempt:
             is_same_client = (attempt >> ATTEMPT_BITS) == (previous.attempt >> ATTEMPT_BITS)
             if is_same_client:
@@ -262,10 +263,10 @@ class TransactionTable:
             self._expire_idle()
             created = Transaction(command.producer_id, 0, command.timeout_ms, now_ms, now_ms)
         elif previous.state == ONGOING:
-            self._fence(previous, FENCED, None)
+            self._fence(previous, FENCED, previous=None)
             if not previous.has_ended:
                 return None
-            return self._begin(command)
+            return self._begin(command)  # the aborted transaction had no participants, so it has already ended
         elif previous.is_decided:
             return None
         else:
@@ -332,38 +333,39 @@ class TransactionTable:
         """Return a new epoch, aborting any ongoing transaction. Return None until that transaction has ended."""
         now_ms = self.log_time_ms
         name = command.name
-        held = ProducerEpoch(command.held_id, command.held_epoch) if command.held_id >= 0 else None
-        known = self._by_name.get(name)
-        given = ProducerEpoch(command.producer_id, 0)
+        # Only a producer that is recovering from an error presents the id and epoch that it holds.
+        presented = ProducerEpoch(command.held_id, command.held_epoch) if command.held_id >= 0 else None
+        existing = self._by_name.get(name)
+        granted = ProducerEpoch(command.producer_id, 0)
         number = 1
-        if known is None:
+        if existing is None:
             self._expire_idle()
         else:
-            if held not in (None, known.previous, known.current):
-                raise _fenced_error(name, known, command.held_epoch)
+            if presented not in (None, existing.previous, existing.current):
+                raise _fenced_error(name, existing, command.held_epoch)
             # An abort, or an earlier attempt of this request, may already have raised the producer's epoch.
-            is_raised = held is not None and held == known.previous
-            if known.state == ONGOING:
-                self._fence(known, FENCED, held)
-            if not known.has_ended:
+            is_already_raised = presented is not None and presented == existing.previous
+            if existing.state == ONGOING:
+                self._fence(existing, FENCED, presented)
+            if not existing.has_ended:
                 return None
-            producer_id, epoch = known.current
-            if not is_raised:
+            producer_id, epoch = existing.current
+            if not is_already_raised:
                 epoch += 1
-            was_kafka = known.number > 0
+            was_kafka = existing.number > 0
             if was_kafka and epoch <= EPOCH_MAX and not replaces(command.producer_id, producer_id):
-                given = ProducerEpoch(producer_id, epoch)
-                number = known.number + 1
-        created = Transaction(*given, command.timeout_ms, now_ms, now_ms, IDLE)
+                granted = ProducerEpoch(producer_id, epoch)
+                number = existing.number + 1
+        created = Transaction(*granted, command.timeout_ms, now_ms, now_ms, IDLE)
         self._by_name[name] = created
         created.user = command.user
         created.number = number
-        created.previous = held
-        if known is not None:
+        created.previous = presented
+        if existing is not None:
             # Only native transactions, whose `number` is 0, leave an outcome.
-            created.outcomes = known.outcomes if known.number else _outcomes_after(known)
+            created.outcomes = existing.outcomes if existing.number else _outcomes_after(existing)
         self._ended.pop(name, None)  # `_reindex` adds it again as the least idle
-        return given
+        return granted
 
     def _extend(self, command: ExtendTransaction) -> ProducerEpoch | None:
         """Add participants to a Kafka producer's transaction.
@@ -483,6 +485,7 @@ class TransactionTable:
             transaction.state = COMMITTED if state == COMMITTING else ABORTED
 
     def _reindex(self, name: str) -> None:
+        """List an id in `active` or in `_ended`, according to its transaction's state."""
         transaction = self._by_name.get(name)
         if transaction is None:
             return
@@ -565,9 +568,10 @@ def _row(transactions: Mapping[str, Transaction], name: str) -> list[Any] | None
         [list(outcome) for outcome in transaction.outcomes],
     ]
     # Newer fields are stored only when they are in use, so that older nodes can read the row.
-    if transaction.user or transaction.number:  # from feature level 6 on
+    is_kafka = transaction.number > 0
+    if transaction.user or is_kafka:  # from feature level 6 on
         row.append(transaction.user)
-    if transaction.number:
+    if is_kafka:
         row.append(transaction.number)
         if transaction.previous:
             row.extend(transaction.previous)

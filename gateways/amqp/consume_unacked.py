@@ -74,6 +74,7 @@ class Unacked:
         """Resolves when what is now in `_unsent` has committed."""
         self._timer = trio.CancelScope()
         self._timer_ns = _NEVER_NS
+        """When `_watch` next checks for timeouts, or _NEVER_NS if no check is scheduled."""
 
     def refresh_timeout(self, source: Source) -> int:
         """Update and return a source's timeout, which a policy may have changed."""
@@ -164,7 +165,7 @@ class Unacked:
         """Stop the timer, and remove and return all deliveries."""
         self._timer.cancel()
         self.roll_back()
-        return list(self.take(0, multiple=True).values())
+        return list(self.take(tag=0, multiple=True).values())
 
     def _on_settled(self, settled: Promise[None]) -> None:
         del self._settling[settled]
@@ -177,7 +178,7 @@ class Unacked:
             self._send(self._unsent_settled)
         while self._delayed:
             (source, partition), _ = self._delayed.popitem()
-            source.settle(partition, "ack", ())
+            source.settle(partition, "ack", ())  # an empty ack commits the delayed ones
 
     def _send(self, settled: Promise[None]) -> None:
         if settled is not self._unsent_settled:  # already sent
@@ -185,19 +186,19 @@ class Unacked:
         unsent = self._unsent
         self._unsent = {}
         self._unsent_settled = None
-        calls = []
+        commits = []
         try:
             for (source, partition, action), items in unsent.items():
-                call = source.settle(partition, action, items)
-                calls.append(call)
-                if call is not None and action == "ack":
+                commit = source.settle(partition, action, items)
+                commits.append(commit)
+                if commit is not None and action == "ack":
                     self._delayed[source, partition] = None
         except Exception as error:  # this runs at the end of a turn, which a gateway bug must not stop
             self._channel.fail(error)
-        if len(calls) == 1 and calls[0] is not None:  # the usual case, which needs no further promise
-            calls[0].then(settled.complete_from)
+        if len(commits) == 1 and commits[0] is not None:  # the usual case, which needs no further promise
+            commits[0].then(settled.complete_from)
         else:
-            all_of(calls).then(settled.complete_from)
+            all_of(commits).then(settled.complete_from)
 
     def _set_timer(self, deadline_ns: int) -> None:
         self._timer.cancel()

@@ -39,11 +39,12 @@ class Consumer:
         self.default_prefetch = PREFETCH_DEFAULT
         """The limit if basic.qos has set none. A consumer of a classic queue raises it as needed."""
         self.timeout_ms = integer_argument(
-            method.arguments, CONSUMER_TIMEOUT, 0, consumers.unacked.default_timeout_ms
+            method.arguments, CONSUMER_TIMEOUT, lowest=0, default=consumers.unacked.default_timeout_ms
         )
         self.has_own_timeout = CONSUMER_TIMEOUT in method.arguments
         consumers.unacked.refresh_timeout(self)
         self.unacked = 0
+        """How many of the channel's unacknowledged messages (`consumers.unacked`) went to this consumer."""
         self.active = False
         """True from consume-ok until the consumer ends."""
         self._encoded_tag = self.tag.encode()
@@ -96,20 +97,24 @@ class Consumer:
         """Deliver at most `room` messages, each given as (`Envelope.route`, properties, body, offset)."""
         channel = self.channel
         unacked = self.consumers.unacked
-        number = channel.number
+        channel_number = channel.number
         frame_max = channel.session.frame_max
-        tag = unacked.last_tag
+        delivery_tag = unacked.last_tag
         needs_ack = not self.no_ack
         by_tag = unacked.by_tag
         delivered_ns = unacked.start_timeout(self) if needs_ack else 0
         encoded: list[bytes] = []
         for route, properties, body, offset in messages:
-            tag += 1
-            encoded.append(frames.deliver(number, self._encoded_tag, tag, offset in redelivered_offsets, route))
-            encoded.append(frames.content(number, properties, body, frame_max))
+            delivery_tag += 1
+            encoded.append(
+                frames.deliver(
+                    channel_number, self._encoded_tag, delivery_tag, offset in redelivered_offsets, route
+                )
+            )
+            encoded.append(frames.content(channel_number, properties, body, frame_max))
             if needs_ack:
-                by_tag[tag] = self, partition, lease_id, offset, delivered_ns
-        unacked.last_tag = tag
+                by_tag[delivery_tag] = self, partition, lease_id, offset, delivered_ns
+        unacked.last_tag = delivery_tag
         if needs_ack:
             self.unacked += len(messages)
             self.consumers.held += len(messages)
@@ -124,8 +129,8 @@ class Consumer:
                 self.channel.drain().then(self._notify_cancelled)
 
     def _notify_cancelled(self, _: Promise[None]) -> None:
-        if self.tag not in self.consumers.by_tag:
-            self.channel.send(methods.BasicCancel(self.tag, True))
+        if self.tag not in self.consumers.by_tag:  # a new consumer may have taken the tag meanwhile
+            self.channel.send(methods.BasicCancel(self.tag, no_wait=True))
 
 
 class Consumers(ChannelState):
@@ -162,6 +167,7 @@ class Consumers(ChannelState):
                 self.held -= 1
                 freed[source] = None
         self.unacked.settle(taken.values(), action)
+        # Under a shared limit, any consumer may use the freed room. If there are several, they take turns.
         if self.shared_prefetch and len(self.by_tag) > 1:
             self.poll()
         else:

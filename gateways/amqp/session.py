@@ -104,7 +104,7 @@ class Session:
         self.closing = False
         self.reading_paused = False
         self.has_confirmed_close = False  # whether the broker has sent connection.close-ok
-        self.throttle_ms = 0
+        self.throttle_ms = 0  # how long the driver must stop reading
         self.bytes_received = 0
         self.heartbeat_timeout_s = 0.0
         self.write_buffer = WriteBuffer(
@@ -138,11 +138,11 @@ class Session:
         """Set while a handler of `run_exclusively` runs."""
         self._blocked: dict[object, None] = {}
         """The ordered set of publishes for which the connection is blocked."""
-        self._draining = False
+        self._draining = False  # whether reading and deliveries have stopped for good, before a close
         self._failure: methods.ConnectionClose | None = None
         self._finishing: Exception | None = None
         """The error with which the connection closes, at the latest after FINISH_S."""
-        self._finishing_s = 0.0
+        self._finishing_elapsed_s = 0.0
         self._released = False
         self._since_heartbeat_s = 0.0
 
@@ -184,7 +184,7 @@ class Session:
         self.bytes_received += len(data)
         try:
             if not self.established:
-                data = self._receive_early(bytes(data))
+                data = self._receive_before_open(bytes(data))
             self._parser.frame_max = self.frame_max
             if self._parse_error is None:
                 self._parser.parse(bytes(data), self._commands)
@@ -204,13 +204,13 @@ class Session:
             parsed = commands.popleft() if self._throttle is None else self._throttle.next(commands)
             if parsed is None:
                 break
-            number, command, size_bytes = parsed
-            channel = channels.get(number)
+            channel_number, command, size_bytes = parsed
+            channel = channels.get(channel_number)
             if channel is not None and type(command) is not methods.ChannelOpen:
                 channel.receive(command, size_bytes)
                 continue
             try:
-                self._connection_command(number, command)
+                self._connection_command(channel_number, command)
             except Exception as error:  # `explain` logs a bug, which closes only this connection
                 self.fail(error, type(command) if isinstance(command, Method) else methods.BasicPublish)
         if pause.deferred:
@@ -243,8 +243,8 @@ class Session:
     def tick(self) -> None:
         """Send heartbeats, adjust the limits on input, and time out `finish` and `fail`. Runs every TICK_S."""
         if self._finishing is not None:
-            self._finishing_s += TICK_S
-            if self._finishing_s > FINISH_S:
+            self._finishing_elapsed_s += TICK_S
+            if self._finishing_elapsed_s > FINISH_S:
                 self.end(self._finishing)
         # Celery's client drops messages if the broker stops reading, so let it exceed its quota a little.
         if self._throttle is not None and self.product == IMPATIENT_CLIENT and self._pause.is_full:
@@ -287,8 +287,10 @@ class Session:
 
     def end(self, error: Exception) -> None:
         # A timeout must not lose deferred publishes. The session disconnects once they have run.
-        if isinstance(error, TimedOut) and self._pause.deferred and self.end_input():
-            return
+        if isinstance(error, TimedOut) and self._pause.deferred:
+            disconnects_later = self.end_input()
+            if disconnects_later:
+                return
         self.fail(error)
         self._send_close()
 
@@ -297,7 +299,7 @@ class Session:
         self._commands.clear()
         self._pause.clear()
         self._parse_error = None
-        self._parser = CommandParser(0)
+        self._parser = CommandParser(0)  # frees the buffered input; nothing more is parsed
         if self._exclusive is not None:
             self._exclusive.cancel()
         self._release()
@@ -380,9 +382,9 @@ class Session:
         """Stop reading until a message that the broker holds back is done."""
         self._pauses += 1
         self.reading_paused = True
-        message.then(self._end_pause)
+        message.then(self._on_held_back_message_done)
 
-    def _end_pause(self, _: Promise[Any]) -> None:
+    def _on_held_back_message_done(self, _: Promise[Any]) -> None:
         self._pauses -= 1
         self._adjust()
 
@@ -415,7 +417,7 @@ class Session:
         self.reading_paused = True
         self.node.tasks.spawn("amqp login", run, self._exclusive)
 
-    def _receive_early(self, data: bytes) -> bytes:
+    def _receive_before_open(self, data: bytes) -> bytes:
         """Check the input of a connection that is not open yet, and return what follows the protocol header."""
         if self.bytes_received > LOGIN_BYTES_MAX:
             self.login.refuse_size(LOGIN_BYTES_MAX)
@@ -434,14 +436,14 @@ class Session:
             self.disconnect()
         return b""
 
-    def _connection_command(self, number: int, command: Command) -> None:
-        if number == 0 and isinstance(command, methods.ConnectionClose):
+    def _connection_command(self, channel_number: int, command: Command) -> None:
+        if channel_number == 0 and isinstance(command, methods.ConnectionClose):
             self._drain(lambda: self._release().then(self._send_close))
         elif not self.established:
             assert self.handshake_step is not None, "commands follow the protocol header"
-            self.handshake_step(self, number, command)
-        elif number:
-            self._open_channel(number, command)
+            self.handshake_step(self, channel_number, command)
+        elif channel_number != 0:
+            self._open_channel(channel_number, command)
         elif isinstance(command, methods.ConnectionUpdateSecret):
             self.run_exclusively(Session._update_secret, command)
         elif not isinstance(command, methods.ConnectionBlocked | methods.ConnectionUnblocked):
@@ -486,9 +488,11 @@ class Session:
                     channel.set_delivering(self.delivering)
                 except Exception as error:  # this may run in the broker's task, which a gateway bug must not stop
                     self.fail(error)
-        is_unread = self.write_buffer.full and self.write_buffer.size_bytes > self._output_bytes_max
-        is_held = self._pauses > 0 or self._held.update(self._held_bytes)
-        self.reading_paused = is_unread or is_held or self._draining or self._exclusive is not None
+        has_too_much_output = self.write_buffer.full and self.write_buffer.size_bytes > self._output_bytes_max
+        must_wait_for_broker = self._pauses > 0 or self._held.update(self._held_bytes)
+        self.reading_paused = (
+            has_too_much_output or must_wait_for_broker or self._draining or self._exclusive is not None
+        )
         if not self.reading_paused:
             self._driver.reading_resumed()
             if self._pause.deferred:
@@ -509,6 +513,7 @@ class Session:
         self.disconnect()
 
     def _release(self) -> Promise[None]:
+        """Close the channels, states and login. Only the first call's promise waits for that to complete."""
         closing: list[Promise[Any] | None] = []
         if not self._released:
             self._released = True

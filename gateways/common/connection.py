@@ -109,10 +109,12 @@ class Connection:
         self._unread = bytearray()
         """Input that arrived while the client was throttled."""
         self._throttled_until_ns = 0
+        """When reading may resume, or 0 if the client is not throttled."""
         self._buffered_bytes = 0
         self._silent_checks: int | None = None
         """Heartbeat checks since the current read began; None while the socket is not being read."""
         self._last_error: PlaitError | None = None
+        """The error to send to a client whose handshake is cut short."""
 
     # called by the listener
 
@@ -322,7 +324,7 @@ class Connection:
         counters = self._owner.counters
         counters.bytes_received += len(data)
         session.receive(data)
-        self._account(session.buffered_bytes)
+        self._count_buffered_input(session.buffered_bytes)
         if self._buffered_bytes > LARGE_INPUT_BYTES and session.mid_frame:
             self._owner.turn.on_large_input()
         limit = self._owner.limits.input_bytes_max
@@ -331,9 +333,9 @@ class Connection:
             error = LimitReached(cause, reason="unfinished_frames")
             self._owner.on_limit(error)
             session.end(error)
-            self._account(session.buffered_bytes)
+            self._count_buffered_input(session.buffered_bytes)
 
-    def _account(self, buffered_bytes: int) -> None:
+    def _count_buffered_input(self, buffered_bytes: int) -> None:
         """Update this connection's part of the listener's count of buffered input."""
         buffered_bytes += len(self._unread)
         self._owner.counters.input_bytes_now += buffered_bytes - self._buffered_bytes
@@ -342,13 +344,13 @@ class Connection:
     async def _process_buffered(self, session: Session) -> None:
         """Process buffered requests, waiting whenever backpressure applies."""
         while not session.closing:
-            await self._until_reading(session)
+            await self._until_resumed_with_heartbeats(session)
             if not session.has_requests:
                 return
             session.proceed()
-            self._account(session.buffered_bytes)
+            self._count_buffered_input(session.buffered_bytes)
 
-    async def _until_reading(self, session: Session) -> None:
+    async def _until_resumed_with_heartbeats(self, session: Session) -> None:
         """Wait until backpressure ends, sending heartbeats so that the client does not time out."""
         while True:
             with trio.move_on_after(PAUSED_HEARTBEAT_S if session.heartbeat_timeout_s else math.inf):
@@ -367,14 +369,14 @@ class Connection:
                 )
             if self._throttled_until_ns:
                 await clock.sleep_until(self._throttled_until_ns)
-                if not session.throttle_ms:
+                if not session.throttle_ms:  # no further delay was requested during the sleep
                     self._throttled_until_ns = 0
             elif session.reading_paused:
                 self._reader_wake = trio.Event()
-                self._time_sending()
+                self._update_send_timeout()
                 await self._reader_wake.wait()
                 self._reader_wake = None
-                self._time_sending()
+                self._update_send_timeout()
             else:
                 return
 
@@ -434,7 +436,7 @@ class Connection:
 
     async def _send(self, data: bytes | bytearray | memoryview) -> None:
         with trio.CancelScope() as self._sending:
-            self._time_sending()
+            self._update_send_timeout()
             try:
                 await self._stream.send_all(data)
             except trio.BrokenResourceError:
@@ -443,7 +445,7 @@ class Connection:
         if self._sending.cancelled_caught:
             raise trio.TooSlowError
 
-    def _time_sending(self) -> None:
+    def _update_send_timeout(self) -> None:
         """Start or stop the timeout of the current write.
 
         If the protocol allows slow readers, the timeout runs only while the broker is not reading either,
@@ -451,7 +453,7 @@ class Connection:
         """
         if self._owner.allows_slow_readers and not (self._session and self._session.reading_paused):
             self._sending.relative_deadline = math.inf
-        elif self._sending.relative_deadline == math.inf:
+        elif self._sending.relative_deadline == math.inf:  # a timeout that is running is not restarted
             self._sending.relative_deadline = self._owner.limits.send_stall_s
 
     async def _linger(self) -> None:
@@ -468,6 +470,6 @@ class Connection:
 
     def _close_session(self) -> None:
         self._unread.clear()
-        self._account(0)
+        self._count_buffered_input(0)
         if self._session is not None:
             self._session.close()

@@ -95,7 +95,7 @@ class Call:
         self.principal = principal
         self._sessions: list[BrokerSession] = []
         self._scopes: dict[str, Scope] = {}
-        self.cluster = self._open("", qualified_names=True)
+        self.cluster = self._open(namespace="", qualified_names=True)
         """The session for cluster-wide operations. Its names include the namespace, so it reaches every queue."""
 
     def close(self) -> None:
@@ -169,7 +169,7 @@ class Call:
                 raise not_found() from None
             # Without authentication, AMQP clients can use a virtual host that nobody has created. Such an
             # implicit host counts as existing while it has queues or streams.
-            may_be_implicit = self._is_open_broker and not self.around.broker.access.is_registered(namespace)
+            may_be_implicit = self._is_auth_off and not self.around.broker.access.is_registered(namespace)
             if host is None and not (may_be_implicit and _is_in_use(session)):
                 raise not_found()
             if not self._may_open(namespace):
@@ -189,7 +189,7 @@ class Call:
         return {node: f"plait-{host_id}@{name or 'localhost'}" for node, (host_id, name) in hosts.items()}
 
     @property
-    def _is_open_broker(self) -> bool:
+    def _is_auth_off(self) -> bool:
         return not self.around.broker.auth.required
 
     def _may_open(self, namespace: str) -> bool:
@@ -216,15 +216,20 @@ def _parse_fields(body: bytes, shape: Any) -> Json:
     except msgspec.ValidationError:
         raise BadRequest("not_json") from None
     fields = dict(zip(shape.__struct_encode_fields__, raw, strict=True))
-    for name, value in fields.items():
-        is_string = bytes(memoryview(value)[:1]) == b'"'
-        if len(value) > TABLE_BYTES_MAX and not is_string:
-            raise BadRequest(f"{name} has {len(value):,} bytes; at most {TABLE_BYTES_MAX:,} are allowed")
-    return {name: msgspec.json.decode(value) for name, value in fields.items() if value}
+    for name, json_text in fields.items():
+        is_string = bytes(memoryview(json_text)[:1]) == b'"'
+        if len(json_text) > TABLE_BYTES_MAX and not is_string:
+            raise BadRequest(f"{name} has {len(json_text):,} bytes; at most {TABLE_BYTES_MAX:,} are allowed")
+    return {name: msgspec.json.decode(json_text) for name, json_text in fields.items() if json_text}
 
 
 @cache
 def _unparsed(shape: Any) -> type[msgspec.Struct]:
-    """Return a struct type with the fields of `shape`, each of which keeps its JSON text unparsed."""
-    names = dict(zip(shape.__struct_fields__, shape.__struct_encode_fields__, strict=True))
-    return msgspec.defstruct("Unparsed", [(name, msgspec.Raw, msgspec.Raw()) for name in names], rename=names)
+    """Return a struct type with the fields of `shape`, each of which keeps its JSON text unparsed.
+
+    The text of an absent field is empty.
+    """
+    json_names = dict(zip(shape.__struct_fields__, shape.__struct_encode_fields__, strict=True))
+    return msgspec.defstruct(
+        "Unparsed", [(name, msgspec.Raw, msgspec.Raw()) for name in json_names], rename=json_names
+    )

@@ -131,13 +131,16 @@ async def search_bindings(
     if source:
         source = real_name(source)
     bindings = []
-    if not source and to != "exchange":  # the source is any exchange (None), or the default one ("")
+    includes_default_exchange = not source  # None selects every exchange, and "" the default one
+    if includes_default_exchange and to != "exchange":
         if destination is None:
             names = [(queue.vhost, queue.name) for queue in await queues.find_all(call, vhost)]
         else:
             names = [(vhost or "", destination)]
         async for host, name in paced(call.env.clock, names):
-            bindings.append(HostBinding(host, BindingInfo("", name, "queue", name)))
+            bindings.append(
+                HostBinding(host, BindingInfo(source="", destination=name, to="queue", routing_key=name))
+            )
     bindings += [hosted async for hosted in find_bindings(call, vhost, source, to, destination)]
     return await lazy_listing(
         call, bindings, lambda hosted: hosted.binding.destination, lambda hosted: _binding_row(*hosted)
@@ -145,7 +148,7 @@ async def search_bindings(
 
 
 async def bindings_to(call: Call, vhost: str, destination: str, *, to: str) -> object:
-    return await search_bindings(call, vhost, None, destination, to=to)
+    return await search_bindings(call, vhost, source=None, destination=destination, to=to)
 
 
 async def bind(call: Call, vhost: str, source: str, destination: str, *, to: str) -> Status:
@@ -184,8 +187,8 @@ async def _find_binding(call: Call, vhost: str, source: str, to: str, destinatio
     Some tools give the routing key itself instead of its encoded form.
     """
     bindings = [binding async for _, binding in find_bindings(call, vhost, source, to, destination)]
-    plain = [binding for binding in bindings if binding.routing_key == key and not binding.arguments]
-    return first_or_404([binding for binding in bindings if _properties_key(binding) == key] or plain)
+    by_routing_key = [binding for binding in bindings if binding.routing_key == key and not binding.arguments]
+    return first_or_404([binding for binding in bindings if _properties_key(binding) == key] or by_routing_key)
 
 
 def _binding_row(vhost: str, binding: BindingInfo) -> Json:
@@ -193,7 +196,10 @@ def _binding_row(vhost: str, binding: BindingInfo) -> Json:
 
 
 def _properties_key(binding: BindingInfo) -> str:
-    """Return the id that tells bindings with the same source and destination apart in a URL."""
+    """Return the id that tells bindings with the same source and destination apart in a URL.
+
+    It is the encoded routing key, followed by "~" and a hash if there are arguments. An empty id becomes "~".
+    """
     key = quote_plus(binding.routing_key).replace("~", "%7E")
     if not binding.arguments:
         return key or "~"

@@ -31,6 +31,7 @@ GET_BYTES_MAX = 64 << 20
 PROPERTIES_BYTES_MAX = 128 * 1024 - 20
 """A message's properties must fit in one AMQP frame."""
 _NUMBER_BYTES = {"delivery_mode": 1, "priority": 1, "timestamp": 8}
+"""The encoded size of each numeric property."""
 _ACTIONS = {
     "ack_requeue_true": "return",
     "ack_requeue_false": "ack",
@@ -95,11 +96,11 @@ async def get(call: Call, vhost: str, queue: str) -> list[Json]:
     request = call.body(Get)
     if request.ackmode not in _ACTIONS:
         raise BadRequest(f"Invalid ackmode value: {request.ackmode:.60}. Valid values are: {', '.join(_ACTIONS)}")
-    held: list[ReceivedRecords] = []
+    to_settle: list[ReceivedRecords] = []
     rows: list[Json] = []
     count = min(request.count, GET_MESSAGES_MAX)
     size_bytes = 0
-    action = "release"  # requeues the messages without counting a delivery
+    action = "release"  # applies if the loop fails: it requeues the messages without counting a delivery
     try:
         while len(rows) < count and size_bytes < GET_BYTES_MAX:
             wanted = count - len(rows)
@@ -113,23 +114,24 @@ async def get(call: Call, vhost: str, queue: str) -> list[Json]:
                 client=scope.client,
                 hold=True,  # the leases have no deadline
             )
-            received = await scope.broker.receiver.receive(queue, "", options).wait()
-            held.append(received)
+            no_subscription = ""
+            received = await scope.broker.receiver.receive(queue, no_subscription, options).wait()
+            to_settle.append(received)
             leased = [lease for runs in received.runs.values() for lease in runs]
             # Each message reports how many remain after it, including the later ones of this receive.
-            left = received.ready + sum(lease.run.count for lease in leased)
+            remaining = received.ready + sum(lease.run.count for lease in leased)
             records = ((lease.deliveries, record) for lease in leased for record in iterate_run(lease.run))
             async for deliveries, record in paced(call.env.clock, records):
-                left -= 1
+                remaining -= 1
                 size_bytes += len(record.value or b"") + len(record.packed_headers)
-                rows.append(_row(scope, record, queue, deliveries, request) | {"message_count": left})
+                rows.append(_row(scope, record, queue, deliveries, request) | {"message_count": remaining})
             if not leased:
                 break
         action = "release" if call.client_left else _ACTIONS[request.ackmode]
     except PlaitError as error:
         raise explain_consume(scope, queue, error) from None
     finally:
-        settling = _settle(held, action)
+        settling = _settle(to_settle, action)
     # Return the messages even if settling fails, because they may have left the queue.
     await all_of(settling).wait()
     return rows

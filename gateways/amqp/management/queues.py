@@ -24,7 +24,7 @@ from plait.wire.errors import PlaitError
 from plait.wire.queue_arguments import given_arguments
 from replication.runtime.pacing import paced
 
-CURRENT_S = 1.0
+CURRENT_COUNTS_TIMEOUT_S = 1.0
 """How long the page of one queue waits for current counts, before it uses those of the overview."""
 
 
@@ -57,8 +57,8 @@ async def find_all(call: Call, vhost: str | None) -> list[Queue]:
 
 async def search(call: Call, vhost: str | None = None) -> object:
     queues = await find_all(call, vhost)
-    is_bare = call.flag("disable_stats") and not call.flag("enable_queue_totals")
-    figures = None if is_bare else await call.rates.figures()
+    omits_figures = call.flag("disable_stats") and not call.flag("enable_queue_totals")
+    figures = None if omits_figures else await call.rates.figures()
     needs_consumers = figures is not None and any(_needs_consumers(queue.view) for queue in queues)
     consumers = await connections.consumers_by_queue(call, vhost) if needs_consumers else {}
     return await lazy_listing(
@@ -88,7 +88,7 @@ async def describe(call: Call, vhost: str, name: str) -> Json:
     row = _row(call, queue, figures, consumers)
     # Replace the cached counts with current ones, if the user may ask the queue's leaders.
     if view.kind == "queue" and not row["exclusive"] and scope.broker.topology.rights(name):
-        with suppress(PlaitError), trio.move_on_after(CURRENT_S):
+        with suppress(PlaitError), trio.move_on_after(CURRENT_COUNTS_TIMEOUT_S):
             status = await scope.broker.declared.status(name, scope.client).wait()
             if status:
                 row |= _messages(status.ready - status.delayed, status.leased)
@@ -162,10 +162,10 @@ def totals(queue_figures: Iterable[Figures | None]) -> tuple[Json, Json]:
     counts = []
     rates = []
     known_rates = [queue.rates for queue in available if queue.rates]
-    for counter in range(len(Counts._fields)):
-        counts.append(sum([queue.counts[counter] for queue in available]))
+    for field_index in range(len(Counts._fields)):
+        counts.append(sum([queue.counts[field_index] for queue in available]))
         # After a change of leader, a queue has only the first rate, that of publishes.
-        rate = sum([of_queue[counter] for of_queue in known_rates if counter < len(of_queue)])
+        rate = sum([queue_rates[field_index] for queue_rates in known_rates if field_index < len(queue_rates)])
         rates.append(round(rate, 1))
     return _messages(ready, leased), _message_stats(counts, rates)
 
@@ -187,19 +187,21 @@ def _row(
     own_figures = figures.get(queue.key) if figures else None
     if own_figures is None:
         is_down = figures is not None and queue.key in call.rates.unavailable
-        return row | {"state": "down"} if is_down else row
-    replicas = call.cluster.topology.replicas(queue.view, 0)
-    names = call.node_names
-    active = own_figures.traffic.active_consumer
-    if active is not None:
-        tags = (consumer["consumer_tag"] for _, _, consumer in consumers if active in consumer["ids"])
+        if is_down:
+            return row | {"state": "down"}
+        return row
+    replicas = call.cluster.topology.replicas(queue.view, partition=0)
+    node_names = call.node_names
+    active_consumer_id = own_figures.traffic.active_consumer
+    if active_consumer_id is not None:
+        tags = (consumer["consumer_tag"] for _, _, consumer in consumers if active_consumer_id in consumer["ids"])
         row["single_active_consumer_tag"] = next(tags, None)
     return row | {
         "state": "running",
-        "node": names.get(own_figures.traffic.leader),
-        "leader": names.get(own_figures.traffic.leader),
-        "members": [names.get(node) for node in replicas],
-        "online": [names.get(node) for node, is_up in replicas.items() if is_up],
+        "node": node_names.get(own_figures.traffic.leader),
+        "leader": node_names.get(own_figures.traffic.leader),
+        "members": [node_names.get(node) for node in replicas],
+        "online": [node_names.get(node) for node, is_up in replicas.items() if is_up],
         "consumers": len(consumers) if queue.view.kind == "topic" else own_figures.traffic.attached,
         "message_bytes": own_figures.row.size_bytes,
         "messages_delayed": own_figures.row.delayed,

@@ -48,11 +48,11 @@ def _bindings(letter: str, to: str) -> dict[str, Methods]:
     bind = partial(exchanges.bind, to=to)
     describe = partial(exchanges.describe_binding, to=to)
     unbind = partial(exchanges.unbind, to=to)
-    path = f"bindings/*/e/*/{letter}/*"
+    path = f"bindings/*/e/*/{letter}/*"  # the virtual host, the source and the destination
     return {path: {"GET": search, "POST": bind}, f"{path}/*": {"GET": describe, "DELETE": unbind}}
 
 
-async def _none(call: Call, *names: str) -> list[object]:
+async def _empty_list(call: Call, *names: str) -> list[object]:
     return []
 
 
@@ -113,10 +113,10 @@ ROUTES: dict[str, Methods] = {
     "vhosts/*/deletion/protection": {"POST": vhosts.protect, "DELETE": vhosts.protect},
     "feature-flags": {"GET": cluster.feature_flags},
     "feature-flags/*/enable": {"PUT": cluster.enable_feature_flag},
-    **_lists("user-limits", _none),
-    **{name: {"GET": _none} for name in ("global-parameters", "deprecated-features", "extensions")},
-    "deprecated-features/used": {"GET": _none},
-    **{f"{owner}topic-permissions": {"GET": _none} for owner in ("", "users/*/", "vhosts/*/")},
+    **_lists("user-limits", _empty_list),
+    **{name: {"GET": _empty_list} for name in ("global-parameters", "deprecated-features", "extensions")},
+    "deprecated-features/used": {"GET": _empty_list},
+    **{f"{owner}topic-permissions": {"GET": _empty_list} for owner in ("", "users/*/", "vhosts/*/")},
 }
 UNSUPPORTED = {
     "federation": "federation",
@@ -130,15 +130,16 @@ UNSUPPORTED = {
     "global-parameters": "global parameters",
 }
 """What Plait lacks, by how the name of the endpoint or of the parameter's component begins."""
-_PARTS = [(route.split("/"), handlers) for route, handlers in ROUTES.items()]
+_SPLIT_ROUTES = [(route.split("/"), handlers) for route, handlers in ROUTES.items()]
 
 
 def find_route(method: str, path: str) -> tuple[Handler, list[str]]:
     """Return the handler and the names in the path, which follows /api/. Raises ApiError or UnicodeError."""
     segments = path.removesuffix("/").split("/")
-    if segments[0] == "exchanges" and segments[2:3] == [""]:  # some tools name the default exchange this way
+    # Some tools give the default exchange its empty name, as in exchanges/VHOST//publish.
+    if segments[0] == "exchanges" and len(segments) > 2 and not segments[2]:
         segments[2] = exchanges.DEFAULT_ALIAS
-    for parts, handlers in _PARTS:
+    for parts, handlers in _SPLIT_ROUTES:
         if not _matches(parts, segments):
             continue
         handler = handlers.get("GET" if method == "HEAD" else method)
@@ -159,7 +160,7 @@ def _matches(route_parts: list[str], segments: list[str]) -> bool:
 
 def _unknown_path_error(method: str, segments: list[str]) -> ApiError:
     """Build the error for a path without a route. It names the feature if Plait is known to lack it."""
-    if segments[0] == "parameters":
+    if segments[0] == "parameters":  # parameters/COMPONENT/...
         name = segments[1]
     elif segments[-1] == "sessions":  # only AMQP 1.0 connections have sessions
         name = "amqp10"
