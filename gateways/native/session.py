@@ -50,7 +50,7 @@ class Session:
         "_finishing",
         "_frames",
         "_handlers",
-        "_has_queues",
+        "_has_exclusive_queues",
         "_last_number",
         "_pause",
         "_pending",
@@ -140,11 +140,12 @@ class Session:
         self._handlers = handlers
         self._frames = FrameReader(self.max_frame_bytes)
         self._pending: dict[int, Promise[Any]] = {}
-        """In-flight requests other than publishes, in arrival order."""
+        """In-flight requests other than publishes, by arrival number, since correlation ids may repeat."""
         self._pause: QuotaPause[tuple[list[Any], bytes]] = QuotaPause(broker, self._publish_deferred)
         self._last_number = 0
         self._finishing: PlaitError | None = None
-        self._has_queues = False
+        """Once `finish` is called, the error with which the connection will end."""
+        self._has_exclusive_queues = False
         """Whether the connection may own exclusive queues."""
 
     # called by the driver
@@ -198,7 +199,7 @@ class Session:
 
     def may_move(self) -> bool:
         """Return whether the client can be asked to use another host."""
-        if self._has_queues or not self.consumers.may_reattach():  # a reconnect could delete a queue
+        if self._has_exclusive_queues or not self.consumers.may_reattach():  # a reconnect could delete a queue
             return False
         return bool(self.heartbeat_timeout_s)  # a client without heartbeats expects no unrequested OK
 
@@ -247,7 +248,7 @@ class Session:
         # `client_gone` drops the waiting publishes, and the entry node that is kept for traffic statistics.
         if self.publishing.pending or self.publishing.entry_node:
             self.broker.publisher.client_gone(self.client)
-        if self._has_queues:
+        if self._has_exclusive_queues:
             self.node.exclusives.end(self.client)
         self.broker.close()
         self.publishing.abandon()
@@ -366,7 +367,7 @@ class Session:
 
     def register_owner(self) -> str:
         """Register the connection as an owner of exclusive queues, and return its cluster-wide id."""
-        self._has_queues = True
+        self._has_exclusive_queues = True
         return self.node.exclusives.begin(self.client)
 
     def _process_requests(self) -> None:
@@ -391,7 +392,8 @@ class Session:
         pause = self._pause
         try:
             for _ in range(min(len(pause.deferred), DEFERRED_PER_TURN_MAX)):
-                if pause.deferred and not pause.until_ns:
+                is_over_quota = pause.until_ns != 0  # the previous publish may have begun a new pause
+                if pause.deferred and not is_over_quota:
                     head, payload = pause.pop()
                     self._request(head, memoryview(payload))
         except Exception as error:  # this runs in the broker's task, which a gateway bug must not stop
@@ -413,7 +415,7 @@ class Session:
                     raise BadRequest("the login is not complete; the connection ends")
             if payload and not request.HAS_PAYLOAD:
                 raise BadRequest(f"a request of kind {kind} must have no payload")
-            if self._pause.until_ns and kind in PUBLISH_KINDS:
+            if self._pause.until_ns and kind in PUBLISH_KINDS:  # the client is over its publish quota
                 self._pause.defer((head, bytes(payload)), len(payload) + len(str(head)))  # a rough size
                 self.throttle(FULL_POLL_MS if self._pause.is_full else 0)
                 return
@@ -429,6 +431,7 @@ class Session:
         return self.publishing.pending + len(self._pending) - self.long_polls
 
     def _resume(self) -> None:
+        """Resume reading once the load is down to half of its limits, so that it does not pause again at once."""
         limits = self.limits
         if (
             self.publishing.in_flight_bytes <= limits.publish_in_flight_bytes // 2

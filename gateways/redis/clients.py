@@ -68,22 +68,24 @@ def reply_mode(request: Request) -> Reply:
     if not request.may_block:  # only a command inside MULTI may not block
         raise RedisError("CLIENT REPLY is not allowed inside MULTI")
     session = request.session
-    # SKIP must not end an earlier OFF. Only ON does.
-    session.replies_to_drop = max(count, session.replies_to_drop) if count else 0
+    if count == 0:  # ON
+        session.replies_to_drop = 0
+    else:  # SKIP must not end an earlier OFF
+        session.replies_to_drop = max(count, session.replies_to_drop)
     return OK
 
 
 def list_(request: Request) -> Reply:
     options = request.args[2:]
     kind = b""
-    numbers = None
+    client_ids = None
     if len(options) == 2 and options[0].upper() == b"TYPE":
         kind = _checked_type(options[1])
     elif len(options) > 1 and options[0].upper() == b"ID":
-        numbers = [integer(argument, "Invalid client ID") for argument in options[1:]]
+        client_ids = [integer(argument, "Invalid client ID") for argument in options[1:]]
     elif options:
         raise RedisError(SYNTAX)
-    selection = _Selection(request.session.login.principal.user, kind, numbers)
+    selection = _Selection(request.session.login.principal.user, kind, client_ids)
     return on_every_shard(request, _list, selection, then=lambda lines: Verbatim("".join(lines)))
 
 
@@ -91,7 +93,7 @@ def kill(request: Request) -> Reply:
     me = request.session
     options = request.args[2:]
     kind = b""
-    numbers = None
+    client_ids = None
     skip_me = True
     unsupported = RedisError("syntax error; CLIENT KILL takes the filters ID, TYPE and SKIPME, each once")
     filters = {name.upper(): value for name, value in zip(options[::2], options[1::2], strict=False)}
@@ -99,18 +101,19 @@ def kill(request: Request) -> Reply:
         raise unsupported
     for name, value in filters.items():
         if name == b"ID":
-            numbers = [integer(value, "client-id should be greater than 0")]
+            client_ids = [integer(value, "client-id should be greater than 0")]
         elif name == b"TYPE":
             kind = _checked_type(value)
         elif name == b"SKIPME" and value.lower() in (b"yes", b"no"):
             skip_me = value.lower() == b"yes"
         else:
             raise unsupported
-    selection = _Selection(me.login.principal.user, kind, numbers)
+    selection = _Selection(me.login.principal.user, kind, client_ids)
     kills_me = not skip_me and selection.has(me)
 
     def count(killed: list[int]) -> int:
         total = sum(killed)
+        # `_kill` spares the caller's connection, which must get this reply before it closes.
         if kills_me:
             me.close_after_responses()
             total += 1
@@ -123,7 +126,7 @@ def unblock(request: Request) -> Reply:
     reason = b" ".join(request.args[3:]).upper()
     if reason not in (b"", b"TIMEOUT", b"ERROR"):
         raise RedisError("CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
-    selection = _Selection(request.session.login.principal.user, b"", [integer(request.args[2])])
+    selection = _Selection(request.session.login.principal.user, kind=b"", client_ids=[integer(request.args[2])])
     return on_every_shard(request, _unblock, selection, reason == b"ERROR", then=sum)
 
 
@@ -131,7 +134,7 @@ class _Selection(NamedTuple):
     user: str
     kind: bytes
     """One of _TYPES, or empty for any type."""
-    numbers: list[int] | None
+    client_ids: list[int] | None
     """Client ids, or None for any client."""
 
     def has(self, session: Session) -> bool:
@@ -140,7 +143,7 @@ class _Selection(NamedTuple):
         kind = b"pubsub" if session.subscribed else b"normal"
         if self.kind and self.kind != kind:
             return False
-        return self.numbers is None or session.number in self.numbers
+        return self.client_ids is None or session.number in self.client_ids
 
 
 def _selected(context: Context, selection: Sequence[Any]) -> list[Session]:
@@ -154,10 +157,10 @@ def _list(context: Context, selection: Sequence[Any]) -> str:
 
 
 @shard_operation
-def _kill(context: Context, selection: Sequence[Any], asking_number: int, asking_client: str) -> int:
-    sessions = [session for session in _selected(context, selection) if session.number != asking_number]
+def _kill(context: Context, selection: Sequence[Any], caller_id: int, caller: str) -> int:
+    sessions = [session for session in _selected(context, selection) if session.number != caller_id]
     for session in sessions:
-        session.disconnect(f"CLIENT KILL from {asking_client}")
+        session.disconnect(f"CLIENT KILL from {caller}")
     return len(sessions)
 
 

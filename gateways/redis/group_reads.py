@@ -32,7 +32,7 @@ class _Source(Struct):
     access: GroupAccess
     after_id: int | None
     """Where to read the consumer's pending entries from, or None for new entries."""
-    empty: tuple[StreamGroupHandle, Wakeup] | None = None
+    wait_on: tuple[StreamGroupHandle, Wakeup] | None = None
     """After a read that found nothing: the group, and what to wait for before reading again."""
 
     async def read(self, read: GroupRead, group: StreamGroupHandle) -> list[Reply] | None:
@@ -40,7 +40,7 @@ class _Source(Struct):
             return list(map(delivery_reply, await group.read_history(read.consumer, self.after_id, read.limit)))
         deliveries, wakeup = await group.read(read)
         if not deliveries:
-            self.empty = group, wakeup
+            self.wait_on = group, wakeup
             return None
         if read.min_idle_ms is None:
             return list(map(delivery_reply, deliveries))
@@ -67,6 +67,7 @@ async def read_group(request: Request) -> Reply:
         async with access.parsing():  # reports a missing group in preference to an invalid ID
             sources.append(_Source(access, _parse_position(position)))
     clock = request.session.env.clock
+    # BLOCK 0 waits forever. Without BLOCK, `block_ms` is None and the deadline is not used.
     deadline_s = clock.monotonic_ns() / 1e9 + (block_ms / 1_000 if block_ms else float("inf"))
 
     def left_s() -> float:
@@ -80,17 +81,17 @@ async def read_group(request: Request) -> Reply:
     locks = request.session.shared(_BlockedReads).locks
     identity = (request.broker.names.name, request.session.database, name, read.min_idle_ms, *streams)
     lock = locks.setdefault(identity, trio.StrictFIFOLock())
-    queued = lock.locked()
+    is_behind_another = lock.locked()
     with trio.move_on_after(left_s()) as waiting:
         await lock.acquire()
     if waiting.cancelled_caught:
         return NULL_ARRAY
     try:
-        if queued:  # entries may have arrived while another read had the lock
+        if is_behind_another:  # entries may have arrived while another read had the lock
             by_stream = await _read_all(sources, read)
             if by_stream:
                 return by_stream
-        while left_s() and await _wait(sources, left_s()):
+        while left_s() > 0 and await _wait(sources, left_s()):
             by_stream = await _read_all(sources, read)
             if by_stream:
                 return by_stream
@@ -130,8 +131,8 @@ async def _wait(sources: list[_Source], timeout_s: float) -> bool:
     waits = []
     try:
         for source in sources:
-            assert source.empty is not None
-            group, wakeup = source.empty
+            assert source.wait_on is not None
+            group, wakeup = source.wait_on
             waits.append(group.wait(wakeup))
             waits[-1].then(lambda _: ready.set())
         with trio.move_on_after(timeout_s):
@@ -154,31 +155,31 @@ def _parse(args: list[bytes]) -> tuple[bytes, GroupRead, int | None, list[bytes]
     min_idle_ms = None
     while True:
         option = args[at].upper() if at < len(args) else b""
-        left = len(args) - at - 1
-        if option == b"STREAMS" and left:
+        args_left = len(args) - at - 1
+        if option == b"STREAMS" and args_left:
             break
         if option == b"NOACK":
             no_ack = True
             at += 1
-        elif option == b"GROUP" and left >= 2:
+        elif option == b"GROUP" and args_left >= 2:
             names = args[at + 1 : at + 3]
             at += 3
-        elif option == b"COUNT" and left:
+        elif option == b"COUNT" and args_left:
             limit = integer(args[at + 1])
             at += 2
-        elif option == b"BLOCK" and left:
+        elif option == b"BLOCK" and args_left:
             block_ms = integer(args[at + 1], "timeout is not an integer or out of range")
             at += 2
             if block_ms < 0:
                 raise RedisError("timeout is negative")
-        elif option == b"CLAIM" and left:
+        elif option == b"CLAIM" and args_left:
             min_idle_ms = integer(args[at + 1], "min-idle-time is not an integer or out of range")
             at += 2
             if min_idle_ms < 0:
                 raise RedisError("min-idle-time must be a positive integer")
         else:
             raise RedisError(SYNTAX)
-    if left % 2:
+    if args_left % 2:  # STREAMS must be followed by as many IDs as keys
         raise RedisError(
             "Unbalanced 'xreadgroup' list of streams: for each stream key an ID or '>' must be specified."
         )

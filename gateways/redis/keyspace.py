@@ -124,7 +124,7 @@ async def dbsize(request: Request) -> Reply:
 async def scan(request: Request) -> Reply:
     """Return one page of keys. Its cursor is valid on every node, and after keys have changed."""
     cursor, *options = request.args[1:]
-    if not cursor.isdigit() or len(cursor) > 20 or int(cursor) >= 2**64:
+    if not cursor.isdigit() or len(cursor) > 20 or int(cursor) >= 2**64:  # 64 bits have at most 20 digits
         raise RedisError("invalid cursor")
     start = int(cursor)
     names = [name.upper() for name in options[::2]]
@@ -135,10 +135,10 @@ async def scan(request: Request) -> Reply:
     if count < 1:
         raise RedisError(SYNTAX)
     pattern = compile_glob(given.get(b"MATCH", b"*"))
-    wanted = given.get(b"TYPE", b"any").lower()
-    end, page = await _page(request, [request.session.database], start, max(count, SCAN_COUNT_MIN))
-    page = [entry for entry in page if wanted in (b"any", b"stream" if entry.stream else b"string")]
-    return [b"%d" % end, [entry.key for entry in page if pattern.fullmatch(entry.key)]]
+    wanted_type = given.get(b"TYPE", b"any").lower()
+    next_cursor, page = await _page(request, [request.session.database], start, max(count, SCAN_COUNT_MIN))
+    page = [entry for entry in page if wanted_type in (b"any", b"stream" if entry.stream else b"string")]
+    return [b"%d" % next_cursor, [entry.key for entry in page if pattern.fullmatch(entry.key)]]
 
 
 async def flushdb(request: Request) -> Reply:
@@ -153,23 +153,25 @@ async def _flush(request: Request, databases: Container[int]) -> Reply:
     if [option.upper() for option in request.args[1:]] not in ([], [b"SYNC"], [b"ASYNC"]):
         raise RedisError(SYNTAX)
 
-    def flushed(page: list[_Key]) -> list[_Key]:
+    def keys_to_flush(page: list[_Key]) -> list[_Key]:
         return [entry for entry in page if entry.stream is None or is_created_by_redis(entry.stream)]
 
     if not request.broker.keys.is_unrestricted:  # check every key first, so that a refusal deletes nothing
         async for page in _pages(request, databases):
-            _require_delete(request, flushed(page))
+            _require_delete(request, keys_to_flush(page))
     with request.broker.audit("flush", databases):
         async for page in _pages(request, databases):
-            await _delete(request, flushed(page))
+            await _delete(request, keys_to_flush(page))
     return OK
 
 
 async def _pages(request: Request, databases: Container[int]) -> AsyncIterator[list[_Key]]:
-    cursor = None
-    while cursor != 0:
-        cursor, page = await _page(request, databases, cursor or 0, KEYS_PER_STEP)
+    cursor = 0
+    while True:
+        cursor, page = await _page(request, databases, cursor, KEYS_PER_STEP)
         yield page
+        if cursor == 0:  # the scan is complete
+            return
 
 
 async def _page(request: Request, databases: Container[int], cursor: int, count: int) -> tuple[int, list[_Key]]:

@@ -123,9 +123,9 @@ class Transaction:
 
     def add(self, request: Request, context: Context) -> None:
         """Queue a command. The node's limit is checked once per LARGE_TRANSACTION_BYTES."""
-        steps = self.size_bytes // LARGE_TRANSACTION_BYTES
+        checks_done = self.size_bytes // LARGE_TRANSACTION_BYTES
         self.size_bytes += request.size_bytes
-        if self.size_bytes // LARGE_TRANSACTION_BYTES > steps and not self.failed:
+        if self.size_bytes // LARGE_TRANSACTION_BYTES > checks_done and not self.failed:
             context.large_transactions[self] = self.size_bytes
             limit_bytes = context.node.pressure.input.share(TRANSACTION_SHARE, limits.QUEUED_BYTES_MAX)
             if sum(context.large_transactions.values()) > limit_bytes:
@@ -182,10 +182,11 @@ class Session(PipelinedSession[Parsed, Request]):
         """Encoded pub/sub messages that wait for the running command's reply."""
         self._protocol_error: RedisError | None = None
         """Sent after the replies to the commands before it."""
-        self._unread_bytes = 0
+        self._unread_output_bytes = 0
         """This connection's share of `Context.unread_bytes`."""
         self._input_ended = False
         self._client_left = False
+        """Whether the client has disconnected. Its remaining commands still run, but get no replies."""
         self.commands_started = 0
         self.repeat: Callable[[list[bytes]], bool] | None = None
         """A fast path that a handler offers for the next command, if that arrives while nothing else runs.
@@ -202,6 +203,7 @@ class Session(PipelinedSession[Parsed, Request]):
 
     @property
     def buffered_bytes(self) -> int:
+        """The size of an incomplete command, or 0 while the rest of it may already be in `_unparsed`."""
         return 0 if self._unparsed else self._parser.pending_bytes
 
     def receive(self, data: Buffer) -> None:
@@ -236,7 +238,8 @@ class Session(PipelinedSession[Parsed, Request]):
                         break
                     request = running.popleft()
                     self._held_bytes -= request.size_bytes
-                    if (not self.replies_to_drop or request.pushed) and not self._client_left:
+                    is_suppressed = self.replies_to_drop and not request.pushed  # by CLIENT REPLY
+                    if not is_suppressed and not self._client_left:
                         if output is QUEUED:
                             self.queued_unsent += 1
                         else:
@@ -257,8 +260,8 @@ class Session(PipelinedSession[Parsed, Request]):
             self.disconnect()
         finally:
             self._dispatching = False
-        if self._unread_bytes:
-            self._count_unread()
+        if self._unread_output_bytes:
+            self._count_unread_output()
         if self._unparsed and not (self._is_parsing or super()._is_input_full()):
             self._is_parsing = True
             self.node.tasks.spawn("redis input", self._parse_next)
@@ -444,8 +447,8 @@ class Session(PipelinedSession[Parsed, Request]):
     def _release(self) -> None:
         del self.context.sessions[self.number]
         self._wake_waiter()
-        self.context.unread_bytes -= self._unread_bytes
-        self._unread_bytes = 0
+        self.context.unread_bytes -= self._unread_output_bytes
+        self._unread_output_bytes = 0
         self._drop_unparsed()
         self._parser = Parser()
         self.transaction = None
@@ -515,13 +518,13 @@ class Session(PipelinedSession[Parsed, Request]):
         """
         if self._client_left:
             return True
-        self._count_unread()
+        self._count_unread_output()
         return self._is_input_full() and self.context.unread_bytes < limits.UNREAD_BYTES_MAX
 
-    def _count_unread(self) -> None:
+    def _count_unread_output(self) -> None:
         unread_bytes = self.write_buffer.size_bytes if self.write_buffer.full and not self.closing else 0
-        self.context.unread_bytes += unread_bytes - self._unread_bytes
-        self._unread_bytes = unread_bytes
+        self.context.unread_bytes += unread_bytes - self._unread_output_bytes
+        self._unread_output_bytes = unread_bytes
 
     def _start_repeat(self, repeat: Callable[[list[bytes]], bool]) -> bool:
         """Offer the only waiting command to `repeat`, and return whether that started it.
@@ -547,8 +550,8 @@ class Session(PipelinedSession[Parsed, Request]):
 
     def _start_next(self) -> bool:
         """Start the first waiting command, unless it must wait for the running ones."""
-        running = len(self._running)
-        if running and self._must_wait:
+        running_count = len(self._running)
+        if running_count and self._must_wait:
             if self.repeat is not None:
                 self._is_pipelining = True
             return False
@@ -563,7 +566,7 @@ class Session(PipelinedSession[Parsed, Request]):
                 self._awaited_pause = pause
                 self._must_wait = False
                 return False
-            if running and not self._overlap.admits(request, running, len(self._waiting) - 1):
+            if running_count and not self._overlap.admits(request, running_count, len(self._waiting) - 1):
                 return False
             self._admit(command, request)
         except RedisError as error:
@@ -579,7 +582,9 @@ class Session(PipelinedSession[Parsed, Request]):
         if self.transaction is not None and command.name not in NEVER_QUEUED:
             request.output = QUEUED
         else:
-            self._reply_when_done(request, self._overlap.start(request, is_alone=not running), command.blocking)
+            self._reply_when_done(
+                request, self._overlap.start(request, is_alone=running_count == 0), command.blocking
+            )
         return True
 
     def _admit(self, command: Command, request: Request) -> None:

@@ -36,7 +36,7 @@ _DIGEST_BYTES = 16
 _LOOK_AHEAD_COMMANDS = 256
 _PLAN_ARGUMENTS_MAX = 10
 """Maximum arguments in a plan that is kept. This bounds its memory, since an XADD may repeat its options."""
-_KEEP_OTHER_KEYS = frozenset({b"XADD", b"XTRIM", b"XACK", b"XDEL", b"EXPIRE", b"PEXPIRE", b"PUBLISH"})
+_SINGLE_KEY_COMMANDS = frozenset({b"XADD", b"XTRIM", b"XACK", b"XDEL", b"EXPIRE", b"PEXPIRE", b"PUBLISH"})
 """Commands that `_create_upcoming` may look past, because creating another key early cannot affect them."""
 _SET_ID_ERRORS = {
     "deleted": "The ID specified in XSETID is smaller than current max_deleted_entry_id",
@@ -48,15 +48,17 @@ _SET_ID_ERRORS = {
 class _Plan:
     """What was parsed and checked for one XADD. Later ones reuse it if only their fields differ."""
 
-    __slots__ = ("_keys", "_options", "_rest", "_version", "create", "key", "writer")
+    __slots__ = ("_append_options", "_keys", "_leading_args", "_version", "create", "key", "writer")
 
-    def __init__(self, session: Session, options: list[bytes], append: Append, create: bool, name: str) -> None:
-        self.key = options[1]
+    def __init__(
+        self, session: Session, leading_args: list[bytes], append: Append, create: bool, name: str
+    ) -> None:
+        self.key = leading_args[1]
         self.create = create
         self.writer = session.broker.streams.writer(name, append)
-        self._options = options
+        self._leading_args = leading_args
         """The arguments before the first field, including the command's name and the key."""
-        self._rest = append[3:]
+        self._append_options = append[3:]
         """The fields of `Append` after the record's key, value and headers."""
         self._keys = session.node.keys
         self._version = self._keys.changed
@@ -64,14 +66,14 @@ class _Plan:
 
     def parse(self, args: list[bytes]) -> Append | None:
         """Return a command's entry, or None if the plan does not apply to it."""
-        at = len(self._options)
-        if args[:at] != self._options or self._keys.changed is not self._version:
+        at = len(self._leading_args)
+        if args[:at] != self._leading_args or self._keys.changed is not self._version:
             return None
         fields = args[at:]
         if not fields or len(fields) % 2:
             return None
-        # The same as Append(*to_record(fields), *self._rest), without the Python call of its constructor.
-        return tuple.__new__(Append, to_record(fields) + self._rest)
+        # The same as Append(*to_record(fields), *self._append_options), without its Python-level constructor.
+        return tuple.__new__(Append, to_record(fields) + self._append_options)
 
 
 class Adder:
@@ -93,13 +95,12 @@ class Adder:
         session = self._session
         plan = self._plan
         is_retrying = self._last_retry is not None and not self._last_retry.done
-        is_planned = self._planned_for == (session.broker, session.database) and not is_retrying
-        append = plan.parse(args) if plan and is_planned else None
+        may_reuse_plan = self._planned_for == (session.broker, session.database) and not is_retrying
+        append = plan.parse(args) if plan and may_reuse_plan else None
         if plan is None or append is None:
             append, create, fields_at = _parse_add(args)
             state = self._keys.peek(args[1])
-            is_direct = not is_retrying and _is_atomic(append)
-            if not is_direct:
+            if is_retrying or not _is_atomic(append):  # later commands must wait for this one
                 return self._resolve_and_add(args[1], append, create, previous=None)
             if state is None or state.is_expired or type_of(state) != "stream":
                 return self._resolve_and_add(args[1], append, create, previous=None)
@@ -170,7 +171,7 @@ class Adder:
         """Create the streams of the XADDs that follow as well, so that their leaders are elected together."""
         creates = {key: True}  # for each key, whether the first command on it would create its stream
         for args in islice(self._session.upcoming(), _LOOK_AHEAD_COMMANDS):
-            if args[0].upper() not in _KEEP_OTHER_KEYS or len(args) < 3:
+            if args[0].upper() not in _SINGLE_KEY_COMMANDS or len(args) < 3:
                 break
             creates.setdefault(args[1], _would_create(args))
 
@@ -190,7 +191,7 @@ def _is_atomic(append: Append) -> bool:
 
 
 def _would_create(args: list[bytes]) -> bool:
-    if args[0].upper() != b"XADD" or len(args) < 5:
+    if args[0].upper() != b"XADD" or len(args) < 5:  # the shortest is XADD key id field value
         return False
     try:
         _, create, _ = _parse_add(args)
@@ -283,6 +284,7 @@ async def xsetid(request: Request) -> Reply:
     refusal = await Keys(request.session).run(
         args[1], lambda stream: streams.set_id(stream.name, last_id, added, max_deleted_id).wait()
     )
+    # `refusal` is None if the stream is missing, and empty if the ID was set.
     if refusal is None:
         raise RedisError("no such key")
     if refusal:

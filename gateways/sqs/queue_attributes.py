@@ -67,12 +67,15 @@ class Attributes(Struct, frozen=True):
     def settings(self, queue: SqsQueue) -> dict[str, Any]:
         """Return the settings that give a queue these attributes. Raises AwsError."""
         values = self.values
-        merged = stored_attributes(queue) | self.values
+        after_change = stored_attributes(queue) | self.values
         if values.get(_KMS_KEY):  # each kind of encryption replaces the other
-            values = {_SSE: "false"} | values
+            values = {_SSE: "false"} | values  # only a default
         elif values.get(_SSE) == "true":
-            values = values | {_KMS_KEY: ""}
-        if merged.get("FifoThroughputLimit") == "perMessageGroupId" and merged["DeduplicationScope"] == "queue":
+            values = values | {_KMS_KEY: ""}  # removes the key
+        if (
+            after_change.get("FifoThroughputLimit") == "perMessageGroupId"
+            and after_change["DeduplicationScope"] == "queue"
+        ):
             raise invalid_value("FifoThroughputLimit", "perMessageGroupId needs DeduplicationScope messageGroup")
         settings = queue.with_attributes(
             {key: text or None for key, text in values.items() if key not in _SETTINGS}
@@ -129,6 +132,7 @@ def describe(request: Request, queue: SqsQueue) -> dict[str, str]:
     """Return the settable attributes that a queue has."""
     values = stored_attributes(queue) | {REDRIVE_POLICY: redrive_policy(request, queue) or ""}
     if _KMS_KEY not in values and values[_KMS_REUSE] == _KMS_REUSE_DEFAULT:
+        # Without a KMS key, the reuse period is reported only if it was changed.
         del values[_KMS_REUSE]
     return {name: text for name, text in values.items() if text}
 
@@ -186,7 +190,7 @@ def normalize(name: str, text: str) -> str:
         return _KMS_REUSE_DEFAULT if name == _KMS_REUSE else ""
     if name in _RANGES:
         low, high = _RANGES[name]
-        is_number = text.isascii() and text.isdigit() and len(text) < 10
+        is_number = text.isascii() and text.isdigit() and len(text) < 10  # no range needs more digits
         if not is_number or not low <= int(text) <= high:
             raise invalid_value(name, f"it must be a whole number from {low} to {high}, not {text!r:.100}")
         return str(int(text))

@@ -128,7 +128,8 @@ async def _subscribe(request: Request, params: CreateQueue, topic: str, subscrip
 
 def _check_name(name: str, fifo: bool) -> None:
     stem = name.removesuffix(FIFO_SUFFIX) if fifo else name
-    if _NAME.fullmatch(stem) and len(name) <= NAME_CHARACTERS_MAX and fifo == name.endswith(FIFO_SUFFIX):
+    suffix_matches_type = fifo == name.endswith(FIFO_SUFFIX)
+    if _NAME.fullmatch(stem) and len(name) <= NAME_CHARACTERS_MAX and suffix_matches_type:
         return
     message = (
         f"Can only include alphanumeric characters, hyphens, or underscores. 1 to {NAME_CHARACTERS_MAX} in length"
@@ -144,7 +145,8 @@ def _check_name(name: str, fifo: bool) -> None:
 
 def _check_same(queue: SqsQueue, attributes: Attributes, tags: dict[str, str]) -> None:
     different = [f"attribute {name}" for name in attributes.differences(queue)]
-    if not tags.items() <= queue_tags.tags_of(queue).items():
+    has_all_tags = tags.items() <= queue_tags.tags_of(queue).items()
+    if not has_all_tags:
         different.append("tags")
     if different:
         message = f"A queue already exists with the same name and a different value for {', '.join(different)}"
@@ -162,6 +164,7 @@ async def _list(request: Request, params: ListQueues) -> Result:
     if not 1 <= limit <= PAGE_QUEUES_MAX:
         raise AwsError("InvalidParameterValue", f"MaxResults must be from 1 to {PAGE_QUEUES_MAX}, not {limit}.")
     try:
+        # The token is the previous page's last name, in hex.
         after = bytes.fromhex(params.next_token).decode()
     except ValueError:
         raise AwsError("InvalidParameterValue", "NextToken is not one that ListQueues returned.") from None
@@ -202,7 +205,7 @@ async def _counts(request: Request, queue: SqsQueue) -> tuple[int, int, int]:
             if (subscription.kind, subscription.subscription) == ("shared", queue.subscription):
                 leased = subscription.leased or 0
                 return (subscription.backlog_records or 0) - leased, leased, 0
-    elif status := await request.broker.declared.status(queue.name, "").wait():
+    elif status := await request.broker.declared.status(queue.name, client="").wait():
         # `ready` includes delayed messages. Those on their way to the dead-letter queue count as not visible.
         return status.ready - status.delayed, status.leased + status.dead_letters, status.delayed
     raise no_such_queue()

@@ -69,15 +69,17 @@ def _receive(request: Request, params: ReceiveMessage, queue: SqsQueue) -> Pendi
         whole_groups=queue.fifo,  # may get several messages of one message group
         mergeable=not queue.fifo,  # the broker may combine it with concurrent requests
     )
-    leased = request.broker.receiver.receive(*queue.source, options)
+    receiving = request.broker.receiver.receive(*queue.source, options)
 
     def respond() -> Result | Promise[Result]:
-        if isinstance(leased.error, PlaitError) and (leased.error.retriable or isinstance(leased.error, Closed)):
-            if not wait_s:
+        if isinstance(receiving.error, PlaitError) and (
+            receiving.error.retriable or isinstance(receiving.error, Closed)
+        ):
+            if wait_s == 0:  # a short poll
                 # Use this code even for an overload, because Celery's kombu does not retry a throttling error.
-                raise AwsError("ServiceUnavailable", leased.error.message)
+                raise AwsError("ServiceUnavailable", receiving.error.message)
             return _empty_after_pause(request)
-        received = leased.result()
+        received = receiving.result()
         if not received.runs:
             return {}
         messages = _messages(request, params, queue, received)
@@ -89,7 +91,7 @@ def _receive(request: Request, params: ReceiveMessage, queue: SqsQueue) -> Pendi
         action = "extend" if visibility_ms else "return"
         return when_done(_settle_all(request, queue, received, action, visibility_ms), lambda: result)
 
-    return when_done([leased], respond)
+    return when_done([receiving], respond)
 
 
 def _by_group(messages: Sequence[tuple[str, bool, Result]]) -> list[Result]:
@@ -97,8 +99,9 @@ def _by_group(messages: Sequence[tuple[str, bool, Result]]) -> list[Result]:
     groups: dict[str, list[Result]] = {}
     for group_id, _, message in messages:
         groups.setdefault(group_id, []).append(message)
-    for group_id in dict.fromkeys(group_id for group_id, is_retry, _ in messages if is_retry):
-        groups[group_id] = groups.pop(group_id)  # as on AWS, a retried group follows those that were waiting
+    retried_groups = dict.fromkeys(group_id for group_id, is_retry, _ in messages if is_retry)  # an ordered set
+    for group_id in retried_groups:  # as on AWS, these follow the groups that were waiting
+        groups[group_id] = groups.pop(group_id)  # moves it to the end
     return [message for group in groups.values() for message in group]
 
 
@@ -139,7 +142,7 @@ def _messages(
         for leased, times in zip(runs, received.times[partition], strict=True):
             for record in iterate_run(leased.run):
                 receipt = Receipt(received.topic_id, partition, record.offset, leased.lease_id, times.leased_ms)
-                message = message_of(record, "")
+                message = message_of(record, fallback_id="")
                 message.message_id = message.message_id or _derived_id(cluster_id, receipt)
                 result: Result = {
                     "MessageId": message.message_id,

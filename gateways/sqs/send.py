@@ -85,7 +85,7 @@ def send_message_batch(request: Request, params: SendMessageBatch) -> Pending:
         for entry in params.entries:
             if queue.fifo:  # as in AWS, an entry with wrong ids fails the whole request
                 try:
-                    _ordering_headers(queue, entry, b"")  # only validates, so the body does not matter
+                    _ordering_headers(queue, entry, body=b"")  # only validates, so the body does not matter
                 except AwsError as error:
                     raise invalid_parameter(SQS, error.message) from None
             try:
@@ -128,10 +128,12 @@ def _prepare(request: Request, queue: SqsQueue, content: Content) -> Outgoing:
         reason = f"Message must be shorter than {queue.max_message_bytes} bytes."
         raise invalid_parameter(SQS, f"One or more parameters are invalid. Reason: {reason}")
     headers = headers_of(message)
+    # For a standard queue, this only validates the ids, and adds no headers.
     if queue.fifo or content.message_group_id is not None or message.dedup_id:
         headers += _ordering_headers(queue, content, body)
     if queue.topic and content.delay_seconds:
         raise invalid_parameter(SQS, f"{queue.name} is a topic, which cannot delay messages. Omit DelaySeconds.")
+    # An explicit 0 also needs the header, to override the queue's own delay.
     if content.delay_seconds is not None and not (queue.fifo or queue.topic):
         headers.append((DELAY, b"%d" % (content.delay_seconds * 1_000)))
     return Outgoing(body, headers, result)
@@ -194,8 +196,8 @@ def _publish(
         await when_done(copies, dict).wait()  # only waits: the result is an unused empty dict
         stored = [
             message
-            for message, copy in zip(messages, copies, strict=True)
-            if isinstance(message, Outgoing) and copy.value
+            for message, copy_count in zip(messages, copies, strict=True)
+            if isinstance(message, Outgoing) and copy_count.value
         ]
         if stored:
             originals = await fifo.originals(request.broker, queue.name, [message.headers for message in stored])

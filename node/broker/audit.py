@@ -56,18 +56,18 @@ class AuditedRequest:
         self._entry = entry
         self._who = who
         self._number = number
-        self._is_following = False
+        self._ends_with_promise = False
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        if not self._is_following:
+        if not self._ends_with_promise:
             self.end(error)
 
     def follow(self, promise: Promise[T]) -> Promise[T]:
         """Log the outcome when `promise` completes, instead of at the end of the `with` block."""
-        self._is_following = True
+        self._ends_with_promise = True
         if self._entry is not None:
             promise.then(lambda done: self.end(done.error))
         return promise
@@ -116,7 +116,7 @@ class AuditLog:
         if fields.pop("routine", False):
             if who.user:
                 _log_request(who, action, target, fields | {"routine": True})
-            return AuditedRequest(who, None, 0)
+            return AuditedRequest(who, entry=None, number=0)
         details = " ".join(f"{name}={value!r}" for name, value in fields.items())
         entry = self._entry(who, action, target, details, RUNNING)
         self._requests.append(entry)
@@ -125,7 +125,7 @@ class AuditLog:
         return AuditedRequest(who, entry, number)
 
     def denied(self, who: Principal, reason: str, action: str = "request", target: str = "") -> None:
-        suppressed = self._count_refusal((who.user, who.subject))
+        suppressed = self._count_refusal(kind=(who.user, who.subject))
         if suppressed is not None:
             self._refusals.append(self._entry(who, action, target, reason, REFUSED))
             _logger.warning(
@@ -141,7 +141,7 @@ class AuditLog:
             )
 
     def refused_login(self, who: Principal, reason: str, **details: str) -> None:
-        suppressed = self._count_refusal((who, reason, *details.values()))
+        suppressed = self._count_refusal(kind=(who, reason, *details.values()))
         if suppressed is not None:
             self._refusals.append(self._entry(who, "log in", "", ": ".join((reason, *details.values())), REFUSED))
             _logger.warning(
@@ -181,15 +181,17 @@ class AuditLog:
         """
         now_ns = self._clock.monotonic_ns()
         suppressed = 0
-        until_ns, count = self._windows.get(kind, (0, 0))
-        if now_ns >= until_ns:
+        window_end_ns, count = self._windows.get(kind, (0, 0))
+        if now_ns >= window_end_ns:
             suppressed = max(0, count - REFUSALS_LOGGED)
-            until_ns = now_ns + REFUSALS_WINDOW_S * 1_000_000_000
+            window_end_ns = now_ns + REFUSALS_WINDOW_S * 1_000_000_000
             count = 0
         if len(self._windows) >= KINDS_MAX:
             self._windows.clear()
-        self._windows[kind] = until_ns, count + 1
-        return suppressed if count < REFUSALS_LOGGED else None
+        self._windows[kind] = window_end_ns, count + 1
+        if count >= REFUSALS_LOGGED:
+            return None
+        return suppressed
 
 
 def _log_request(who: Principal, action: str, target: object, fields: dict[str, object]) -> None:

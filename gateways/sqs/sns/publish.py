@@ -62,7 +62,7 @@ class Topic(NamedTuple):
         return int(self.attributes.get("MaximumMessageSize", MESSAGE_BYTES_DEFAULT))
 
 
-class Sequence:
+class SequenceNumbers:
     """Rising sequence numbers for FIFO topics. A topic has no log, so they follow this node's clock."""
 
     def __init__(self, context: Context) -> None:
@@ -137,14 +137,16 @@ def _send(request: Request, topic: Topic, notification: Notification) -> Promise
     """
     # AWS's SDKs send the same invocation id with every retry of a call.
     invocation = request.http.headers.get(b"amz-sdk-invocation-id", b"").hex()
-    failures = request.context.state(PartialPublishes)
+    partial_publishes = request.context.state(PartialPublishes)
     call = (request.principal.user, topic.name, invocation)
-    attempt = failures.take(call, notification) or Attempt(request.context.new_id(), request.env.clock.wall_ms())
+    attempt = partial_publishes.take(call, notification) or Attempt(
+        request.context.new_id(), request.env.clock.wall_ms()
+    )
     notification.message_id = attempt.message_id
     notification.time_ms = attempt.time_ms
     result = {"MessageId": notification.message_id}
     if notification.dedup_id:
-        result["SequenceNumber"] = notification.sequence_number = request.context.state(Sequence).next()
+        result["SequenceNumber"] = notification.sequence_number = request.context.state(SequenceNumbers).next()
     orphans = [orphan for orphan in topic.orphans if _accepts(orphan, notification)]
     receivers = [subscriber for subscriber in topic.subscribers if _accepts(subscriber, notification)]
     receivers += [
@@ -152,28 +154,28 @@ def _send(request: Request, topic: Topic, notification: Notification) -> Promise
     ]
     receivers = [subscriber for subscriber in receivers if subscriber.topic.topic_id not in attempt.stored]
     copies = [_copy(request, topic, notification, subscriber) for subscriber in receivers]
-    stored = request.broker.fanouts.publish(topic.name, copies, f"sqs/{request.http.peer_host}")
+    publishes = request.broker.fanouts.publish(topic.name, copies, f"sqs/{request.http.peer_host}")
     for orphan in orphans:
         request.context.metrics.undeliverable["dead-lettered" if orphan.dead_letter else "dropped"] += 1
 
     def finish() -> Result:
-        error = next((copy.error for copy in stored if copy.error is not None), None)
+        error = next((copy.error for copy in publishes if copy.error is not None), None)
         if error is None:
             return result
-        done = attempt.stored | {
-            subscriber.topic.topic_id for subscriber, copy in zip(receivers, stored, strict=True) if copy.value
+        queues_with_copy = attempt.stored | {
+            subscriber.topic.topic_id for subscriber, copy in zip(receivers, publishes, strict=True) if copy.value
         }
-        if done and invocation:
-            failures.remember(call, notification, attempt._replace(stored=done))
-        if done and isinstance(error, PlaitError):
+        if queues_with_copy and invocation:
+            partial_publishes.remember(call, notification, attempt._replace(stored=queues_with_copy))
+        if queues_with_copy and isinstance(error, PlaitError):
             raise type(error)(
-                f"{plural(len(done), 'queue has its', 'queues have their')} copy. "
+                f"{plural(len(queues_with_copy), 'queue has its', 'queues have their')} copy. "
                 f"One that has not: {error.message}",
                 **error.details,
             )
         raise error
 
-    return when_done(stored, finish)
+    return when_done(publishes, finish)
 
 
 def _accepts(subscriber: Subscriber | Orphan, notification: Notification) -> bool:
@@ -215,12 +217,18 @@ def _fifo_headers(topic: Topic, subscriber: Subscriber, group_id: str, dedup_id:
     key = sha256(f"{topic.name} {group_id if by_group else ''} {dedup_id}".encode()).hexdigest().encode()
     if not subscriber.topic.name.endswith(FIFO_SUFFIX):
         return [(delivery.DEDUP, key)]
-    stored = getattr(subscriber.topic.settings, "attributes", None) or {}
-    scope = stored.get(ATTRIBUTE_PREFIX + "DeduplicationScope", "")
+    queue_attributes = getattr(subscriber.topic.settings, "attributes", None) or {}
+    scope = queue_attributes.get(ATTRIBUTE_PREFIX + "DeduplicationScope", "")
     if scope == "messageGroup" and not by_group:
         # The queue would deduplicate only within a group, but the topic must do so across all groups.
         return [(delivery.GROUP, group_id.encode()), (delivery.DEDUP, key)]
-    return fifo.ordering_headers({"FifoQueue": "true", "DeduplicationScope": scope}, b"", group_id, dedup_id, None)
+    return fifo.ordering_headers(
+        {"FifoQueue": "true", "DeduplicationScope": scope},
+        body=b"",
+        group_id=group_id,
+        dedup_id=dedup_id,
+        delay_s=None,
+    )
 
 
 HANDLERS: Handlers = {"Publish": publish, "PublishBatch": publish_batch}

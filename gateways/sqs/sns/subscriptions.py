@@ -1,4 +1,7 @@
-"""Actions that subscribe queues to topics, and list, configure and remove subscriptions."""
+"""Actions that subscribe queues to topics, and list, configure and remove subscriptions.
+
+An SNS topic is stored as a fanout exchange, and a subscription as a binding from it to a queue.
+"""
 
 from __future__ import annotations
 
@@ -73,7 +76,7 @@ class ListSubscriptionsByTopic(TopicParams):
 async def subscribe(request: Request, params: Subscribe) -> Result:
     topic, _ = await find_topic(request, params.topic_arn)
     with in_attributes():
-        given = checked_attributes(params.attributes, {})
+        given = checked_attributes(params.attributes, current={})
     if params.protocol in OTHER_PROTOCOLS:
         raise invalid(f"Protocol Reason: {params.protocol} is not supported; subscribe a queue with sqs")
     if params.protocol != SQS:
@@ -81,7 +84,7 @@ async def subscribe(request: Request, params: Subscribe) -> Result:
     queue = request.resource(params.endpoint, SQS)
     if queue is None:
         raise invalid("SQS endpoint ARN")
-    if request.broker.topology.topic(queue) is None:
+    if request.broker.topology.topic(queue) is None:  # a queue may be subscribed before it exists
         check_queue_name(queue)
     if queue.endswith(FIFO_SUFFIX) and not topic.endswith(FIFO_SUFFIX):
         raise invalid(
@@ -160,7 +163,7 @@ def checked_attributes(given: Mapping[str, str], current: Mapping[str, str]) -> 
             changes[name] = policy(name, value) or None
         elif name in ("ReplayPolicy", "SubscriptionRoleArn"):
             raise invalid(f"AttributeName Reason: {name} is not supported")
-        elif name != FILTER:
+        elif name != FILTER:  # the filter is checked below, together with its scope
             raise invalid("AttributeName")
     merged = {**current, **given}
     try:
@@ -197,13 +200,13 @@ async def _lookup(request: Request, params: SubscriptionParams) -> tuple[str, st
     """Return a subscription's topic, queue and stored attributes."""
     if params.subscription_arn is None:
         raise invalid("SubscriptionArn Reason: no value for required parameter")
-    topic, _, wanted = resource_of(request, "SubscriptionArn", params.subscription_arn).rpartition(":")
+    topic, _, wanted_id = resource_of(request, "SubscriptionArn", params.subscription_arn).rpartition(":")
     if not topic:
         raise invalid("SubscriptionId")
     await request.broker.topology.refresh().wait()
     with suppress(NotFound):
         for queue, attributes in request.broker.fanouts.bindings(topic).items():
-            if subscription_id(topic, queue) == wanted:
+            if subscription_id(topic, queue) == wanted_id:
                 return topic, queue, attributes
     return None
 
@@ -229,8 +232,8 @@ def _subscriptions_of(request: Request, topic: str) -> list[_Subscription]:
 
 
 def _listing(request: Request, subscriptions: list[_Subscription], token: str) -> Result:
-    on_page, more = page(subscriptions, token)
-    return {"Subscriptions": [_summary(request, *subscription) for subscription in on_page], **more}
+    on_page, next_token_field = page(subscriptions, token)
+    return {"Subscriptions": [_summary(request, *subscription) for subscription in on_page], **next_token_field}
 
 
 def _summary(request: Request, topic: str, queue: str, stored: Mapping[str, str]) -> dict[str, str]:

@@ -1,4 +1,4 @@
-"""Actions that create, list, configure and delete topics."""
+"""Actions that create, list, configure and delete topics. An SNS topic is stored as a fanout exchange."""
 
 from __future__ import annotations
 
@@ -92,16 +92,16 @@ async def create_topic(request: Request, params: CreateTopic) -> Result:
         raise invalid("DataProtectionPolicy Reason: data protection policies are not supported")
     with in_attributes():
         attributes = {key: checked_attribute(name, key, value) for key, value in given.items()}
-    tags = tag_attributes(params.tags, {})
+    tags = tag_attributes(params.tags, current={})
     try:
         await request.broker.fanouts.configure(name, attributes | tags, create=True).wait()
     except LimitReached as error:
         raise AwsError("TopicLimitExceeded", error.message) from None
     # `create` leaves an existing topic as it is, so compare what is stored with what was asked for.
-    current = _attributes(request, name)
+    with_defaults = _attributes(request, name)
     stored = request.broker.fanouts.attributes(name)
     for key, text in attributes.items():
-        matches = is_same(current.get(key), text) if text else key not in stored
+        matches = is_same(with_defaults.get(key), text) if text else key not in stored
         if not matches:
             raise invalid("Attributes Reason: Topic already exists with different attributes")
     if not tags.items() <= stored.items():
@@ -122,8 +122,8 @@ async def delete_topic(request: Request, params: TopicParams) -> Result:
 
 async def list_topics(request: Request, params: ListTopics) -> Result:
     await request.broker.topology.refresh().wait()
-    names, more = page(request.local_names(await request.broker.fanouts.names()), params.next_token)
-    return {"Topics": [{"TopicArn": request.arn(SNS, name)} for name in names], **more}
+    names, next_token_field = page(request.local_names(await request.broker.fanouts.names()), params.next_token)
+    return {"Topics": [{"TopicArn": request.arn(SNS, name)} for name in names], **next_token_field}
 
 
 async def get_topic_attributes(request: Request, params: TopicParams) -> Result:
@@ -148,13 +148,17 @@ async def add_permission(request: Request, params: AddPermission) -> Result:
     document, labelled, others = _split_policy(request, name, params.label)
     if labelled not in ([], [statement]):  # an identical statement is accepted, so that a retry succeeds
         raise invalid("Statement already exists")
-    return await _set_policy(request, name, None if labelled else document | {"Statement": [*others, statement]})
+    if labelled:
+        return await _set_policy(request, name, document=None)
+    return await _set_policy(request, name, document | {"Statement": [*others, statement]})
 
 
 async def remove_permission(request: Request, params: RemovePermission) -> Result:
     name, _ = await find_topic(request, params.topic_arn)
     document, labelled, others = _split_policy(request, name, params.label)
-    return await _set_policy(request, name, document | {"Statement": others} if labelled else None)
+    if not labelled:
+        return await _set_policy(request, name, document=None)
+    return await _set_policy(request, name, document | {"Statement": others})
 
 
 def _split_policy(request: Request, name: str, label: str) -> tuple[dict[str, Any], list[Any], list[Any]]:

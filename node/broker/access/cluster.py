@@ -56,7 +56,7 @@ class SessionCluster(GuardedService):
     def log_refused_file(self, errors: int, risks: int) -> None:
         """Audit a refused `plait apply`. `risks` counts the risky changes that the user has not forced."""
         refusal = BadRequest(f"the file has {plural(errors, 'error')} and {plural(risks, 'unforced risk')}")
-        self._guard.log("apply definitions", "").end(refusal)
+        self._guard.log("apply definitions", target="").end(refusal)
 
     def settings(self) -> Promise[list[SettingInfo]]:
         self._guard.require_administrator("see cluster settings")
@@ -116,7 +116,7 @@ class SessionUsers(GuardedService):
     def names(self) -> Promise[list[UserPermissions]]:
         self._guard.require_administrator("list users")
         grants_of = self._broker.permissions.grants_of
-        principal = self._guard.catalogue.accounts.principal
+        principal_of = self._guard.catalogue.accounts.principal
 
         def with_grants(users: list[UserInfo]) -> list[UserPermissions]:
             return [
@@ -126,7 +126,7 @@ class SessionUsers(GuardedService):
                     grants_of(user.name),
                     user.tags,
                     user.login,
-                    principal(user.name).namespace,
+                    principal_of(user.name).namespace,
                 )
                 for user in users
             ]
@@ -222,7 +222,8 @@ class SessionUsers(GuardedService):
         return deleted.map(lambda _: self._guard.log("delete an access key", user, key_id=key_id).end())
 
     def _require_self_or_administrator(self, user: str, action: str) -> None:
-        if not user or user != self._guard.user:
+        is_own_account = user != "" and user == self._guard.user
+        if not is_own_account:
             self._guard.require_administrator(action)
         elif self._guard.who.is_external:  # a new credential could outlast the token or certificate
             self._guard.require_administrator("manage credentials after a login with a token or certificate")

@@ -44,11 +44,12 @@ class SessionExchanges(MeteredService):
         self._namespace = guard.names.name
         self._catalogue = guard.catalogue
         self._plans: dict[tuple[str, str], Plan] = {}
-        self._version = -1  # the catalogue version of the plans; a change of permissions also raises it
+        self._plans_version = -1  # the catalogue version of the plans; a change of permissions also raises it
 
     def declare(self, exchange: ExchangeInfo) -> Promise[None]:
         self.require("configure", exchange.name)
         self._guard.require_host()
+        # An alternate exchange gets the unroutable messages, so it needs the same rights as a binding.
         for alternate in map(exchange.arguments.get, ALTERNATE_ARGUMENTS):
             if alternate and isinstance(alternate, str):
                 self.require("read", exchange.name)
@@ -146,15 +147,15 @@ class SessionExchanges(MeteredService):
         publisher = self._broker.exchange_publisher
         try:
             plan = self._plans.get((exchange, routing_key))
-            if plan is None or more_keys or self._version != self._catalogue.version:
+            if plan is None or more_keys or self._plans_version != self._catalogue.version:
                 plan = self._plan(exchange, routing_key, more_keys, headers)
             if plan is not None and client not in publisher.held:  # a held client has earlier messages waiting
                 # A message without destinations may only lack a binding that this node has not seen yet.
                 # Such a message is routed again below, unless this node's catalogue is known to be current.
-                is_certain = plan.targets or not publisher.may_be_behind()
-                if is_certain and self._meter.limits:
+                is_route_final = plan.targets or not publisher.may_be_behind()
+                if is_route_final and self._meter.limits:
                     return self._store_within_quotas(plan, value, key, headers, client, flow)
-                if is_certain:
+                if is_route_final:
                     return publisher.publish(plan, value, key, headers, client, flow)
         except PlaitError as error:
             return rejected(error)
@@ -169,7 +170,7 @@ class SessionExchanges(MeteredService):
         return find_exchange(self._catalogue, self._namespace, exchange) is not None
 
     def _has_plan(self, exchange: str, routing_key: str) -> bool:
-        return (exchange, routing_key) in self._plans and self._version == self._catalogue.version
+        return (exchange, routing_key) in self._plans and self._plans_version == self._catalogue.version
 
     def authorize(self, exchange: str, routing_key: str) -> None:
         """Raise PermissionDenied if `publish` would."""
@@ -240,7 +241,8 @@ class SessionExchanges(MeteredService):
             # Temporary queues that their node has not created yet are missing from the catalogue.
             deferred = [key for key in keys if node_of_queue(key) and self._catalogue.topic(key) is None]
             destinations = Destinations(existing(self._catalogue, list(keys)), deferred=deferred)
-            if len(destinations.topics) + len(deferred) < len(keys) and not is_current:
+            has_unknown_queue = len(destinations.topics) + len(deferred) < len(keys)
+            if has_unknown_queue and not is_current:
                 return None
         else:
             routed = self._route(exchange, routing_keys, headers)
@@ -255,11 +257,11 @@ class SessionExchanges(MeteredService):
         recorded_key = routing_key if exchange or more_keys else None
         plan = self._broker.exchange_publisher.plan(destinations, exchange, recorded_key)
         depends_on_message = more_keys or destinations.reads_headers
-        lacks_queue = not exchange and not destinations.topics
+        lacks_queue = exchange == DEFAULT_EXCHANGE and not destinations.topics
         if not depends_on_message and not lacks_queue:
-            if self._version != self._catalogue.version or len(self._plans) >= PLANS_CACHED:
+            if self._plans_version != self._catalogue.version or len(self._plans) >= PLANS_CACHED:
                 self._plans = {}
-                self._version = self._catalogue.version
+                self._plans_version = self._catalogue.version
             self._plans[exchange, routing_key] = plan
         return plan
 
@@ -267,7 +269,7 @@ class SessionExchanges(MeteredService):
         """Return None if the exchange is unknown. Headers are decoded only if a headers exchange is reached."""
         self._authorize_named(exchange)
         route = partial(find_destinations, self._catalogue, self._namespace, exchange, routing_keys)
-        destinations = route({})
+        destinations = route({})  # first try without the headers
         if destinations is not None and destinations.reads_headers:
             pairs = read_headers(headers) if isinstance(headers, bytes) else headers
             return route({name: None if value is None else bytes(value) for name, value in pairs})

@@ -76,7 +76,7 @@ class Guard:
         self._allowed: dict[Right, dict[str, str]] = defaultdict(dict)
         """For each right, the keys that have passed the check, by name."""
         self._groups: dict[str, str] = {}  # keys by name
-        self._transactions: dict[str, tuple[str, str | None]] = {}
+        self._latest_transaction: dict[str, tuple[str, str | None]] = {}
         """The latest result of `transaction_owner`, by name."""
         self.checks_routes = True
         """Whether publishes must call `check_routed`. False once that has found no deny rule for writes."""
@@ -90,7 +90,7 @@ class Guard:
         self._host_is_gone = False
         self._is_dry_run = False
         self._predates_logins = not control.enforced()  # the session began while authentication was off
-        self._follow_host()
+        self._update_host_is_gone()
 
     @property
     def unrestricted(self) -> bool:
@@ -160,7 +160,9 @@ class Guard:
     def viewed_group_key(self, name: str, operation: str = "describe") -> str:
         """Return the key of a group that is only described. The caller checks its topics."""
         key = self.names.qualify(name)
-        return key if self.may_view_group(key, (), operation) else self.used_group_key(name, operation)
+        if self.may_view_group(key, topics=(), operation=operation):
+            return key
+        return self.used_group_key(name, operation)
 
     def may_view_group(self, key: str, topics: Iterable[str], operation: str = "describe") -> bool:
         allowed = self.acl("group", operation, key)
@@ -213,11 +215,11 @@ class Guard:
 
         The latest result is cached, because each transactional publish needs it.
         """
-        if name not in self._transactions:
+        if name not in self._latest_transaction:
             key = self.transaction_key(name)
             required_owner = None if self.may_use_transaction(key, owner=None) else self.user
-            self._transactions = {name: (key, required_owner)}
-        return self._transactions[name]
+            self._latest_transaction = {name: (key, required_owner)}
+        return self._latest_transaction[name]
 
     def may_use_transaction(self, key: str, owner: str | None, operation: str = "write") -> bool:
         """Return whether the user may use a transactional id that belongs to the user `owner`.
@@ -258,8 +260,8 @@ class Guard:
 
     def has_denied_writes(self) -> bool:
         for acls in self._control.acls(self.user).values():
-            for allows, _ in acls.get(("topic", "write"), ()):
-                if not allows:
+            for is_allow_rule, _ in acls.get(("topic", "write"), ()):
+                if not is_allow_rule:
                     return True
         return False
 
@@ -296,8 +298,8 @@ class Guard:
     def require_some(self, right: Right, anywhere: bool = False) -> None:
         """Check that the user has `right` on some name in the session's namespace, or in any."""
         key = self.names.qualify("name")  # any name will do, because only its namespace counts
-        is_elsewhere = anywhere and any(granted == right for _, granted in self._control.rules(self.user))
-        if not (is_elsewhere or self.may_share(right, key)):
+        has_right_anywhere = anywhere and any(granted == right for _, granted in self._control.rules(self.user))
+        if not (has_right_anywhere or self.may_share(right, key)):
             self.refuse(f"{right} permission on any name in {self._describe_namespace(key)}")
 
     def require_login(self) -> None:
@@ -341,7 +343,12 @@ class Guard:
             if action in actions and self.check_acl("cluster", operation):
                 return
         advice = "ask an administrator to do it, or to run `plait user promote`"
-        self.refuse(f"administrator permission, which is needed to {action}", advice, "cluster", (action, ""))
+        self.refuse(
+            f"administrator permission, which is needed to {action}",
+            advice,
+            resource="cluster",
+            asked=(action, ""),
+        )
 
     def administer(self, action: str, target: object = "", **fields: object) -> AuditedRequest:
         """Check and log a change to the cluster."""
@@ -467,9 +474,9 @@ class Guard:
         for allowed in self._allowed.values():
             allowed.clear()
         self._groups.clear()
-        self._transactions.clear()
+        self._latest_transaction.clear()
         self.checks_routes = True
-        self._follow_host()
+        self._update_host_is_gone()
         for promise, key in list(self._polls.items()):
             error = self._read_error(key)
             if error:
@@ -486,7 +493,7 @@ class Guard:
         if self._host_is_gone:
             raise InUse(f"namespace {self.names.name!r} was deleted; nothing was created: create it again first")
 
-    def _follow_host(self) -> None:
+    def _update_host_is_gone(self) -> None:
         """Note whether the session's virtual host is being deleted.
 
         Once the deletion has removed the host from the catalogue, `_host_is_gone` keeps its last value.
@@ -530,7 +537,7 @@ class Guard:
             shown_right = "configure"
         elif right == "any" and self.may(key, "use"):  # the user has a right, but an ACL hides the name
             shown_right = "describe"
-        elif right in ("any", "use", *DENIED_BY["any"]):
+        elif right in ("any", "use", *DENIED_BY["any"]):  # the rights to look up or describe a name
             shown_right = "read, write or configure"
         _, name = self._split_key(key)
         self.refuse(

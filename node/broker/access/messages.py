@@ -83,7 +83,7 @@ class SessionReader(MeteredService):
             key = self._guard.key("read", name)
         except PlaitError as error:
             return rejected(error)
-        if self._meter.limits and max_bytes:
+        if self._meter.limits and max_bytes:  # a fetch of 0 bytes uses no quota
             promise = self._fetch_within_quota(key, partition, offset, max_bytes, wait_ms, nearest)
         else:
             promise = self._broker.reader.fetch(key, partition, offset, max_bytes, wait_ms, nearest)
@@ -92,9 +92,9 @@ class SessionReader(MeteredService):
     def _fetch_within_quota(
         self, key: str, partition: int, offset: int, max_bytes: int, wait_ms: int, nearest: bool
     ) -> Promise[Fetched]:
-        def start(left_ms: int, is_in_debt: bool) -> Promise[Fetched]:
+        def start(wait_left_ms: int, is_in_debt: bool) -> Promise[Fetched]:
             size_bytes = 0 if is_in_debt else self._meter.read_bytes_max(key, max_bytes)
-            return self._broker.reader.fetch(key, partition, offset, size_bytes, left_ms, nearest)
+            return self._broker.reader.fetch(key, partition, offset, size_bytes, wait_left_ms, nearest)
 
         return self._meter.read(key, wait_ms, start, lambda fetched: sum(map(len, fetched.batches)))
 
@@ -104,6 +104,7 @@ class SessionReader(MeteredService):
         return None if pinned is None else self._broker.reader.partition_count(pinned.topic_id)
 
     def locate(self, name: str, partition: int, at: str | int) -> Promise[Located]:
+        # Any grant on the name gives the right "use".
         return self._broker.reader.locate(self._guard.visible_key(name, "use"), partition, at)
 
     def peek(self, name: str, partition: int, query: PeekQuery) -> Promise[PeekPage]:
@@ -165,7 +166,7 @@ class SessionReceiver(MeteredService):
     def __init__(self, broker: Broker, guard: Guard, meter: Meter, holders: LeaseHolders) -> None:
         super().__init__(broker, guard, meter)
         self._holders = holders
-        self._metered: dict[Promise[ReceivedRecords], tuple[str, str]] = {}
+        self._metered_receives: dict[Promise[ReceivedRecords], tuple[str, str]] = {}
         """The key and request id of each receive that may be waiting for a quota.
 
         The partition's leader has not seen such a request yet, so `cancel` must end it here.
@@ -189,21 +190,21 @@ class SessionReceiver(MeteredService):
     def _receive_within_quota(
         self, key: str, subscription: str, options: ReceiveOptions
     ) -> Promise[ReceivedRecords]:
-        def start(left_ms: int, is_in_debt: bool) -> Promise[ReceivedRecords]:
+        def start(wait_left_ms: int, is_in_debt: bool) -> Promise[ReceivedRecords]:
             # Even in debt, ask for one message: an empty result would claim that the queue is empty.
             records = min(1, options.max_records) if is_in_debt else options.max_records
             size_bytes = self._meter.read_bytes_max(key, options.max_bytes)
-            limited = replace(options, wait_ms=left_ms, max_records=records, max_bytes=size_bytes)
+            limited = replace(options, wait_ms=wait_left_ms, max_records=records, max_bytes=size_bytes)
             return self._broker.receiver.receive(key, subscription, limited)
 
         def size_of(received: ReceivedRecords) -> int:
             return sum(map(_size_bytes, received.runs.values()))
 
         promise = self._meter.read(key, options.wait_ms, start, size_of)
-        self._metered[promise] = key, options.request_id
+        self._metered_receives[promise] = key, options.request_id
 
         def forget(_: object = None) -> None:
-            self._metered.pop(promise, None)
+            self._metered_receives.pop(promise, None)
 
         promise.then(forget)
         promise.when_abandoned(forget)
@@ -211,7 +212,7 @@ class SessionReceiver(MeteredService):
 
     def cancel(self, name: str, request_id: str) -> Promise[None]:
         key = self._guard.key("read", name)
-        waiting = [promise for promise, request in self._metered.items() if request == (key, request_id)]
+        waiting = [promise for promise, request in self._metered_receives.items() if request == (key, request_id)]
         for promise in waiting:
             promise.abandon(Closed("the client cancelled this receive"))
         return self._broker.receiver.cancel(key, request_id)

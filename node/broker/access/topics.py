@@ -47,7 +47,8 @@ class SessionAdmin(GuardedService):
         is_reply_queue = kind == "queue" and settings == REPLY_QUEUE_SETTINGS and reply_queue_owner(key)
         if is_reply_queue and guard.may(key, "read"):
             return guard.localized(self._broker.admin.create(kind, key, settings, guard.user))
-        if not (guard.may(key, "create") and _may_dead_letter(guard, key, settings)):
+        may_create = guard.may(key, "create") and _may_dead_letter(guard, key, settings)
+        if not may_create:
             return guard.localized(self._broker.when_current(lambda: self._declare(kind, key, settings)))
         # A redeclaration or an exclusive queue is routine work, which is audited only at a limited rate.
         is_routine = guard.catalogue.topic(key) is not None or bool(settings.get("exclusive"))
@@ -154,7 +155,7 @@ class SessionQueues(GuardedService):
         )
 
         def start() -> Promise[list[RedriveProgress]]:
-            if not spec.target:
+            if not spec.target:  # each message returns to its source
                 self._require_sources(key, spec)
             with guard.log("redrive", key, to=spec.target) as audited:
                 return audited.follow(self._broker.queues.redrive(key, spec))
@@ -275,6 +276,7 @@ class SessionSubscriptions(GuardedService):
             await self._broker.subscriptions.seek_offsets(key, name, offsets).wait()
 
     def position(self, topic: str, name: str, known: int, wait_ms: int) -> Promise[Position]:
+        """Return a subscription's offsets, waiting up to `wait_ms` for a seek newer than epoch `known`."""
         key = self._guard.key("read", topic)
         name = self._guard.group_key(name)
         return self._guard.watch_poll(key, self._broker.subscriptions.position(key, name, known, wait_ms))
@@ -283,7 +285,7 @@ class SessionSubscriptions(GuardedService):
         self, topic: str, fetch: FetchFrom, record_filter: Filter, offset: int, max_bytes: int, wait_ms: int
     ) -> Promise[Fetched]:
         """Filter the records that `fetch` reads from `topic` through this session."""
-        self._guard.key("read", topic)
+        self._guard.key("read", topic)  # only checks the right
         return self._broker.subscriptions.fetch(fetch, record_filter, offset, max_bytes, wait_ms)
 
 

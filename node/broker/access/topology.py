@@ -84,7 +84,7 @@ class SessionTopology(GuardedService):
         guard = self._guard
         guard.require_login()
         namespaces = {
-            host.namespace for host in guard.catalogue.definitions.hosts.all() if host.state != "deleted"
+            vhost.namespace for vhost in guard.catalogue.definitions.hosts.all() if vhost.state != "deleted"
         }
         if not guard.unrestricted:
             namespaces &= {namespace for namespace, _ in self._broker.access.rules(guard.user)}
@@ -124,8 +124,8 @@ class SessionTopology(GuardedService):
             return None
         view = self._if_visible(topic, right or "describe")
         if view is None and right:
-            exists_here = not topic.internal and self._guard.names.has(topic.name)
-            if exists_here:
+            is_in_namespace = not topic.internal and self._guard.names.has(topic.name)
+            if is_in_namespace:
                 self._guard.refuse(f"{right} permission on the topic with id {topic_id}", resource="topic")
         return view
 
@@ -264,7 +264,8 @@ class SessionTopology(GuardedService):
         if assignment is None:
             return 0
         requested = assignment.requested or topic.settings.replicas
-        return min(requested or REPLICAS_MAX, len(assignment.voters))
+        shown_max = requested or REPLICAS_MAX
+        return min(shown_max, len(assignment.voters))
 
     def moving(self) -> list[tuple[TopicView, int]]:
         """List the partitions whose replicas are moving, of the topics and queues that the user may see."""
@@ -286,7 +287,8 @@ class SessionTopology(GuardedService):
         assignment = self._guard.catalogue.assignment(topic.groups[partition])
         if assignment is None or assignment.origin is None:
             return None
-        return [placement.node for placement in assignment.origin.placements], assignment.nodes
+        nodes_before = [placement.node for placement in assignment.origin.placements]
+        return nodes_before, assignment.nodes
 
     def check_may_move(self) -> None:
         self._guard.require_administrator("move replicas")

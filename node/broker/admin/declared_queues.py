@@ -89,25 +89,26 @@ class DeclaredQueues(BrokerService):
         until_ns = clock.monotonic_ns() + DELETION_WAIT_MS * 1_000_000
         check_features(LEVEL_6, self._catalogue.features)
         await self._metadata.create_deferred(name)  # a broker-named queue may not be in the catalogue yet
-        own = self._exclusives.owner_id(client)
-        is_known = self._metadata.is_known_to_exist(self._catalogue.topic(name))
+        caller_id = self._exclusives.owner_id(client)
+        may_skip_barrier = self._metadata.is_known_to_exist(self._catalogue.topic(name))
         while clock.monotonic_ns() < until_ns:
             # Local metadata is enough for the client's own exclusive queue, whose deletion waits for this node.
-            is_own = _owner_of(self._catalogue.topic(name)) == own
-            if not (is_known or is_own):
+            is_own = _owner_of(self._catalogue.topic(name)) == caller_id
+            if not (may_skip_barrier or is_own):
                 await self._metadata.read_barrier()
-            is_known = False  # the loop repeats only to await a deletion, which needs current metadata
+            may_skip_barrier = False  # the loop repeats only to await a deletion, which needs current metadata
             topic = self._catalogue.topic(name)
             if topic is None or topic.internal:
                 return None
             owner = _owner_of(topic)
-            if owner is None or owner == own:
+            if owner is None or owner == caller_id:
                 with suppress(NotFound):
                     status = await self._count(topic, touch, exact)
                     if status is not None:
                         return status
             elif not await self._may_be_closing(owner):
                 raise InUse(f"{name} is an exclusive queue that belongs to another connection")
+            # The queue is being deleted, or its owner may be closing. Wait, and look again.
             await clock.sleep_ms(pause_ms)
             pause_ms = min(2 * pause_ms, DELETION_POLL_MS_MAX)
         raise Unavailable(f"{name} is still being deleted; nothing was done; try again")
@@ -165,7 +166,8 @@ class DeclaredQueues(BrokerService):
             return None
         expires = isinstance(topic.settings, QueueSettings) and topic.settings.expires_ms is not None
         if touch and expires and not await self._apply(topic, usage.touch()):
-            return None
+            return None  # it expired before the touch
+        has_policy_or_default = bool(topic.overlay)
         return QueueStatus(
             topic.topic_id,
             topic.kind,
@@ -175,7 +177,7 @@ class DeclaredQueues(BrokerService):
             leased=sum(partition.leased for partition in counts),
             delayed=sum(partition.delayed for partition in counts),
             dead_letters=sum(partition.dead_letters for partition in counts),
-            declared=settings_to_mapping(topic.declared) if topic.overlay else settings,
+            declared=settings_to_mapping(topic.declared) if has_policy_or_default else settings,
         )
 
     def _counts_request(self, topic: Topic) -> QueueCountsRpc:

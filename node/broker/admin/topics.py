@@ -102,8 +102,8 @@ class TopicAdmin(BrokerService):
             redeclares_auto_delete = queue.auto_delete and not is_new
             if redeclares_auto_delete or queue.expires_ms:
                 await self._touch(topic)
-        warning = check_dead_letter(self._catalogue, settings.get("dead_letter"), name)
-        info = convert(describe_topic(topic, await self._local_stats(topic)) | warning, TopicInfo)
+        dead_letter_fields = check_dead_letter(self._catalogue, settings.get("dead_letter"), name)
+        info = convert(describe_topic(topic, await self._local_stats(topic)) | dead_letter_fields, TopicInfo)
         warnings = self._replica_warnings(topic) if settings.get("replicas") else []
         warnings += self._rack_warnings(topic)
         return replace(info, warnings=warnings or UNSET, unavailable=self._unavailable(topic) or UNSET)
@@ -120,12 +120,12 @@ class TopicAdmin(BrokerService):
         await self._replicas.open_idle([topic])
         stats = await self._local_stats(topic) if local else await self._leader_stats(topic, available)
         await Pacer(self._clock).admit(len(stats))
-        warning = missing_dead_letter(self._catalogue, topic.settings)
+        dead_letter_fields = missing_dead_letter(self._catalogue, topic.settings)
         subscription = QUEUE_SUBSCRIPTION if topic.kind == "queue" else None
         stuck = [] if local else explain_stats(topic, stats, subscription, await self._quotas.reached(topic.name))
         stuck = await self._with_purpose(topic, stuck)
         await Pacer(self._clock).admit(len(stats))
-        info = convert(describe_topic(topic, stats) | warning, TopicInfo)
+        info = convert(describe_topic(topic, stats) | dead_letter_fields, TopicInfo)
         left_out = [number for number, partition in enumerate(stats) if partition.is_unavailable]
         unavailable = left_out if available else self._unavailable(topic)
         # A reader that starts at the end uses this time in place of the unavailable partitions' offsets.
@@ -151,7 +151,7 @@ class TopicAdmin(BrokerService):
             settings_from("topic", requested)  # raises for invalid values before anything is changed
             await self._shared.prepare_partitions(topic, partitions)
         topic = await self._metadata.resize(name, partitions, replicas)
-        if partitions:  # new replicas may have to wait for a node that is down
+        if partitions:  # do not wait if only replicas change, since they may need a node that is down
             await self._replicas.wait_opened(topic)
         warnings = []
         if replicas:
@@ -172,8 +172,8 @@ class TopicAdmin(BrokerService):
         # A partition answers this request once it uses the settings of this version of the catalogue.
         barrier = SettingsBarrierRpc(self._catalogue.version)
         # These partitions are not waited for. There are none if `settings` pause the queue.
-        late = self._unavailable(topic, settings)
-        needed = sorted(set(range(len(topic.groups))).difference(late))
+        unavailable = self._unavailable(topic, settings)
+        needed = sorted(set(range(len(topic.groups))).difference(unavailable))
         confirmations = {number: self._rpc.call(topic.groups[number], barrier) for number in needed}
         for number, pending in confirmations.items():
             try:
@@ -185,12 +185,14 @@ class TopicAdmin(BrokerService):
                     f"the settings of {name} are changed, but partition {number} has not confirmed it "
                     f"({error.code}) and may use the old ones for a while; repeat the request to be sure"
                 ) from error
-        warning = check_dead_letter(self._catalogue, settings.get("dead_letter"), name)
-        info = convert(describe_topic(topic, await self._local_stats(topic)) | warning, TopicInfo)
+        dead_letter_fields = check_dead_letter(self._catalogue, settings.get("dead_letter"), name)
+        info = convert(describe_topic(topic, await self._local_stats(topic)) | dead_letter_fields, TopicInfo)
         warnings = self._rack_warnings(topic)
-        if late:
-            warnings.append(f"{len(late)} of its partitions apply the change only once they have a leader again")
-        return replace(info, warnings=warnings or UNSET, unavailable=late or UNSET)
+        if unavailable:
+            warnings.append(
+                f"{len(unavailable)} of its partitions apply the change only once they have a leader again"
+            )
+        return replace(info, warnings=warnings or UNSET, unavailable=unavailable or UNSET)
 
     @spawned("delete")
     async def delete(self, name: str, topic_id: int = 0) -> None:
@@ -277,15 +279,16 @@ class TopicAdmin(BrokerService):
         for row in rows:
             if row["kind"] == "shared" and row["subscription"] in shared:
                 row |= missing_dead_letter(self._catalogue, shared[row["subscription"]].settings)
-        redis_groups = [] if stats[0].partition["failure"] else await self._stream_groups(topic)
+        first_partition_failure = stats[0].partition["failure"]  # Redis groups are kept in that partition
+        redis_groups = [] if first_partition_failure else await self._stream_groups(topic)
         has_lag = any(row.get("lag_records") for row in rows)
-        unread = await self._overview.unread(topic.name) if has_lag else {}
+        stuck_by_group = await self._overview.unread(topic.name) if has_lag else {}
         described = []
         for info in [*convert(rows, list[SubscriptionInfo]), *redis_groups]:
             stuck = explain_stats(topic, stats, info.subscription if info.kind == "shared" else None)
             stuck = await self._with_purpose(topic, stuck)
             if info.kind == "stream" and info.lag_records:
-                stuck += unread.get(info.subscription, ())
+                stuck += stuck_by_group.get(info.subscription, ())
             reasons = list(stuck)
             if info.stuck:
                 reasons += info.stuck
@@ -387,9 +390,10 @@ class TopicAdmin(BrokerService):
                 )
             except AlreadyExists:
                 existing = self._catalogue.topic(name)
-                # Retry if another connection owns the queue, or if it has just been deleted (the owner "").
-                # A queue that is not exclusive has the owner None.
-                owner = getattr(existing.settings, "exclusive", None) if existing is not None else ""
+                if existing is None:  # just deleted, so treat it like another connection's queue
+                    owner: str | None = ""
+                else:
+                    owner = getattr(existing.settings, "exclusive", None)  # None unless it is exclusive
                 is_worth_retrying = owner is not None and owner != settings.get("exclusive")
                 if not is_worth_retrying or clock.monotonic_ns() >= until_ns:
                     raise

@@ -156,17 +156,18 @@ class HostAdmin(BrokerService):
     async def delete(self, namespace: str, force: bool = False) -> None:
         """Delete a namespace and its definitions. `force` also deletes its queues and closes its connections."""
         host = await self.check_delete(namespace)
-        has_states = self._catalogue.features >= LEVEL_8  # whether a host can be marked as closed or deleted
+        can_mark_host = self._catalogue.features >= LEVEL_8  # as closed or deleted
         escaped_prefix = f"{ESCAPE}{namespace}."
-        has_escaped_groups = has_states and await self._has_groups(escaped_prefix)
+        has_escaped_groups = can_mark_host and await self._has_groups(escaped_prefix)
         if force:
-            if has_states:  # from here on, it gets no new connections or queues
+            if can_mark_host:  # from here on, it gets no new connections or queues
                 await self._submit(PutVirtualHost(host.vhost, "", {"state": "closed"}, log_time_ms=0))
             await self._empty(host)
         keys = [topic.name for topic in self.topics(namespace)]
         if keys:
             raise InUse(f"namespace {namespace!r} was not deleted: delete {_listing(keys)} first")
-        if has_escaped_groups or (has_states and _adoptable(self._catalogue, escaped_prefix)):
+        has_escaped_names = has_escaped_groups or (can_mark_host and _adoptable(self._catalogue, escaped_prefix))
+        if has_escaped_names:
             # Escaped names are found only while the namespace is known, so keep its record.
             await self._submit(PutVirtualHost(host.vhost, "", {"state": "deleted"}, log_time_ms=0))
         else:
@@ -198,8 +199,10 @@ class HostAdmin(BrokerService):
         origins = {self._origin(topic) for topic in self.topics(namespace)}
         if origins == {namespace}:  # clients have used the host before it was created
             return True
-        if origins - {""}:  # not all of them are known to belong to the default namespace
+        all_from_default = all(origin == "" for origin in origins)
+        if not all_from_default:
             raise _would_adopt(namespace, keys)
+        # The default namespace must not be using the prefix, for keys, escaped keys or groups.
         return not (keys or self.topics(ESCAPE + namespace) or await self._has_groups(f"{namespace}."))
 
     def _origin(self, topic: Topic) -> str | None:

@@ -95,8 +95,8 @@ class IssuerService(BrokerService):
             failure = BadRequest(f"{error.message}; nothing was changed")
             if key_set or old is None:
                 raise failure from None
-            has_fetched_before = old.fetches_keys and old.issues(issuer.url)
-            if not has_fetched_before:
+            has_keys_from_provider = old.fetches_keys and old.issues(issuer.url)
+            if not has_keys_from_provider:
                 raise failure from None
             _logger.warning("issuer keys not refreshed", issuer=issuer.name, why=error.message)
             keys = old.keys
@@ -137,7 +137,7 @@ class IssuerService(BrokerService):
             self._start_fetch(token.issuer)
         with trio.move_on_after(LOGIN_WAIT_S):
             await self._fetches[token.issuer.name].wait()
-        return Token(text, self._table.by_name.values())
+        return Token(text, self._table.by_name.values())  # parse it again, with any new keys
 
     def _admit_fetch(self, token: Token) -> bool:
         """Return whether the rate limit lets a token that no known key verifies cause a fetch."""
@@ -150,7 +150,8 @@ class IssuerService(BrokerService):
 
     def refresh_due(self) -> None:
         """On the metadata's leader, fetch every issuer's keys if REFRESH_MS have passed."""
-        if not self._metadata.replica.ready:
+        is_leader = self._metadata.replica.ready
+        if not is_leader:
             return
         now_ns = self._clock.monotonic_ns()
         if now_ns >= self._refresh_at_ns:
