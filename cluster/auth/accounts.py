@@ -8,7 +8,7 @@ These rules hold:
 
 A *pair* is the SCRAM-SHA-256 and the SCRAM-SHA-512 hash of one password, in one string. The second may be missing.
 A *salting* is a hash's salt and iteration count. The commands that this module builds for the user table are not
-logged, so their last field, the log time, is 0.
+logged, so their log time is 0.
 
 `MECHANISM` is SCRAM-SHA-256. A *verifier* is a hash in SCRAM's format, and an *imported* hash is one in
 RabbitMQ's. A user's *epoch* is a number that is changed to end the user's logins. A `host` is a virtual host.
@@ -130,7 +130,7 @@ class Accounts:
         user = self._find(name)
         if is_scram(user.password):
             sha256 = parse_hash(user.password).salting
-        else:
+        else:  # an imported hash or no password: there is no SCRAM salt yet, so derive one
             sha256 = Salting(self.upgrade_salt(user.password or name))
         old = self.old_passwords.get(name)
         if user.password_sha512:
@@ -192,12 +192,12 @@ class Accounts:
                 self._check_not_last_administrator(name, "deleted")
                 self.epochs.pop(name, None)
                 self.old_passwords.pop(name, None)
-                return self._users.delete(DeleteUser(name, 0))
+                return self._users.delete(DeleteUser(name, log_time_ms=0))
             case ChangeAdministrator(name, administrator):
                 return self._change_administrator(self._find(name), administrator)
             case ChangePermissions(host, user, remove, configure, write, read):
                 patterns = {"configure": configure, "write": write, "read": read}
-                return self._change_rights(ChangeRights(host, user, remove, patterns, 0))
+                return self._change_rights(ChangeRights(host, user, remove, patterns, log_time_ms=0))
             case ChangeRights():
                 return self._change_rights(command)
             case ChangeAcls():
@@ -231,8 +231,8 @@ class Accounts:
         if self.enabled and not command.reset:
             return False
         admin = self._users.get(ADMIN)
-        others = [tag for tag in admin.tags if tag != ADMINISTRATOR] if admin else []
-        self._put(ADMIN, command.password_hash, [ADMINISTRATOR, *others][:TAGS_MAX])
+        other_tags = [tag for tag in admin.tags if tag != ADMINISTRATOR] if admin else []
+        self._put(ADMIN, command.password_hash, [ADMINISTRATOR, *other_tags][:TAGS_MAX])
         self.decoy_key = self.decoy_key or command.decoy_key
         return True
 
@@ -277,7 +277,7 @@ class Accounts:
         old = self.old_passwords.get(user.name)
         valid_old = old if old is not None and now_ms < old.until_ms else None
         if not _is_new_password(user, sha256, sha512):
-            gained_sha512 = self._pair_with(user.name, sha512)
+            gained_sha512 = self._set_paired_sha512(user.name, sha512)
             # Repeating a rotation with the same duration does not extend the old password's deadline.
             if valid_old is None or valid_old.kept_ms == command.keep_old_ms:
                 return gained_sha512
@@ -289,14 +289,15 @@ class Accounts:
                 "nothing was done: wait, or end the older one by setting the current one with --keep-old 0s"
             )
         else:
-            old_hashes = {  # a hash that stays current must not expire
+            # The present password becomes the old one. A hash that stays current is left out: it must not expire.
+            old_hashes = {
                 MECHANISM: "" if user.password == sha256 else user.password,
                 SHA_512: "" if user.password_sha512 == sha512 else user.password_sha512,
             }
             # A valid old password here means that the user returns to it, so its SHA-512 hash applies again.
-            restored = valid_old.hashes[SHA_512] if valid_old else ""
+            restored_sha512 = valid_old.hashes[SHA_512] if valid_old else ""
             self._users.store(
-                replace(user, password=sha256, password_sha512=sha512 or restored, is_paired=bool(sha512))
+                replace(user, password=sha256, password_sha512=sha512 or restored_sha512, is_paired=bool(sha512))
             )
         self.old_passwords[user.name] = OldPassword(old_hashes, command.keep_old_ms, now_ms + command.keep_old_ms)
         return True
@@ -323,13 +324,13 @@ class Accounts:
         user = command.user
         is_new = user != EVERYONE and not self.exists(user)
         if is_new:
-            self._put(user, "", [])
+            self._put(user, pair="", tags=[])
         try:
-            change = ChangeRights(command.host, user, command.remove, {"acls": command.acls}, 0)
+            change = ChangeRights(command.host, user, command.remove, {"acls": command.acls}, log_time_ms=0)
             return self._change_rights(change, needs_user=False) or is_new
         except PlaitError:
             if is_new:
-                self.apply(DeleteAccount(user, 0))
+                self.apply(DeleteAccount(user, log_time_ms=0))
             raise
 
     def _change_rights(self, command: ChangeRights, needs_user: bool = True) -> bool:
@@ -343,7 +344,7 @@ class Accounts:
             held[right] = _changed_pattern(command, right, held[right])
         if any(held.values()):
             return self._users.store_permissions(user, host, Permissions(**held))
-        return self._users.clear_permissions(ClearPermissions(host, user, 0))
+        return self._users.clear_permissions(ClearPermissions(host, user, log_time_ms=0))
 
     def _set_credential(self, command: SetCredential) -> bool:
         name = command.name
@@ -351,7 +352,7 @@ class Accounts:
         if password_hash:
             parse_hash(password_hash, command.mechanism)
             if not self.exists(name):
-                self._put(name, "", [])
+                self._put(name, pair="", tags=[])
         user = self._find(name)
         if command.mechanism == SHA_512:
             return self._set_separate_sha512(user, password_hash)
@@ -378,17 +379,18 @@ class Accounts:
         sha256, sha512 = split_pair(pair)
         if sha512:
             parse_pair(pair)  # raises if it is malformed
-        old = self._users.get(name)
-        changed = self._users.put(PutUser(name, sha256, False, tags, 0))
-        changed |= self._pair_with(name, sha512)
-        if old is None or _is_new_password(old, sha256, sha512):
+        existing = self._users.get(name)
+        changed = self._users.put(PutUser(name, sha256, keep_password=False, tags=tags, log_time_ms=0))
+        changed |= self._set_paired_sha512(name, sha512)
+        if existing is None or _is_new_password(existing, sha256, sha512):
             self.old_passwords.pop(name, None)
-            needs_new_epoch = old is None or not keeps_logins
-            if self.next_epoch and needs_new_epoch:
+            needs_new_epoch = existing is None or not keeps_logins
+            has_epochs = self.next_epoch != 0
+            if has_epochs and needs_new_epoch:
                 self.epochs[name] = self.next_epoch
         return changed
 
-    def _pair_with(self, name: str, sha512: str) -> bool:
+    def _set_paired_sha512(self, name: str, sha512: str) -> bool:
         """Store `sha512`, unless it is empty, as a hash of the user's password. Return whether it is new."""
         user = self._find(name)
         if sha512 in ("", user.password_sha512):

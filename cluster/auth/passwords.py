@@ -74,7 +74,7 @@ def _parse_verifier(password_hash: str, mechanism: str) -> Verifier | None:
         limit *= 2
     if len(password_hash) > limit or not password_hash.startswith(mechanism):
         return None
-    parsed = _HASH_FORMAT.fullmatch(password_hash, len(mechanism))
+    parsed = _HASH_FORMAT.fullmatch(password_hash, pos=len(mechanism))
     if parsed is None:
         return None
     iterations, *base64_fields = parsed.groups()
@@ -99,7 +99,10 @@ def parse_pair(pair: str) -> dict[str, Verifier]:
 
 
 def readable_at(level: int, pair: str) -> str:
-    """Return as much of a pair as the nodes at a feature level can read."""
+    """Return as much of a pair as the nodes at a feature level can read.
+
+    Level 8 added the second spelling, and level 9 the SHA-512 hash.
+    """
     if level >= LEVEL_9:
         return pair
     sha256, _ = split_pair(pair)
@@ -110,7 +113,8 @@ def is_same_password(one: str, other: str, mechanism: str) -> bool:
     """Compare two hashes, of which one may lack a spelling. Hashes with different salts never match."""
     if not (is_scram(one) and is_scram(other)):
         return one == other
-    return not set(parse_hash(one, mechanism).keys).isdisjoint(parse_hash(other, mechanism).keys)
+    shared_keys = set(parse_hash(one, mechanism).keys).intersection(parse_hash(other, mechanism).keys)
+    return bool(shared_keys)
 
 
 def check_hash(password_hash: str) -> str:
@@ -141,7 +145,7 @@ def completed_hash(password: str, stored: str, salt: bytes) -> str:
     log in. It gets `salt` unless `stored` is already a verifier. The password is hashed even if `stored` is empty,
     so this always takes milliseconds.
     """
-    verifier = parse_hash(stored) if is_scram(stored) else Verifier(salt, [], ITERATIONS)
+    verifier = parse_hash(stored) if is_scram(stored) else Verifier(salt, keys=[], iterations=ITERATIONS)
     try:
         computed = hash_spellings(spellings(password), verifier.salt, verifier.iterations)
     except BadRequest:  # SCRAM cannot take this password, but RabbitMQ may have accepted it
@@ -193,4 +197,5 @@ def check_new_hash(pair: str, current: Mapping[str, Salting] | None = None) -> s
 def decoy(key: bytes, user: str, mechanism: str = MECHANISM) -> Verifier:
     """Return a verifier for an unknown user. Like a real one, its salt is the same on every node and attempt."""
     digest = hmac.digest(key, user.encode(), "sha512" if mechanism == SHA_512 else "sha256")
-    return Verifier(digest[:SALT_BYTES], [(bytes(len(digest)), bytes(len(digest)))], ITERATIONS)
+    zero_key = bytes(len(digest))
+    return Verifier(digest[:SALT_BYTES], [(zero_key, zero_key)], ITERATIONS)

@@ -113,7 +113,7 @@ class Users:
 
     def put(self, command: PutUser) -> bool:
         """Create or update a user. Raises NameInvalid, BadRequest or LimitReached."""
-        check_short_text("user name", command.name, 1)
+        check_short_text("user name", command.name, min_bytes=1)
         tags = _checked_tags(command.tags)
         tags = tuple(sorted(set(tags))) if self.sorts_tags else tags
         existing = self._users.get(command.name)
@@ -126,7 +126,7 @@ class Users:
                 f"user {command.name!r} was not created: a cluster has at most {USERS_MAX:,}; delete some first",
                 reason="users",
             )
-        user = replace(existing or User(command.name, ""), password=password, tags=tags)
+        user = replace(existing or User(command.name, password=""), password=password, tags=tags)
         if existing is not None and password != existing.password:  # the old password must stop working
             user = replace(user, password_sha512="", is_paired=False)
         return self.store(user)
@@ -185,7 +185,7 @@ class Users:
     def clear_permissions(self, command: ClearPermissions) -> bool:
         """Remove a user's permissions in a virtual host. Raises NotFound."""
         if (command.user, command.host) not in self._permissions:
-            self._find(command.user)  # raises NotFound
+            self._find(command.user)  # having nothing to clear is an error only if the user is unknown
         return self._permissions.pop((command.user, command.host), None) is not None
 
     def drop_host(self, host: str) -> None:
@@ -203,7 +203,8 @@ class Users:
         users = [_user_row(user) for user in self._users.values()]
         rows = []
         for (user, host), granted in self._permissions.items():
-            rows.append(_trimmed([user, host, *structs.astuple(granted)], known=5))
+            row = [user, host, *structs.astuple(granted)]
+            rows.append(_trim_for_older_nodes(row, old_length=5))  # up to `read`
         return [users, rows]
 
     def restore(self, users: Sequence[Sequence[Any]], permissions: Sequence[Sequence[Any]]) -> None:
@@ -215,7 +216,7 @@ def _user_row(user: User) -> list[Any]:
     row = [user.name, user.password, list(user.tags), user.namespace, user.password_sha512]
     if user.is_paired:
         return [*row, user.is_paired]
-    return _trimmed(row, known=3)
+    return _trim_for_older_nodes(row, old_length=3)  # up to the tags
 
 
 def check_lengths(granted: Permissions) -> None:
@@ -228,9 +229,9 @@ def check_lengths(granted: Permissions) -> None:
             )
 
 
-def _trimmed(row: list[Any], known: int) -> list[Any]:
-    """Keep only the first `known` fields, which older nodes can read, unless a later one is in use."""
-    return row if any(row[known:]) else row[:known]
+def _trim_for_older_nodes(row: list[Any], old_length: int) -> list[Any]:
+    """Keep only the first `old_length` fields, which older nodes can read, unless a later one is in use."""
+    return row if any(row[old_length:]) else row[:old_length]
 
 
 def _checked_tags(tags: Sequence[Any]) -> tuple[str, ...]:

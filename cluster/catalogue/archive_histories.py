@@ -55,11 +55,11 @@ class ArchiveHistories(Struct, array_like=True):
         if claim.parent_id in self.claims:  # the archiver stored the parent, but stopped before confirming it
             self.confirm(claim.archive_id, claim.parent_id, self.damaged_objects(claim.url))
         self._check_parent(claim)
-        self._check_place(claim)
+        self._check_node_url(claim)
         # A claim may reuse the uploads of an earlier attempt only while that attempt's claim is still open.
-        if claim.earlier_claim and claim.earlier_claim not in self.claims:
+        if claim.earlier_claim != "" and claim.earlier_claim not in self.claims:
             raise InUse(f"the cluster no longer knows the checkpoint that was begun in {claim.url}; start again")
-        self.claims.pop(claim.checkpoint_id, None)
+        self.claims.pop(claim.checkpoint_id, None)  # a repeated claim becomes the newest
         self.claims[claim.checkpoint_id] = claim
         if len(self.claims) > CLAIMS_MAX:
             self._drop_a_claim()
@@ -70,14 +70,15 @@ class ArchiveHistories(Struct, array_like=True):
         claim = self.claims.get(checkpoint_id)
         if claim is None or claim.archive_id != archive_id:
             raise InUse("another archiver has continued this archive, or a copy of it; this one has stopped")
+        # Enforce rule 2: drop all claims on this archive, so that no competing one can be confirmed.
         self.claims = {key: other for key, other in self.claims.items() if other.archive_id != archive_id}
 
         before = self.histories.pop(archive_id, None)
         node_url = before.node_url if before else ""
-        if claim.serves_nodes:
+        if claim.serves_nodes:  # from now on, the nodes' URL belongs to this archive alone
             node_url = claim.node_url
             self.nodes_archive_id = archive_id
-            for replaced in self._used_by_nodes_as(node_url):
+            for replaced in self._histories_with_node_url(node_url):
                 replaced.node_url = ""
         self.histories[archive_id] = ArchiveHistory(
             archive_id, claim.url, claim.number, checkpoint_id, node_url, damaged_objects
@@ -109,11 +110,11 @@ class ArchiveHistories(Struct, array_like=True):
         if parent_number > history.last_number or claim.parent_id not in (history.last_id, ""):
             raise InUse(written_by_another(claim.url, parent_number))
 
-    def _check_place(self, claim: Claim) -> None:
+    def _check_node_url(self, claim: Claim) -> None:
         """Enforce rule 3, by comparing the claim with the archive that was last written at the nodes' URL."""
         if claim.takes_over:
             return
-        for history in self._used_by_nodes_as(claim.node_url):
+        for history in self._histories_with_node_url(claim.node_url):
             is_same_archive = history.archive_id == claim.archive_id
             if claim.serves_nodes and not is_same_archive:  # another archive is now at the nodes' URL
                 raise InUse(lacks_checkpoint(claim.url, history.last_number))
@@ -123,7 +124,7 @@ class ArchiveHistories(Struct, array_like=True):
                     f"copy of {claim.node_url}, pass --take-over once to continue it as a separate archive"
                 )
 
-    def _used_by_nodes_as(self, node_url: str) -> list[ArchiveHistory]:
+    def _histories_with_node_url(self, node_url: str) -> list[ArchiveHistory]:
         if not node_url:
             return []
         return [history for history in self.histories.values() if history.node_url == node_url]

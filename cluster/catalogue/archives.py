@@ -46,7 +46,7 @@ class Archives:
     def _confirm(self, command: RecordCheckpoint) -> None:
         """Confirm a checkpoint.
 
-        If the archive has a new URL, mark the old URL's report as moved, so that it is never shown as late.
+        If the archive has a new URL, clear the interval of the old URL's report, so that it is never late.
         """
         before = self._histories.histories.get(command.archive_id)
         self._histories.confirm(command.archive_id, command.checkpoint_id, command.damaged_objects)
@@ -62,7 +62,8 @@ class Archives:
         before = self._reports.pop((report.url, report.role), None)
         if before is None:  # until the first checkpoint, the age counts from this first attempt
             before = replace(report, time_ms=report.log_time_ms)
-        if report.checkpoint:
+        has_checkpoint = report.checkpoint != 0
+        if has_checkpoint:
             self.checkpoints += 1
         else:
             report = replace(report, checkpoint=before.checkpoint, time_ms=before.time_ms)
@@ -83,7 +84,9 @@ class Archives:
             for report in self._reports.values()
             if report.role == "archive"
         ]
-        return KnownArchives(features >= LEVEL_9, self._histories.nodes_archive_id, reports)
+        return KnownArchives(
+            has_histories=features >= LEVEL_9, nodes_archive_id=self._histories.nodes_archive_id, reports=reports
+        )
 
     def describe(self, now_ms: int, is_restoring: bool) -> list[dict[str, Any]]:
         role = "standby" if is_restoring else "archive"
@@ -94,13 +97,15 @@ class Archives:
 
     def _describe(self, report: RecordArchive, now_ms: int) -> dict[str, Any]:
         age_ms = max(0, now_ms - report.time_ms)
+        is_scheduled = report.interval_ms > 0
+        late_after_ms = LATE_INTERVALS * report.interval_ms + LATE_MS
         return {
             "url": report.url,
             "role": report.role,
             "checkpoint": report.checkpoint,
             "age_ms": age_ms,
             "interval_ms": report.interval_ms,
-            "late": report.interval_ms > 0 and age_ms > LATE_INTERVALS * report.interval_ms + LATE_MS,
+            "late": is_scheduled and age_ms > late_after_ms,
             "error": report.error,
             "damaged_objects": self._histories.damaged_objects(report.url),
         }

@@ -125,7 +125,8 @@ def unavailable_partitions(catalogue: Catalogue, down: list[int]) -> list[tuple[
             if assignment is None or not assignment.settled:  # during a move, only the group knows its voters
                 continue
             missing = [labels[node] for node in assignment.voters.values() if node in down]
-            if 2 * len(missing) >= len(assignment.voters):
+            has_lost_majority = 2 * len(missing) >= len(assignment.voters)
+            if has_lost_majority:
                 unavailable.append((topic.name, number, missing))
     return unavailable
 
@@ -138,10 +139,10 @@ def _topic_entry(topic: Topic, owner: str) -> TopicEntry:
     kind = QueueEntry if topic.kind == "queue" else TopicEntry
     settings = without_newest_defaults(settings_to_mapping(topic.declared))
     entry = kind(topic.name, settings, topic.topic_id, owner or UNSET)
-    names = ("dead_letter", "dead_letter_exchange", "dead_letter_routing_key")
+    dead_letter_settings = ("dead_letter", "dead_letter_exchange", "dead_letter_routing_key")
     # `overlay.sources` names the settings that a policy has set. The declared settings lack those values.
-    if isinstance(entry, QueueEntry) and topic.overlay and topic.overlay.sources.keys() & names:
-        entry.policy_dead_letter = {name: getattr(topic.settings, name) for name in names}
+    if isinstance(entry, QueueEntry) and topic.overlay and topic.overlay.sources.keys() & dead_letter_settings:
+        entry.policy_dead_letter = {name: getattr(topic.settings, name) for name in dead_letter_settings}
     return entry
 
 
@@ -196,8 +197,8 @@ def _routing_entries(catalogue: Catalogue, queues: set[str]) -> Iterator[Entry]:
             attributes,
         )
     for binding in bindings:
-        owner = binding.host, binding.source, binding.destination
-        attributes = dict(exchanges.attributes.get(owner)) if binding.is_plain else {}
+        attributes_key = binding.host, binding.source, binding.destination
+        attributes = dict(exchanges.attributes.get(attributes_key)) if binding.is_plain else {}
         yield BindingEntry(
             binding.host,
             binding.source,
@@ -240,13 +241,14 @@ def restore_commands(entry: Entry, catalogue: Catalogue, now_ms: int, avoid: lis
         case NamespaceEntry(name, host):
             return [CreateVirtualHost(host, name, now_ms)]
         case UserEntry(name, password_hash, tags) if not catalogue.accounts.exists(name):
-            commands: list[Command] = [PutUser(name, password_hash, False, tags, now_ms)]
+            commands: list[Command] = [
+                PutUser(name, password_hash, keep_password=False, tags=tags, log_time_ms=now_ms)
+            ]
             if entry.namespace:
                 commands.append(SetDefaultNamespace(name, check_namespace(entry.namespace), now_ms))
             if entry.is_paired is True:  # both hashes are of one password, so they are set together
-                commands.append(
-                    PutAccount(name, join_pair(password_hash, entry.password_sha512), False, tags, now_ms)
-                )
+                pair = join_pair(password_hash, entry.password_sha512)
+                commands.append(PutAccount(name, pair, keep_password=False, tags=tags, log_time_ms=now_ms))
             elif entry.password_sha512:
                 commands.append(SetCredential(name, SHA_512, entry.password_sha512, now_ms))
             return commands
@@ -277,10 +279,14 @@ def restore_commands(entry: Entry, catalogue: Catalogue, now_ms: int, avoid: lis
             return [ChangeGroupConfigs(name, values, now_ms)]
         case ExchangeEntry(host, name, kind, durable, auto_delete, internal, arguments, attributes):
             declare = DeclareExchange(host, name, kind, durable, auto_delete, internal, arguments, now_ms)
-            return [declare, *_attribute_commands(host, name, "", attributes, now_ms)]
+            return [declare, *_attribute_commands(host, name, queue="", values=attributes, now_ms=now_ms)]
         case BindingEntry(host, source, to, destination, routing_key, arguments, attributes):
             if attributes and catalogue.topic(destination) is None:  # an SNS subscription without its queue
-                return [ConfigureFanout(host, source, destination, True, attributes, now_ms)]
+                return [
+                    ConfigureFanout(
+                        host, source, destination, create=True, attributes=attributes, log_time_ms=now_ms
+                    )
+                ]
             bind = Bind(host, source, to, destination, routing_key, arguments, now_ms)
             return [bind, *_attribute_commands(host, source, destination, attributes, now_ms)]
     return []
@@ -306,4 +312,6 @@ def _permission_commands(entry: PermissionEntry, base: SetPermissions, now_ms: i
 def _attribute_commands(
     host: str, exchange: str, queue: str, values: dict[str, str], now_ms: int
 ) -> list[Command]:
-    return [ConfigureFanout(host, exchange, queue, False, values, now_ms)] if values else []
+    if not values:
+        return []
+    return [ConfigureFanout(host, exchange, queue, create=False, attributes=values, log_time_ms=now_ms)]

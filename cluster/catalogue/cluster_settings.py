@@ -93,14 +93,20 @@ def _number(
 
 def _limit(unit: str, description: str) -> Any:
     check = IntegerCheck(1, QUANTITY_MAX, unit, optional=True)
-    return _setting(None, check, unit, description, "the same setting of the topic or queue")
+    return _setting(None, check, unit, description, overridden_by="the same setting of the topic or queue")
 
 
 def _kafka_default(name: str, default: Value, unit: str, *, is_limit: bool = False) -> Any:
+    """Declare a default for Kafka's topics. A limit can be None, for unlimited, but not 0."""
     lowest = 1 if is_limit else 0
     check = IntegerCheck(lowest, QUANTITY_MAX, unit, optional=is_limit)
     return _setting(
-        default, check, unit, f"The {name} of topics created through Kafka", "the topic or a policy", LEVEL_7
+        default,
+        check,
+        unit,
+        f"The {name} of topics created through Kafka",
+        overridden_by="the topic or a policy",
+        since=LEVEL_7,
     )
 
 
@@ -109,19 +115,19 @@ class ClusterSettings:
     """Current values of the cluster settings. Each field's `over` metadata names what overrides it."""
 
     default_replicas: int = _number(
-        REPLICAS_DEFAULT,
-        1,
-        REPLICAS_MAX,
-        "replicas",
-        "Default number of replicas per partition",
-        "replicas of the topic or queue",
+        default=REPLICAS_DEFAULT,
+        low=1,
+        high=REPLICAS_MAX,
+        unit="replicas",
+        description="Default number of replicas per partition",
+        overridden_by="replicas of the topic or queue",
     )
     silence_ms: int = _number(
-        SILENCE_MS_DEFAULT,
-        SILENCE_MS_DEFAULT,
-        SILENCE_MS_MAX,
-        "milliseconds",
-        "Time without contact before a node counts as down and its partitions elect other leaders",
+        default=SILENCE_MS_DEFAULT,
+        low=SILENCE_MS_DEFAULT,
+        high=SILENCE_MS_MAX,
+        unit="milliseconds",
+        description="Time without contact before a node counts as down and its partitions elect other leaders",
         since=LEVEL_9,
     )
     slow_host_ms: int | None = _setting(
@@ -136,7 +142,7 @@ class ClusterSettings:
         IntegerCheck(1, LEADER_LOCALITY_S_MAX, "seconds", optional=True),
         "seconds",
         "Time after which a leader follows its traffic to another rack; none ignores where clients are",
-        "leader_rack of the topic or queue",
+        overridden_by="leader_rack of the topic or queue",
         since=LEVEL_9,
     )
     load_imbalance_percent: int | None = _setting(
@@ -147,19 +153,19 @@ class ClusterSettings:
         since=LEVEL_9,
     )
     dead_after_s: int = _number(
-        DEAD_AFTER_S_DEFAULT,
-        1,
-        DEAD_AFTER_S_MAX,
-        "seconds",
-        "Time without contact before a node is declared dead and its replicas are reassigned",
-        "--dead-after-s of the node that leads the catalogue",
+        default=DEAD_AFTER_S_DEFAULT,
+        low=1,
+        high=DEAD_AFTER_S_MAX,
+        unit="seconds",
+        description="Time without contact before a node is declared dead and its replicas are reassigned",
+        overridden_by="--dead-after-s of the node that leads the catalogue",
     )
     moves: int = _number(
-        MOVES_DEFAULT,
-        1,
-        MOVES_MAX,
-        "groups",
-        "Maximum concurrent partition reassignments",
+        default=MOVES_DEFAULT,
+        low=1,
+        high=MOVES_MAX,
+        unit="groups",
+        description="Maximum concurrent partition reassignments",
     )
     move_bytes_per_s: int | None = _setting(
         MOVE_BYTES_PER_S_DEFAULT,
@@ -175,40 +181,42 @@ class ClusterSettings:
         since=LEVEL_9,
     )
     memory_percent: int = _number(
-        MEMORY_PERCENT_DEFAULT,
-        MEMORY_PERCENT_MIN,
-        100,
-        "percent",
-        "Percentage of machine memory at which a node refuses publishes",
+        default=MEMORY_PERCENT_DEFAULT,
+        low=MEMORY_PERCENT_MIN,
+        high=100,
+        unit="percent",
+        description="Percentage of machine memory at which a node refuses publishes",
     )
     min_free_bytes: int = _number(
-        FREE_DISK_BYTES_DEFAULT,
-        0,
-        QUANTITY_MAX,
-        "bytes",
-        "Free disk space below which a node refuses publishes",
-        "--storage-min-free-bytes",
+        default=FREE_DISK_BYTES_DEFAULT,
+        low=0,
+        high=QUANTITY_MAX,
+        unit="bytes",
+        description="Free disk space below which a node refuses publishes",
+        overridden_by="--storage-min-free-bytes",
     )
     partition_in_flight_bytes: int = _number(
-        IN_FLIGHT_BYTES,
-        IN_FLIGHT_BYTES_MIN,
-        NODE_IN_FLIGHT_BYTES,
-        "bytes",
-        "Maximum uncommitted publish bytes per partition",
+        default=IN_FLIGHT_BYTES,
+        low=IN_FLIGHT_BYTES_MIN,
+        high=NODE_IN_FLIGHT_BYTES,
+        unit="bytes",
+        description="Maximum uncommitted publish bytes per partition",
     )
     partition_in_flight_publishes: int = _number(
-        IN_FLIGHT_PUBLISHES,
-        1,
-        IN_FLIGHT_PUBLISHES_MAX,
-        "publishes",
-        "Maximum uncommitted publishes per partition",
+        default=IN_FLIGHT_PUBLISHES,
+        low=1,
+        high=IN_FLIGHT_PUBLISHES_MAX,
+        unit="publishes",
+        description="Maximum uncommitted publishes per partition",
     )
     max_transaction_timeout_ms: int = _number(
-        TRANSACTION_TIMEOUT_MS_DEFAULT,
-        1_000,
-        TRANSACTION_TIMEOUT_MS_MAX,
-        "milliseconds",
-        "Longest timeout that a transaction may ask for; an open transaction can delay readers for that long",
+        default=TRANSACTION_TIMEOUT_MS_DEFAULT,
+        low=1_000,
+        high=TRANSACTION_TIMEOUT_MS_MAX,
+        unit="milliseconds",
+        description=(
+            "Longest timeout that a transaction may ask for; an open transaction can delay readers for that long"
+        ),
         since=LEVEL_7,
     )
     share_lease_ms: int | None = _setting(
@@ -216,7 +224,7 @@ class ClusterSettings:
         IntegerCheck(LEASE_MS_MIN, LEASE_MS_MAX, "milliseconds", optional=True),
         "milliseconds",
         "Lease of a Kafka share consumer on a topic's records, in place of the topic's lease_ms",
-        "the group config share.record.lock.duration.ms",
+        overridden_by="the group config share.record.lock.duration.ms",
         since=LEVEL_7,
     )
     max_backlog_records: int | None = _limit("records", "Maximum backlog per queue partition, in records")
@@ -275,8 +283,8 @@ class SharedSettings:
             for name, setting in _FIELDS.items()
         ]
 
-    def _set_overrides(self, changed: Mapping[str, Value]) -> None:
-        self._overrides = {name: changed[name] for name in NAMES if name in changed}
+    def _set_overrides(self, overrides: Mapping[str, Value]) -> None:
+        self._overrides = {name: overrides[name] for name in NAMES if name in overrides}
         given: dict[str, Any] = dict(self._overrides)
         self.values = ClusterSettings(**given)
 
@@ -306,13 +314,13 @@ def validate_change(values: Mapping[str, Any], reset: Sequence[Any]) -> dict[str
     """Validate a settings change and return the new values. Raises SettingInvalid."""
     for name in (*values, *reset):
         if name not in _FIELDS:
-            raise SettingInvalid(_unknown(name))
+            raise SettingInvalid(_unknown_setting_message(name))
         if name in values and name in reset:
             raise SettingInvalid(f"setting {name} cannot be both set and reset: choose one")
     return {name: _FIELDS[name].metadata["check"](name, value) for name, value in values.items()}
 
 
-def _unknown(name: object) -> str:
+def _unknown_setting_message(name: object) -> str:
     if not isinstance(name, str):
         return f"a setting name must be a string, not {name!r:.60}"
     suggestions = get_close_matches(name, NAMES, n=1, cutoff=0.5)

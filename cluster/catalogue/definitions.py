@@ -75,6 +75,7 @@ class Definitions:
 
         A PlaitError leaves the state unchanged.
         """
+        # Level 7 multiplies the limits on exchanges and bindings.
         self.exchanges.scale = LEVEL_7_SCALE if features >= LEVEL_7 else 1
         match command:
             case CreateVirtualHost():
@@ -105,7 +106,8 @@ class Definitions:
             case Unbind():
                 return self.exchanges.unbind(command)
             case ConfigureFanout():
-                if command.queue and command.create:
+                creates_binding = command.queue != "" and command.create
+                if creates_binding:
                     # An SNS subscription, which is a binding with attributes, may come before its queue.
                     may_be_missing = features >= LEVEL_7 and any(command.attributes.values())
                     self._check_destination(command.host, command.queue, may_be_missing)
@@ -178,7 +180,7 @@ class Definitions:
 
     def _delete_host(self, name: str) -> bool:
         host = self.hosts.check_delete(name)
-        if any(unqualified(host.namespace, topic.name) is not None for topic in self._topics.all()):
+        if any(_is_in_namespace(topic.name, host.namespace) for topic in self._topics.all()):
             raise InUse(
                 f"virtual host {name!r} has queues or topics (names that begin with {host.namespace}.); it was "
                 "not deleted: delete those first"
@@ -199,8 +201,11 @@ class Definitions:
     def _check_destination(self, host: str, name: str, may_be_missing: bool = False) -> None:
         namespace = self.hosts.namespace_of(host)
         topic = self._topics.get(name)
-        is_usable = may_be_missing if topic is None else not topic.internal
-        if not is_usable or unqualified(namespace, name) is None:
+        if topic is None:
+            is_usable = may_be_missing
+        else:
+            is_usable = not topic.internal
+        if not is_usable or not _is_in_namespace(name, namespace):
             raise NotFound(
                 f"there is no queue or topic {name!r:.300} in virtual host {host!r}; "
                 "nothing was bound: create it first"
@@ -208,3 +213,7 @@ class Definitions:
 
     def to_snapshot(self) -> list[list[Any]]:
         return [self.hosts.to_snapshot(), self.exchanges.to_snapshot(), self.users.to_snapshot()]
+
+
+def _is_in_namespace(name: str, namespace: str) -> bool:
+    return unqualified(namespace, name) is not None

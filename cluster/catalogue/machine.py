@@ -156,13 +156,13 @@ class Catalogue:
         self._next_producer = 1
         self._members = Nodes()
         self._assignments = Assignments()
-        self._topics = Topics(METADATA_GROUP + 1)
+        self._topics = Topics(first_group=METADATA_GROUP + 1)
         self.shared_settings = SharedSettings()
         self.definitions = Definitions(self._topics)
         """Virtual hosts, exchanges, bindings, users and permissions."""
-        self._plans: dict[int, list[list[Topic]]] = {}
+        self._prepared_topics: dict[int, list[list[Topic]]] = {}
         """From `prepare`: the topics that a command changes, grouped by equal settings, by its log index."""
-        self._placed: dict[tuple[int, int], list[Assignment]] = {}
+        self._prepared_assignments: dict[tuple[int, int], list[Assignment]] = {}
         """From `prepare`: the assignments of a command's new partitions, by (log index, feature level)."""
         self.accounts = Accounts(self.definitions.users, self.definitions.hosts.find)
         self.subscriptions = Subscriptions(self._topics)
@@ -232,7 +232,7 @@ class Catalogue:
 
     def hosts(self) -> list[Node]:
         """Return the first shard of each host, sorted by id."""
-        return [node for node in self.nodes() if not node.shard]
+        return [node for node in self.nodes() if node.shard == 0]
 
     def hosts_by_node(self) -> Mapping[int, int]:
         return self._members.hosts_by_node()
@@ -336,7 +336,8 @@ class Catalogue:
         if assignment is None:
             return self.group_is_deleted(group)
         is_member = any(member.replica == replica for member in (*assignment.target, *assignment.leaving))
-        return group != METADATA_GROUP and replica < assignment.next_replica and not is_member
+        was_allocated = replica < assignment.next_replica
+        return group != METADATA_GROUP and was_allocated and not is_member
 
     def is_removable(self, node: Node) -> bool:
         """Return whether a node is leaving and has no replicas. A host's first shard is the last to go."""
@@ -348,7 +349,7 @@ class Catalogue:
 
     def check_dispensable(self, shard: Node) -> None:
         """Raise AlreadyExists if a shard whose data directory is gone had data that no other node has."""
-        if not shard.incarnation:  # it has never started
+        if shard.incarnation == 0:  # it has never started
             return
         for _, assignment in self._assignments.items():
             replica = assignment.replica_on(shard.node_id)
@@ -380,9 +381,9 @@ class Catalogue:
         except CommandUnknown:  # `apply_command` reports it
             return None
         if isinstance(command, CreateTopic | ResizeTopic):
-            return self._place_ahead(index, command) if self.cluster_id and _is_wide(command) else None
+            return self._place_ahead(index, command) if self.cluster_id and _has_many_partitions(command) else None
         if isinstance(command, AffectsSettings | ChangeClusterSettings) and self.topic_count >= PLAN_STEP_TOPICS:
-            return self._plan(index, command)
+            return self._plan_settings_ahead(index, command)
         return None
 
     def _place_ahead(self, index: int, command: CreateTopic | ResizeTopic) -> Steps[None]:
@@ -401,7 +402,7 @@ class Catalogue:
         applied_index = self.applied_index
         assignments = yield from self._place(existing, settings, command)
         if self.applied_index == applied_index:  # otherwise a snapshot has replaced the state meanwhile
-            self._placed = {(index, self.features_used): assignments}
+            self._prepared_assignments = {(index, self.features_used): assignments}
 
     def _topics_changed_by(self, command: AffectsSettings | ChangeClusterSettings) -> Iterator[list[Topic]]:
         if not isinstance(command, ChangeClusterSettings):
@@ -411,7 +412,7 @@ class Catalogue:
         trial.change(command.values, command.reset)
         return self._topics.plan_inherit(trial.to_snapshot())
 
-    def _plan(self, index: int, command: AffectsSettings | ChangeClusterSettings) -> Steps[None]:
+    def _plan_settings_ahead(self, index: int, command: AffectsSettings | ChangeClusterSettings) -> Steps[None]:
         applied_index = self.applied_index
         try:
             steps = self._topics_changed_by(command)
@@ -423,7 +424,7 @@ class Catalogue:
             yield
             if self.applied_index != applied_index:  # a snapshot has replaced the state meanwhile
                 return
-        self._plans = {index: planned}
+        self._prepared_topics = {index: planned}
 
     def apply_command(self, index: int, payload: Buffer) -> Result:
         """Apply a committed command. Raises CommandUnknown without changing the state."""
@@ -431,17 +432,17 @@ class Catalogue:
         command = decode_command(payload)
         self.applied_index = index
         # If `prepare` has computed the topics' new settings, the topic table uses them for this command.
-        self._topics.planned = self._plans.pop(index, None)
+        self._topics.planned = self._prepared_topics.pop(index, None)
         before = self.version
         try:
             value = self._apply(command)
         except PlaitError as error:
             assert self.version == before, "a rejected command changed the catalogue"
-            return Result(command, None, error, False, self.version)
+            return Result(command, value=None, error=error, changed=False, version=self.version)
         finally:
             self._topics.planned = None
-            self._placed = {}
-        return Result(command, value, None, self.version != before, self.version)
+            self._prepared_assignments = {}
+        return Result(command, value, error=None, changed=self.version != before, version=self.version)
 
     def _apply(self, command: Command) -> Value:
         if isinstance(command, Bootstrap):
@@ -471,7 +472,7 @@ class Catalogue:
             case ChangeTopic():
                 return self._change(command)
             case AllocateProducers():
-                return self._allocate(command)
+                return self._allocate_producers(command)
             case Reassign():
                 return self._reassign(command)
             case CompleteReassignment():
@@ -504,7 +505,7 @@ class Catalogue:
                 return None
         if isinstance(command, SubscriptionCommand):
             return self._change_subscriptions(command)
-        self._define(command)
+        self._apply_definition(command)
         return None
 
     def _bootstrap(self, command: Bootstrap) -> str:
@@ -534,7 +535,7 @@ class Catalogue:
         existing = self._members.check_registration(command)
         if existing is not None:
             return existing
-        self._check_version(command.features)
+        self._check_feature_level(command.features)
         node = self._members.register(command, self._bump_version(command.log_time_ms))
         self._add_metadata_learner(node)
         return node
@@ -543,7 +544,7 @@ class Catalogue:
         existing = self._members.by_disk(command.disk)
         if existing is not None:
             return existing
-        self._check_version(command.features)
+        self._check_feature_level(command.features)
         # The new shard replaces any earlier shard with its number, whose data is then lost.
         if isinstance(command, AddShard):
             for earlier in self.shards_of(command.host):
@@ -559,7 +560,7 @@ class Catalogue:
         self._bump_version(command.log_time_ms)
         return self._members.put_host(first)
 
-    def _check_version(self, features: int) -> None:
+    def _check_feature_level(self, features: int) -> None:
         if features < self.features_used:
             raise BadRequest(
                 f"this node supports feature level {features}, but the cluster uses "
@@ -578,7 +579,7 @@ class Catalogue:
         assignment = self._assignments.get(METADATA_GROUP)
         assert assignment is not None, "the metadata group is assigned at bootstrap"
         if assignment.replica_on(node.node_id) is None:
-            places = [*assignment.placements, Placement(node.node_id, False)]
+            places = [*assignment.placements, Placement(node.node_id, votes=False)]
             # With `numbered`, the new replica's id is its node's id.
             self._assignments.put(METADATA_GROUP, assignment.reassigned(places, numbered=True))
 
@@ -689,10 +690,10 @@ class Catalogue:
         needed = feature_to_apply(command)
         check_features(needed, self.features_supported)
         topic, settings = self._topics.check_resize(command)
-        released = False
+        ended_manual_placement = False
         if command.replicas:  # a new replication factor ends an administrator's manual placement
-            released = self._assignments.release(topic.groups)
-        if settings == topic.declared and not released:
+            ended_manual_placement = self._assignments.release(topic.groups)
+        if settings == topic.declared and not ended_manual_placement:
             return topic
         self._bump_version(command.log_time_ms)
         self.features_used = max(self.features_used, needed)
@@ -707,7 +708,7 @@ class Catalogue:
             return topic
         self._bump_version(command.log_time_ms)
         self.features_used = max(self.features_used, needed)
-        return self._topics.update(topic, settings, ())
+        return self._topics.update(topic, settings, groups=())
 
     def _add(self, kind: Kind, name: str, settings: Settings, created_ms: int, command: _AddsGroups) -> Topic:
         groups = self._new_groups((), settings, command)
@@ -716,7 +717,7 @@ class Catalogue:
 
     def _new_groups(self, existing: Sequence[int], settings: Settings, command: _AddsGroups) -> tuple[int, ...]:
         """Allocate and place the groups that a topic lacks."""
-        assignments = self._placed.pop((self.applied_index, self.features_used), None)
+        assignments = self._prepared_assignments.pop((self.applied_index, self.features_used), None)
         if assignments is None:
             assignments = run_steps(self._place(existing, settings, command))
         groups = self._topics.allocate_groups(settings.partitions - len(existing))
@@ -734,8 +735,9 @@ class Catalogue:
         active = [node for node in self.nodes() if node.state == "active"] or self.hosts()
         loads = {load.node: load for load in self._assignments.node_loads(active)}
         for node in active:
-            loads[node.node_id].down = not node.incarnation or node.node_id in avoid
-        hosts = [node for node in active if not node.shard]
+            never_started = node.incarnation == 0
+            loads[node.node_id].down = never_started or node.node_id in avoid
+        hosts = [node for node in active if node.shard == 0]
         assignments = [self._assignments.get(group) for group in existing]
         new = NewGroups(
             groups=groups,
@@ -767,13 +769,13 @@ class Catalogue:
         needed = feature_to_apply(command)
         check_features(needed, self.features_supported)
         has_level_7 = self.features >= LEVEL_7
-        topic_id = self.subscriptions.apply(command, self.version + 1, self.consumer_is_live, has_level_7)
-        if topic_id:
+        changed_topic_id = self.subscriptions.apply(command, self.version + 1, self.consumer_is_live, has_level_7)
+        if changed_topic_id:
             self._bump_version(command.log_time_ms)
             self.features_used = max(self.features_used, needed)
-        return self._topics.by_id(topic_id)
+        return self._topics.by_id(changed_topic_id)
 
-    def _define(self, command: Definition | AccountCommand | ChangeClusterSettings) -> None:
+    def _apply_definition(self, command: Definition | AccountCommand | ChangeClusterSettings) -> None:
         needed = feature_to_apply(command)
         check_features(needed, self.features_supported)
         self.definitions.users.sorts_tags = self.features_used < LEVEL_8
@@ -802,8 +804,10 @@ class Catalogue:
         now_ms = max(self.log_time_ms, command.log_time_ms)
         if isinstance(command, ExpireKeys):
             self.keys.expire(now_ms)
-        elif not self.keys.change(command, now_ms):
-            return
+        else:
+            is_new_request = self.keys.change(command, now_ms)
+            if not is_new_request:
+                return
         self._bump_version(now_ms)
         self.features_used = max(self.features_used, needed)
 
@@ -881,7 +885,7 @@ class Catalogue:
 
     # Ids and time
 
-    def _allocate(self, command: AllocateProducers) -> ProducerBlock:
+    def _allocate_producers(self, command: AllocateProducers) -> ProducerBlock:
         node = self._members.get(command.node_id)
         if node is None or node.incarnation != command.incarnation:
             raise NotFound(
@@ -916,7 +920,7 @@ class Catalogue:
                 self._members.remove(node.node_id)
         self._members.revive(survivor)
         for group, _ in list(self._assignments.items()):
-            self._assignments.put(group, initial_assignment([Placement(survivor.node_id, True)]))
+            self._assignments.put(group, initial_assignment([Placement(survivor.node_id, votes=True)]))
         self._assignments.put(METADATA_GROUP, initial_metadata_assignment({survivor.node_id: True}))
 
     # Snapshots
@@ -1024,6 +1028,6 @@ def initial_voters(initial_members: Mapping[int, int]) -> dict[int, bool]:
     return {node: number < voters for number, node in enumerate(sorted(initial_members))}
 
 
-def _is_wide(command: CreateTopic | ResizeTopic) -> bool:
+def _has_many_partitions(command: CreateTopic | ResizeTopic) -> bool:
     partitions = command.partitions if isinstance(command, ResizeTopic) else command.settings.get("partitions")
     return isinstance(partitions, int) and partitions >= WIDE_PARTITIONS

@@ -5,6 +5,8 @@ A name has one mirror at a time. Its direction changes only after it is finished
 A *run* is one execution of `plait mirror`. It claims each name that it copies, and its reports are its heartbeats.
 A *route* is the direction, protocol and URL of the copying. A name is in the stage "following" while it is copied,
 "opening" once the cutover is decided, and then "finished". Its *epoch* grows with each run that claims it.
+
+`plait mirror finish` requests the cutover, which the run may refuse.
 """
 
 from __future__ import annotations
@@ -53,24 +55,24 @@ class Mirrors(Struct):
                 self._report(change, now_ms)
                 return False
             case RequestFinish():
-                for mirrored in self._following(change.names):
+                for mirrored in self._in_following_stage(change.names):
                     self.names[mirrored.name] = replace(mirrored, request=change.request, refusal="")
             case RefuseFinish():
-                for mirrored in self._following(change.names):
+                for mirrored in self._in_following_stage(change.names):
                     if mirrored.request is not None and mirrored.request.id == change.request_id:
                         self.names[mirrored.name] = replace(mirrored, refusal=change.reason)
             case Advance():
                 self._advance(change)
         return True
 
-    def _following(self, names: Iterable[str]) -> list[Mirrored]:
+    def _in_following_stage(self, names: Iterable[str]) -> list[Mirrored]:
         known = (self.names[name] for name in names if name in self.names)
         return [mirrored for mirrored in known if mirrored.stage == "following"]
 
     def _claim(self, claim: Claim, epoch: int, now_ms: int) -> None:
         """Give a name to a run. With `claim.replaces`, the run takes over from that earlier run."""
         old = self.names.get(claim.name)
-        if old is not None and old.run == claim.run:
+        if old is not None and old.run == claim.run:  # a retry
             self.check_run(claim.name, claim.run)
             return
         if claim.replaces:
@@ -79,9 +81,9 @@ class Mirrors(Struct):
             self.check_route(claim)
             new = Mirrored(claim.name, claim.route, claim.run, epoch, claim.identity)
         self.names[claim.name] = new
-        if claim.run not in self.heartbeats:
-            runs = {mirrored.run for mirrored in self.names.values()}
-            self.heartbeats = {run: beat for run, beat in self.heartbeats.items() if run in runs}
+        if claim.run not in self.heartbeats:  # a new run: also forget the runs that hold no name any more
+            runs_with_names = {mirrored.run for mirrored in self.names.values()}
+            self.heartbeats = {run: beat for run, beat in self.heartbeats.items() if run in runs_with_names}
             self.heartbeats[claim.run] = Heartbeat(now_ms)
 
     def check_route(self, claim: Claim) -> None:
@@ -92,8 +94,8 @@ class Mirrors(Struct):
         old = self.names.get(claim.name)
         if old is None or old.stage == "finished":
             return
-        is_alike = (old.route.direction, old.route.protocol) == (claim.route.direction, claim.route.protocol)
-        if not is_alike or old.stage == "opening":
+        is_compatible = (old.route.direction, old.route.protocol) == (claim.route.direction, claim.route.protocol)
+        if not is_compatible or old.stage == "opening":
             raise InUse(
                 f"{claim.name} is still mirrored {old.route.direction} {old.route.url}; "
                 "run `plait mirror finish` first"
@@ -135,15 +137,17 @@ class Mirrors(Struct):
                 by_route[mirrored.route].append(mirrored)
         return [self._describe(route, names, now_ms) for route, names in by_route.items()]
 
-    def _describe(self, route: Route, names: list[Mirrored], now_ms: int) -> MirrorStatus:
-        beats = [self.heartbeats[run] for run in sorted({mirrored.run for mirrored in names})]
+    def _describe(self, route: Route, mirrored_names: list[Mirrored], now_ms: int) -> MirrorStatus:
+        beats = [self.heartbeats[run] for run in sorted({mirrored.run for mirrored in mirrored_names})]
         age_ms = max(0, now_ms - min(beat.time_ms for beat in beats))
-        problems = [f"{mirrored.name}: {mirrored.problem}" for mirrored in names if mirrored.problem]
+        problems = [f"{mirrored.name}: {mirrored.problem}" for mirrored in mirrored_names if mirrored.problem]
         if age_ms > SILENT_MS:
             problems.append("the mirror is not running")
         problems += [beat.problem for beat in beats if beat.problem]
-        lag = sum(mirrored.lag or 0 for mirrored in names)
-        return MirrorStatus(route.direction, route.url, len(names), lag, age_ms, problems[0] if problems else "")
+        lag = sum(mirrored.lag or 0 for mirrored in mirrored_names)
+        return MirrorStatus(
+            route.direction, route.url, len(mirrored_names), lag, age_ms, problems[0] if problems else ""
+        )
 
     def to_sections(self) -> dict[str, bytes]:
         return {"mirrors": msgpack.encode(self)} if self.heartbeats else {}

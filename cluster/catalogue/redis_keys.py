@@ -66,9 +66,11 @@ class Keys:
         node, *position = request  # [incarnation, number] orders one node's requests
         if request in self._outcomes:
             return False
-        if position <= self._forgotten.get(node, []):  # its outcome may have been dropped already
+        may_be_forgotten = position <= self._forgotten.get(node, [])  # [] sorts before every position
+        if may_be_forgotten:
             raise OutcomeUnknown("the request took too long and may have been applied", forgotten=True)
-        if not command.topic_id and self._topics.get(STRINGS_TOPIC):
+        is_for_strings = command.topic_id == 0
+        if is_for_strings and self._topics.get(STRINGS_TOPIC) is not None:
             raise StaleGeneration("the strings have left the catalogue; nothing was changed")
         names = list(dict.fromkeys(command.names))
         for name in names:
@@ -129,9 +131,10 @@ class Keys:
 
     def _check_kind(self, name: str, topic_id: int) -> None:
         topic = self._topics.get(name)
-        if topic_id and (topic is None or topic.topic_id != topic_id):
+        expects_topic = topic_id != 0
+        if expects_topic and (topic is None or topic.topic_id != topic_id):
             raise NotFound(f"{name} was deleted; nothing was changed")
-        if topic is not None and not topic_id:
+        if topic is not None and not expects_topic:
             raise WrongKind(f"{name} is a {topic.kind}, not a string; nothing was changed")
 
     def _check_room(self, names: list[str], value: bytes) -> None:
@@ -152,13 +155,14 @@ class Keys:
 
     def _matches(self, command: ChangeKeys, name: str, deadline: float, now_ms: int) -> bool:
         value = self._value(name, now_ms)
-        current = self._deadline(name, now_ms)
-        if command.topic_id:
+        current_deadline = self._deadline(name, now_ms)
+        is_for_topic = command.topic_id != 0
+        if is_for_topic:
             exists = not self.is_expired(name, now_ms)
         else:
             exists = value is not None
         # `token` is the value that the condition "equal" expects.
-        holds = conditions_hold(command.conditions, exists, value == command.token, current, deadline)
+        holds = conditions_hold(command.conditions, exists, value == command.token, current_deadline, deadline)
         return (exists or command.action == "set") and holds
 
     def _set_deadline(self, name: str, deadline: float) -> None:

@@ -2,6 +2,8 @@
 
 A host is a server, and its shards are the nodes that it runs. A group's *factor* is its replication factor. Its
 assignment is *settled* unless a move is in progress.
+
+On each host, a partition belongs on one shard, derived from its number and the id of its topic's first group.
 """
 
 from __future__ import annotations
@@ -55,12 +57,14 @@ class ReplicaPlans:
             return None
         topic, partition = topic_partition
         is_pinned = self.cluster.is_healthy(pinned_node(topic.settings))  # an exclusive queue on its owner's node
-        if is_pinned or self._stays(assignment):
+        if is_pinned or self._keeps_manual_placement(assignment):
             return None
         # Balance by topic and by load only from level 9 on, because an older controller would undo such moves.
         if self._catalogue.features >= LEVEL_9:
             self.cluster.balance = replace(self.cluster.balance, group=group, topic=self._spread_of(topic))
-        return rebalance.plan_move(assignment, self._factor(group), self.cluster, topic.groups[0], partition)
+        return rebalance.plan_move(
+            assignment, self._factor(group), self.cluster, first_group=topic.groups[0], partition=partition
+        )
 
     def _spread_of(self, topic: Topic) -> TopicSpread:
         if topic.topic_id not in self._spreads:
@@ -83,17 +87,18 @@ class ReplicaPlans:
                 )
         # If only two nodes are named, add a third (see `_requested_factor`), preferably one that has a replica.
         others = [cluster.loads[node] for node in sorted(cluster.healthy) if host_of(node) not in hosts]
-        held = [load for load in others if load.node in assignment.nodes]
-        free = [load for load in others if load.node in cluster.up]
+        with_replica = [load for load in others if load.node in assignment.nodes]
+        reachable = [load for load in others if load.node in cluster.up]
         missing = self._requested_factor(len(nodes)) - len(nodes)
-        added = pick(missing, held or free, [cluster.loads[node] for node in nodes])
-        return [Placement(node, True) for node in (*nodes, *(load.node for load in added))]
+        added = pick(missing, with_replica or reachable, [cluster.loads[node] for node in nodes])
+        return [Placement(node, votes=True) for node in (*nodes, *(load.node for load in added))]
 
     def wanted_replicas(self, group: int) -> int:
         """Return how many replicas of a group should be in sync."""
         if group == METADATA_GROUP:
             return metadata_voters(self._host_count)
-        return sum(self.cluster.replica_counts(self._factor(group), self._host_count))
+        voters, learners = self.cluster.replica_counts(self._factor(group), self._host_count)
+        return voters + learners
 
     def is_deferred(self, group: int, assignment: Assignment) -> bool:
         """Return whether a change of a group's replicas waits for one of the nodes in `down`."""
@@ -103,24 +108,28 @@ class ReplicaPlans:
             return not self.cluster.has_majority(assignment.placements)
         if group == METADATA_GROUP:
             return rebalance.is_metadata_deferred(assignment, self.cluster)
-        if self._stays(assignment):
+        if self._keeps_manual_placement(assignment):
             return False
         cluster = self.cluster
         if topic_partition := self._catalogue.partition_of(group):
             topic, partition = topic_partition
-            assignment, cluster = cluster.for_partition(assignment, topic.groups[0], partition)
+            # On each host, consider only the shard that this partition belongs on.
+            assignment, cluster = cluster.for_partition(
+                assignment, first_group=topic.groups[0], partition=partition
+            )
         factor = self._factor(group)
         key = assignment.target, factor
         if key not in self._deferred:
             self._deferred[key] = rebalance.is_deferred(assignment, factor, cluster)
         return self._deferred[key]
 
-    def _stays(self, assignment: Assignment) -> bool:
+    def _keeps_manual_placement(self, assignment: Assignment) -> bool:
         """Return whether an administrator placed a group, and it needs no repair."""
-        if not assignment.requested:
+        requested_replicas = assignment.requested
+        if requested_replicas == 0:  # not placed manually
             return False
-        is_whole = len(assignment.voters) == self._requested_factor(assignment.requested)
-        return is_whole and all(map(self.cluster.is_healthy, assignment.nodes))
+        has_all_voters = len(assignment.voters) == self._requested_factor(requested_replicas)
+        return has_all_voters and all(map(self.cluster.is_healthy, assignment.nodes))
 
     def _requested_factor(self, replicas: int) -> int:
         """Return the replication factor for a manual placement.
@@ -132,7 +141,7 @@ class ReplicaPlans:
     def _factor(self, group: int) -> int | None:
         """Return a group's replication factor, or None for the cluster's default."""
         assignment = self._catalogue.assignment(group)
-        if assignment is not None and assignment.requested:
+        if assignment is not None and assignment.requested != 0:  # a manual placement has its own count
             return self._requested_factor(assignment.requested)
         topic_partition = self._catalogue.partition_of(group)
         if topic_partition is None:

@@ -45,6 +45,8 @@ SUBSCRIPTIONS_MAX = 50_000
 """Maximum shared subscriptions per cluster."""
 EPHEMERAL_CONSUMERS_MAX = 10_000
 """Maximum consumers per ephemeral subscription."""
+_UNCHANGED = 0
+"""Returned in place of the affected topic's id by a command that changes nothing."""
 
 IsLive = Callable[[str], bool]
 """Tests whether a consumer's node is alive and has not restarted since the consumer attached."""
@@ -144,10 +146,10 @@ class Subscriptions:
             case ExpireSubscription(subscription_id, registrations):
                 subscription = self._by_id.get(subscription_id)
                 if subscription is None:
-                    return 0
+                    return _UNCHANGED
                 has_new_consumer = subscription.registrations != registrations
                 if has_new_consumer or any(map(is_live, subscription.consumers)):
-                    return 0
+                    return _UNCHANGED
                 return self._remove(subscription)
 
     def topic_deleted(self, topic_id: int) -> None:
@@ -162,7 +164,7 @@ class Subscriptions:
         existing = self.get(topic.topic_id, command.name)
         if existing is not None:
             check_same(command.name, existing.settings, command.settings)
-            return 0
+            return _UNCHANGED
         settings = subscription_settings_from(command.settings)
         _check_dead_letter(topic.name, settings)
         topic_max = SUBSCRIPTIONS_TOPIC_MAX if has_level_7 else LEVEL_6_SUBSCRIPTIONS_TOPIC_MAX
@@ -173,7 +175,14 @@ class Subscriptions:
                 reason="subscriptions",
             )
         return self._store(
-            Subscription(version, topic.topic_id, command.name, settings, len(topic.groups), command.log_time_ms)
+            Subscription(
+                subscription_id=version,
+                topic_id=topic.topic_id,
+                name=command.name,
+                settings=settings,
+                partitions=len(topic.groups),
+                created_ms=command.log_time_ms,
+            )
         )
 
     def _change(self, command: ChangeSubscription, version: int) -> int:
@@ -181,7 +190,7 @@ class Subscriptions:
         settings = subscription_settings_changed(existing.settings, command.settings)
         _check_dead_letter(command.topic, settings)
         if settings == existing.settings:
-            return 0
+            return _UNCHANGED
         return self._store(replace(existing, settings=settings, settings_version=version))
 
     def _register_consumer(self, command: RegisterConsumer, is_live: IsLive) -> int:
@@ -189,9 +198,9 @@ class Subscriptions:
         if subscription is None:
             raise NotFound("the subscription no longer exists; nothing was attached: create it again")
         if command.consumer in subscription.consumers:
-            return 0
-        present = [consumer for consumer in subscription.consumers if is_live(consumer)]
-        if len(present) >= EPHEMERAL_CONSUMERS_MAX:
+            return _UNCHANGED
+        live_consumers = [consumer for consumer in subscription.consumers if is_live(consumer)]
+        if len(live_consumers) >= EPHEMERAL_CONSUMERS_MAX:
             raise LimitReached(
                 f"subscription {subscription.name} has {EPHEMERAL_CONSUMERS_MAX:,} consumers; "
                 "nothing was attached",
@@ -199,14 +208,16 @@ class Subscriptions:
             )
         return self._store(
             replace(
-                subscription, consumers=(*present, command.consumer), registrations=subscription.registrations + 1
+                subscription,
+                consumers=(*live_consumers, command.consumer),
+                registrations=subscription.registrations + 1,
             )
         )
 
     def _unregister_consumer(self, command: UnregisterConsumer, is_live: IsLive) -> int:
         subscription = self._by_id.get(command.subscription_id)
         if subscription is None or command.consumer not in subscription.consumers:
-            return 0
+            return _UNCHANGED
         remaining = tuple(consumer for consumer in subscription.consumers if consumer != command.consumer)
         # A consumer that only lost its connection may return, so the subscription then stays until it expires.
         if command.cancelled and not any(map(is_live, remaining)):

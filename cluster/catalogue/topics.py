@@ -49,6 +49,8 @@ PARTITIONS_TOTAL_MAX = 200_000
 RECENT_DECLARATIONS_MAX = 256
 """Maximum distinct declarations that are remembered for new topics to share."""
 PLAN_STEP_TOPICS = 256
+"""Topics that one step of planning examines."""
+_ANY_TOPIC_ID = 0
 _EXEMPT_PREFIXES = (INTERNAL_PREFIX, MARKER_PREFIX)
 
 Expected = tuple[int, dict[str, str | int | bool]]
@@ -196,7 +198,7 @@ class Topics:
             is_expected = unfinished_restores == 0
         elif command.scope == "standby":  # a cluster that keeps restoring an archive
             is_expected = unfinished_restores == 1
-        else:
+        else:  # a whole cluster
             is_expected = unfinished_restores > 0
         if not is_expected:
             raise InUse(f"another command has begun or finished a restore; {command.name} was not restored")
@@ -208,7 +210,7 @@ class Topics:
 
     def check_delete(self, command: DeleteTopic) -> Topic:
         existing = self._by_name.get(command.name)
-        if existing is None or command.topic_id not in (0, existing.topic_id):
+        if existing is None or command.topic_id not in (_ANY_TOPIC_ID, existing.topic_id):
             raise NotFound(f"there is no topic or queue {command.name!r}; nothing was deleted")
         if existing.internal:
             raise NameInvalid(f"{command.name} is an internal topic and cannot be deleted")
@@ -248,6 +250,7 @@ class Topics:
         if isinstance(command, ChangeTopicIf):
             if command.topic_id != existing.topic_id:
                 raise NotFound(f"{command.name} was deleted and recreated; nothing was changed")
+            # A retry of an applied change finds its own attributes, not the expected ones, and must succeed.
             is_repeat = "attributes" in command.settings and settings == existing.declared
             if command.attributes != (existing.declared.attributes or {}) and not is_repeat:
                 raise InUse(f"another request changed {command.name} first; nothing was changed; try again")
@@ -306,7 +309,7 @@ class Topics:
                 self._replace_alike(alike)
 
     def plan_policies(self, policies: Policies, changed: PatternSet | None) -> Iterator[list[Topic]]:
-        """Yield the topics that `policies` would change, in groups with equal settings. Groups may be empty."""
+        """Yield the topics that `policies` would change, in lists with equal settings. A list may be empty."""
         return self._plan(policies, self._kafka_defaults, changed)
 
     def plan_inherit(self, cluster_settings: Mapping[str, int | None]) -> Iterator[list[Topic]]:
@@ -314,7 +317,7 @@ class Topics:
         defaults = defaults_among(cluster_settings)
         if defaults == self._kafka_defaults:
             return iter(())
-        return self._plan(self.policies, defaults, None)
+        return self._plan(self.policies, defaults, changed=None)
 
     def _plan(self, policies: Policies, defaults: Defaults, changed: PatternSet | None) -> Iterator[list[Topic]]:
         all_names = list(self._by_name)
@@ -330,11 +333,11 @@ class Topics:
 
     def _by_declaration(self, names: list[str]) -> Iterable[list[Topic]]:
         """Group topics by their declaration and their present dead-letter queue."""
-        groups: defaultdict[tuple[int, str | None], list[Topic]] = defaultdict(list)
+        alike: defaultdict[tuple[int, str | None], list[Topic]] = defaultdict(list)
         for name in names:
             topic = self._by_name[name]
-            groups[self._declarations[topic.topic_id].number, topic.settings.dead_letter].append(topic)
-        return groups.values()
+            alike[self._declarations[topic.topic_id].number, topic.settings.dead_letter].append(topic)
+        return alike.values()
 
     def _plan_alike(self, topics: list[Topic], policies: Policies, defaults: Defaults) -> list[Topic]:
         """Return the topics with their new settings, or [] if those stay the same.
@@ -347,10 +350,11 @@ class Topics:
         return [replace(topic, settings=new.settings, overlay=new.overlay) for topic in topics]
 
     def _replace_alike(self, topics: list[Topic]) -> None:
+        """Store planned topics. They share their old and new dead-letter queue, so the first stands for all."""
         new = topics[0]
         if new.settings.dead_letter != self._topics[new.topic_id].settings.dead_letter:
             self._dead_letters.move([topic.topic_id for topic in topics], new.settings.dead_letter)
-        connection = _connection_of(new)
+        connection = _exclusive_connection(new)
         for topic in topics:
             self._topics[topic.topic_id] = topic
             self._by_name[topic.name] = topic
@@ -366,7 +370,7 @@ class Topics:
         del self._topics[topic.topic_id], self._by_name[topic.name], self._encoded[topic.topic_id]
         del self._declarations[topic.topic_id]
         self._dead_letters.remove(topic.topic_id)
-        if connection := _connection_of(topic):
+        if connection := _exclusive_connection(topic):
             del self.exclusive[connection][topic.topic_id]
             if not self.exclusive[connection]:
                 del self.exclusive[connection]
@@ -380,7 +384,7 @@ class Topics:
         if topic.kind == "topic" and is_restore_marker(topic.name):
             self.restore_markers.add(topic.name)
         self._dead_letters.put(topic.topic_id, topic.settings.dead_letter)
-        if connection := _connection_of(topic):
+        if connection := _exclusive_connection(topic):
             self.exclusive.setdefault(connection, {})[topic.topic_id] = topic
         for partition, group in enumerate(topic.groups):
             self._by_group[group] = (topic.topic_id, partition)
@@ -454,7 +458,7 @@ def _is_exempt(name: str) -> bool:
     return is_internal(name) or is_restore_marker(name)
 
 
-def _connection_of(topic: Topic) -> str | None:
+def _exclusive_connection(topic: Topic) -> str | None:
     return topic.settings.exclusive if isinstance(topic.settings, QueueSettings) else None
 
 
@@ -476,13 +480,13 @@ def _check_declaration(existing: Topic, kind: Kind, settings: Settings, named: C
     keys = [key for key in compared if current[key] != requested[key]]
     if keys:
         differences = ", ".join(f"{key} is {current[key]!r}, not {requested[key]!r}" for key in keys)
-        fixes = "; ".join(dict.fromkeys(_fix(kind, key) for key in keys))
+        fixes = "; ".join(dict.fromkeys(_advice_for(kind, key) for key in keys))
         raise AlreadyExists(
             f"{kind} {existing.name} exists with other settings: {differences}; nothing was changed: {fixes}"
         )
 
 
-def _fix(kind: Kind, key: str) -> str:
+def _advice_for(kind: Kind, key: str) -> str:
     if key == "exclusive":
         return "exclusive is fixed at creation, so choose another name"
     if key in ("partitions", "replicas"):

@@ -151,7 +151,7 @@ class GroupMembership:
         # Iterate in sorted order when changing several groups, so that replicas assign the same generations.
         self._groups: dict[str, Group] = {}
         self._members = 0
-        self._partitions = 0
+        self._partition_count = 0
         self._profiles_bytes = 0
         """The total size of the members' `KafkaProfile`s. Like the two counts above, it covers all groups."""
         self._generation = 0
@@ -179,9 +179,10 @@ class GroupMembership:
         if group is None:
             group = Group()
             self._groups[command.group] = group
-        if replaces not in ("", command.member):
+        replaces_another = replaces not in ("", command.member)
+        if replaces_another:
             # If a member already has the new id, remove it, so that the replaced member can take that id.
-            self.leave(LeaveGroup(command.group, command.member, False, command.log_time_ms))
+            self.leave(LeaveGroup(command.group, command.member, expired=False, log_time_ms=command.log_time_ms))
             group.rename(replaces, command.member)
         topics = tuple(sorted({topic for topic, _ in command.topics}))
         member = group.members.get(command.member)
@@ -195,9 +196,9 @@ class GroupMembership:
         member.session_ms = command.session_ms
         self._profiles_bytes += _size_bytes(kafka) - _size_bytes(member.kafka)
         member.kafka = kafka
-        sizes = {topic: max(count, group.partitions.get(topic, 0)) for topic, count in command.topics}
+        partition_counts = {topic: max(count, group.partitions.get(topic, 0)) for topic, count in command.topics}
         newcomers = [command.member] if member.generation == 0 else []
-        affected = self._rebalance(command.group, group, sizes, also=newcomers)
+        affected = self._rebalance(command.group, group, partition_counts, also_changed=newcomers)
         return self._assigned(group, command.member), affected
 
     def leave(self, command: LeaveGroup) -> ChangedMembers:
@@ -212,7 +213,7 @@ class GroupMembership:
         self._profiles_bytes -= _size_bytes(member.kafka)
         for partition in member.held:
             del group.owners[partition]
-        affected = self._rebalance(command.group, group, {})
+        affected = self._rebalance(command.group, group, partition_counts={})
         if not group.members:
             del self._groups[command.group]
         return affected
@@ -232,7 +233,7 @@ class GroupMembership:
         group = self._groups[name]
         for partition in freed:
             del group.members[member].held[partition], group.owners[partition]
-        return self._grant(name, group, set(), freed)
+        return self._grant(name, group, changed=set(), candidates=freed)
 
     def resize(self, command: PartitionsAdded) -> ChangedMembers:
         """Assign a topic's new partitions in every group that subscribes to it."""
@@ -255,11 +256,11 @@ class GroupMembership:
             self.before_change(name)
             for member in group.members.values():
                 member.topics = tuple(topic for topic in member.topics if topic != topic_id)
-            assigned = set(group.assignees(gone).values())
+            losing_members = set(group.assignees(gone).values())
             for partition in gone:
                 owner = group.owners.pop(partition)
                 del group.members[owner].held[partition]
-            affected += self._rebalance(name, group, {}, assigned)
+            affected += self._rebalance(name, group, partition_counts={}, also_changed=losing_members)
         return affected
 
     # Queries
@@ -293,18 +294,18 @@ class GroupMembership:
         sends no heartbeat that would tell it so. It would retry a refused commit for a whole session timeout.
         """
         group_state = self._groups.get(group)
-        state = group_state.members.get(member) if group_state is not None else None
-        if group_state is None or state is None:
+        member_state = group_state.members.get(member) if group_state is not None else None
+        if group_state is None or member_state is None:
             raise unknown_member_error(group, member)
-        if epoch == state.generation:
+        if epoch == member_state.generation:
             return
         subscribed = ((topic, number) for topic, number in partitions if topic in group_state.partitions)
-        if epoch > state.generation or not all(
-            state.has_owned_since(partition, epoch) for partition in subscribed
+        if epoch > member_state.generation or not all(
+            member_state.has_owned_since(partition, epoch) for partition in subscribed
         ):
             raise StaleGeneration(
-                f"{member} of group {group} has epoch {state.generation}, not {epoch}; nothing was done: try "
-                "again after the next heartbeat",
+                f"{member} of group {group} has epoch {member_state.generation}, not {epoch}; nothing was done: "
+                "try again after the next heartbeat",
                 reason="stale_epoch",
             )
 
@@ -365,7 +366,9 @@ class GroupMembership:
         previous = group.members.get(replaces)
         new_members = 1 if previous is None else 0
         new_groups = 0 if command.group in self._groups else 1
-        pairs = sum(len(member.topics) for member in group.members.values() if member is not previous)
+        other_members_topics = sum(
+            len(member.topics) for member in group.members.values() if member is not previous
+        )
         added_bytes = _size_bytes(kafka) - _size_bytes(previous.kafka if previous is not None else None)
         known_partitions = sum(group.partitions.values())
         added_partitions = sum(max(0, count - group.partitions.get(topic, 0)) for topic, count in command.topics)
@@ -378,7 +381,7 @@ class GroupMembership:
             (self._members + new_members, limits.members, "members per coordinator", "group_members"),
             (len(command.topics), topics_max, "topics per member", "group_topics"),
             (
-                pairs + len(command.topics),
+                other_members_topics + len(command.topics),
                 limits.group_pairs,
                 "pairs of member and topic per group",
                 "group_topics",
@@ -391,7 +394,7 @@ class GroupMembership:
                 "group_partitions",
             ),
             (
-                self._partitions + added_partitions,
+                self._partition_count + added_partitions,
                 limits.partitions,
                 "partitions per coordinator",
                 "group_partitions",
@@ -413,18 +416,18 @@ class GroupMembership:
         return MemberAssignment(state.generation, tuple(assigned))
 
     def _rebalance(
-        self, name: str, group: Group, sizes: dict[int, int], also: Iterable[str] = ()
+        self, name: str, group: Group, partition_counts: dict[int, int], also_changed: Iterable[str] = ()
     ) -> ChangedMembers:
         """Recompute the assignment and hand out unowned partitions.
 
-        `sizes` has new partition counts, by topic. Members in `also` get a new generation even if nothing changes
-        for them.
+        `partition_counts` has the new counts, by topic. Members in `also_changed` get a new generation even if
+        this rebalance changes nothing for them.
         """
         subscribed = sorted({topic for member in group.members.values() for topic in member.topics})
-        self._partitions -= sum(group.partitions.values())
-        known = group.partitions | sizes
+        self._partition_count -= sum(group.partitions.values())
+        known = group.partitions | partition_counts
         group.partitions = {topic: known[topic] for topic in subscribed}
-        self._partitions += sum(group.partitions.values())
+        self._partition_count += sum(group.partitions.values())
         before = group.assignees(group.owners)
         members = {member: state.topics for member, state in group.members.items()}
         if group.assignor == RANGE:
@@ -438,7 +441,7 @@ class GroupMembership:
         # An owner regains a partition if this rebalance cancels the partition's pending revocation.
         regaining = {owner for partition, owner in after.items() if before.get(partition) != owner}
         changed = losing | regaining
-        changed.update(also)
+        changed.update(also_changed)
         return self._grant(name, group, changed & group.members.keys(), group.targets)
 
     def _grant(
@@ -492,7 +495,7 @@ class GroupMembership:
             group.target_counts = Counter(group.targets.values())
             yield
         self._members = sum(len(group.members) for group in self._groups.values())
-        self._partitions = sum(sum(group.partitions.values()) for group in self._groups.values())
+        self._partition_count = sum(sum(group.partitions.values()) for group in self._groups.values())
 
 
 def _snapshot(head: list[int], names: list[str], view: TableView[str]) -> Steps[bytes]:

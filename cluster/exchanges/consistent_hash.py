@@ -50,15 +50,16 @@ _AMQP_PROPERTIES = (
 class HashMatcher:
     """Chooses one binding for each message.
 
-    Buckets are in the order of the bindings. Only a destination's first binding counts.
+    Buckets are in the order of the bindings. Only a destination's first binding counts. Its routing key is
+    the weight.
     """
 
     def __init__(self) -> None:
         self._bindings: dict[bytes, Binding] = {}
-        self._owners: list[Binding] = []
+        self._bucket_owners: list[Binding] = []
         """The first binding of each destination."""
         self._ends: list[int] = []
-        """The running total of the weights of `_owners`. A change empties it, and the next `pick` rebuilds it."""
+        """The cumulative weights of `_bucket_owners`. A change empties it, and the next `pick` rebuilds it."""
 
     def add(self, key: bytes, binding: Binding) -> None:
         self._bindings[key] = binding
@@ -81,17 +82,18 @@ class HashMatcher:
         bucket_count = self._ends[-1]
         bucket = 0
         while True:
-            following = int((bucket + 1) / next(numbers))
-            if following >= bucket_count:
-                return [self._owners[bisect_right(self._ends, bucket)]]
-            bucket = following
+            next_bucket = int((bucket + 1) / next(numbers))
+            if next_bucket >= bucket_count:
+                owner_index = bisect_right(self._ends, bucket)
+                return [self._bucket_owners[owner_index]]
+            bucket = next_bucket
 
     def _assign_buckets(self) -> None:
         first: dict[DestinationKey, Binding] = {}
         for binding in self._bindings.values():
             first.setdefault(binding.destination_key, binding)
-        self._owners = list(first.values())
-        weights = [int(binding.routing_key) for binding in self._owners]
+        self._bucket_owners = list(first.values())
+        weights = [int(binding.routing_key) for binding in self._bucket_owners]
         self._ends = list(accumulate(weights))
 
 
@@ -101,7 +103,7 @@ def check_hash_arguments(arguments: Arguments) -> None:
         raise BadRequest(f"{HASH_HEADER} and {HASH_PROPERTY} are mutually exclusive; give only one")
     if not isinstance(arguments.get(HASH_HEADER, ""), str):
         raise BadRequest(f"argument {HASH_HEADER} must be a header name, not {arguments[HASH_HEADER]!r:.60}")
-    if arguments.get(HASH_PROPERTY, PROPERTIES[0]) not in PROPERTIES:
+    if HASH_PROPERTY in arguments and arguments[HASH_PROPERTY] not in PROPERTIES:
         raise BadRequest(
             f"Unsupported property: {arguments[HASH_PROPERTY]!s:.60}; use one of {', '.join(PROPERTIES)}"
         )

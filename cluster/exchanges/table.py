@@ -185,7 +185,8 @@ class Exchanges:
                 f"{command.to} {command.destination!r} is not bound to exchange {command.source!r} with that key "
                 "and those arguments; nothing was done"
             )
-        self._remove_cascading(self._remove_bindings({binding.key(): binding}))
+        unused_exchanges = self._remove_bindings({binding.key(): binding})
+        self._remove_cascading(unused_exchanges)
         return True
 
     def configure_fanout(self, command: ConfigureFanout) -> bool:
@@ -198,10 +199,11 @@ class Exchanges:
         host = command.host
         name = command.exchange
         queue = command.queue
-        owner = (host, name, queue)  # an empty `queue` means the exchange itself
-        values = self.attributes.merged(owner, command.attributes, self.scale)
-        binding = Binding(host, name, "queue", queue, "")
-        if command.create and not queue:
+        attributes_key = (host, name, queue)  # an empty `queue` means the exchange itself
+        values = self.attributes.merged(attributes_key, command.attributes, self.scale)
+        binding = Binding(host, name, to="queue", destination=queue, routing_key="")
+        creates_exchange = command.create and not queue
+        if creates_exchange:
             changed = self.declare(
                 DeclareExchange(
                     host,
@@ -221,9 +223,9 @@ class Exchanges:
         elif queue and not self.bindings.has(binding):
             raise NotFound(f"queue {queue!r} is not bound to exchange {name!r}; nothing was changed")
         else:
-            changed = values != self.attributes.get(owner)
-        if changed:
-            self.attributes.put(owner, values)
+            changed = values != self.attributes.get(attributes_key)
+        if changed:  # so creating what already exists keeps its attributes
+            self.attributes.put(attributes_key, values)
         return changed
 
     def drop_queue(self, name: str) -> None:
@@ -233,7 +235,8 @@ class Exchanges:
         for key, binding in plain.items():
             if self.attributes.get((binding.host, binding.source, name)):
                 del to_remove[key]
-        self._remove_cascading(self._remove_bindings(to_remove))
+        unused_exchanges = self._remove_bindings(to_remove)
+        self._remove_cascading(unused_exchanges)
 
     def drop_host(self, host: str) -> None:
         """Remove the exchanges and bindings of a deleted virtual host."""
@@ -241,7 +244,7 @@ class Exchanges:
             if exchange.host == host:
                 self._remove_exchange(exchange)
         for name in self.bindings.sources(host):  # the built-in exchanges
-            self._remove_source(host, name)
+            self._remove_bindings_from(host, name)
 
     def _check_endpoints(self, command: Bind | Unbind) -> Exchange:
         """Check that a binding's exchanges exist and may be bound, and return the source."""
@@ -266,9 +269,9 @@ class Exchanges:
         key = exchange.host, exchange.name
         del self._declared[key], self._encoded[key]
         self.attributes.drop((*key, ""))  # the exchange's own attributes
-        self._remove_source(*key)
+        self._remove_bindings_from(*key)
 
-    def _remove_source(self, host: str, exchange: str) -> None:
+    def _remove_bindings_from(self, host: str, exchange: str) -> None:
         for binding in self.bindings.remove_source(host, exchange):
             if binding.is_plain:
                 self.attributes.drop((host, exchange, binding.destination))

@@ -2,6 +2,8 @@
 
 A virtual host maps to a namespace, so every protocol sees the same queues: `orders` in the namespace `shop` is the
 queue `shop.orders`. The virtual host "/" has no namespace and always exists.
+
+Besides its namespace, a host has a `name`, its key in the catalogue, and a `vhost`, which AMQP clients call it.
 """
 
 from __future__ import annotations
@@ -120,9 +122,9 @@ class VirtualHosts:
 
     def create(self, command: CreateVirtualHost) -> bool:
         """Add a virtual host and return whether it is new. Raises NameInvalid, AlreadyExists or LimitReached."""
-        check_short_text("virtual host name", command.name, 1)
+        check_short_text("virtual host name", command.name, min_bytes=1)
         existing = self._hosts.get(command.name)
-        if existing is None or existing.state == "deleted":
+        if existing is None or existing.state == "deleted":  # AMQP clients may know another host by this name
             existing = self._by_vhost.get(command.name)
         if existing is not None:
             if existing.namespace == command.namespace:
@@ -146,7 +148,9 @@ class VirtualHosts:
         if existing is not None and namespace not in ("", existing.namespace):
             raise AlreadyExists(f"virtual host {existing.vhost!r} has the namespace {existing.namespace!r}")
         if existing is None:
-            host = VirtualHost(namespace, namespace, command.vhost).changed(command.fields)
+            host = VirtualHost(name=namespace, namespace=namespace, given_name=command.vhost).changed(
+                command.fields
+            )
             self._add(host)
         else:
             host = existing.changed(command.fields)
@@ -155,7 +159,8 @@ class VirtualHosts:
         return None if host == existing else host
 
     def _add(self, host: VirtualHost) -> None:
-        if not check_namespace(host.namespace):
+        namespace = check_namespace(host.namespace)
+        if namespace == "":
             raise NameInvalid(f"virtual host {host.vhost} needs a namespace; only {ROOT} has none")
         other = self._by_namespace.get(host.namespace)
         if other is not None:
@@ -205,7 +210,7 @@ class VirtualHosts:
         self._hosts = {}
         self._by_namespace = {}
         self._by_vhost = {}
-        self._store(VirtualHost(ROOT, ""))
+        self._store(VirtualHost(ROOT, namespace=""))
         for name, namespace, *optional in hosts:
             fields = optional[0] if optional else {}
             self._store(VirtualHost(name, namespace, **fields))

@@ -3,6 +3,7 @@
 From feature level 9, a command that sets a user's password takes a pair of hashes (see plait/wire/passwords.py).
 
 `@command` takes the number under which a command is logged, and in `since` the feature level that it needs.
+A `host` is a virtual host, and a *verifier* is a password hash in SCRAM's format.
 """
 
 from __future__ import annotations
@@ -120,6 +121,7 @@ class ChangeRights(Struct, frozen=True):
     user: str
     remove: bool
     patterns: dict[str, str]
+    """The rules to add or remove, by field name."""
     log_time_ms: int
 
 
@@ -160,7 +162,7 @@ class PutAccountKeepingLogins(PutAccount, frozen=True):
 class RotatePassword(SecretCommand, frozen=True):
     """Set a password, and keep the old one valid for a time.
 
-    Both hashes must have the same salt, because a SCRAM challenge can tell the client only one.
+    The old and the new hash must have the same salt, because a SCRAM challenge can tell the client only one.
     """
 
     name: str

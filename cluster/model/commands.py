@@ -36,7 +36,7 @@ class Bootstrap(Struct, frozen=True):
     cluster_id: str
     log_time_ms: int
     initial_nodes: Mapping[int, int] = field(default_factory=lambda: {1: 0})
-    """The id of each founding node's data directory, by node id."""
+    """The id of each founding node's data directory, by node id. It is 0 if unknown."""
     coordinators: int = 1
     """Partition count of the internal topic for offsets and consumer groups. Fixed for the cluster's lifetime."""
 
@@ -191,6 +191,7 @@ class FinishRestore(Struct, frozen=True):
 class RecordArchive(Struct, frozen=True):
     """Record the progress or the error of an archiver or a standby.
 
+    An archiver adds checkpoints to a continuous backup. A standby is a cluster that keeps restoring them.
     See `ReportArchive` in plait/backup_protocol/operations.py.
     """
 
@@ -363,7 +364,7 @@ def feature_of(command: Command) -> int:
 def _feature_of_settings(command: Command) -> int:
     if isinstance(command, CreateTopic):
         return feature_of_settings(command.kind, command.settings)
-    if isinstance(command, ChangeTopic):
+    if isinstance(command, ChangeTopic):  # it does not say whether it is for a topic or a queue
         return max(feature_of_settings(kind, command.settings) for kind in KINDS)
     if isinstance(command, ResizeTopic):
         return feature_of_partitions(command.partitions)

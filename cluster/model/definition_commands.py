@@ -34,6 +34,7 @@ class PutVirtualHost(Struct, frozen=True):
     """Change fields of a `VirtualHost`. With a `namespace`, create the host if it is missing."""
 
     vhost: str
+    """The name that AMQP clients use for the host."""
     namespace: str
     fields: Mapping[str, Any]
     log_time_ms: int
@@ -96,7 +97,10 @@ class Unbind(Struct, frozen=True):
 
 @command(CATALOGUE, 205, since=6)
 class ConfigureFanout(Struct, frozen=True):
-    """Set attributes of a fanout exchange, or of its binding to `queue` without a key or arguments."""
+    """Set attributes of a fanout exchange, or of its binding to `queue` without a key or arguments.
+
+    This is how SNS topics and subscriptions are stored. The attributes are their settings.
+    """
 
     host: str
     exchange: str
@@ -165,7 +169,7 @@ class ReplacePermissions(Struct, frozen=True):
 
 @command(CATALOGUE, 421, since=9)
 class SetOwnedItems(Struct, frozen=True):
-    """Record the items of a definitions file that has an owner (see cluster/catalogue/owners.py)."""
+    """Record what an owner, such as a team, has defined with `plait apply` (see cluster/catalogue/owners.py)."""
 
     owner: str
     items: bytes

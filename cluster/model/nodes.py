@@ -68,7 +68,7 @@ class Node(Struct, frozen=True):
     def to_row(self) -> list[Any]:
         """Return the field values. A host without shards omits the shard fields, which older nodes cannot read."""
         row = list(astuple(self))
-        if self.shard or self.shards > 1:
+        if self.shard != 0 or self.shards > 1:
             return row
         return row[:-4]  # without host, shard, shards and shared_native
 
@@ -79,7 +79,7 @@ class Nodes:
     def __init__(self) -> None:
         self._nodes: dict[int, Node] = {}
         self._removed: dict[int, None] = {}
-        self._next = 1
+        self._next_id = 1
         self._hosts: dict[int, int] | None = None  # caches `hosts_by_node`
 
     def __len__(self) -> int:
@@ -108,7 +108,7 @@ class Nodes:
     @property
     def features(self) -> int:
         """The highest feature level supported by all nodes that have ever started."""
-        return min((node.features for node in self._nodes.values() if node.incarnation), default=0)
+        return min((node.features for node in self._nodes.values() if node.incarnation != 0), default=0)
 
     # Commands. Each validates before modifying the state.
 
@@ -116,19 +116,19 @@ class Nodes:
         for node_id in initial_members:
             _check_id(node_id)
         for node_id, disk in sorted(initial_members.items()):
-            self.put(Node(node_id, f"node-{node_id}", 0, log_time_ms, disk=disk))
+            self.put(Node(node_id, f"node-{node_id}", incarnation=0, registered_ms=log_time_ms, disk=disk))
 
     def by_disk(self, disk: int) -> Node | None:
         return next((node for node in self._nodes.values() if disk and node.disk == disk), None)
 
     def add(self, command: AddNode, log_time_ms: int) -> Node:
         """Add a joining node under the next unused node id."""
-        _check(command.name, command.peer, command.native, command.rack)
+        _check_fields(command.name, command.peer, command.native, command.rack)
         if command.disk < 1:
             raise BadRequest(f"a joining node needs a positive disk id, not {command.disk}; it was not added")
         self._check_room(is_host=not isinstance(command, AddShard))
         node = Node(
-            self._next,
+            self._next_id,
             command.name,
             incarnation=0,
             registered_ms=log_time_ms,
@@ -141,14 +141,14 @@ class Nodes:
         if not isinstance(command, AddShard):
             return self.put(node)
         first = self.find(command.host)
-        if first.shard or first.state == "leaving" or not 0 < command.shard < first.shards:
+        if first.shard != 0 or first.state == "leaving" or not 0 < command.shard < first.shards:
             raise NotFound(f"host {command.host} takes no shard {command.shard}; it was not added")
         self.put(replace(node, host=first.node_id, shard=command.shard))
-        self.put_host(first)
+        self.put_host(first)  # gives the new shard its state, and makes one that it replaces leave
         return self._nodes[node.node_id]
 
     def _check_room(self, *, is_host: bool) -> None:
-        hosts = sum(1 for node in self._nodes.values() if not node.shard)
+        hosts = sum(1 for node in self._nodes.values() if node.shard == 0)
         if is_host and hosts >= HOSTS_MAX:
             raise LimitReached(
                 f"the cluster already has the maximum of {HOSTS_MAX:,} nodes; remove one first", reason="nodes"
@@ -161,7 +161,7 @@ class Nodes:
     def check_registration(self, command: RegisterNode) -> Node | None:
         """Raise PlaitError for an invalid registration. Return the node if this is a retry, otherwise None."""
         _check_id(command.node_id)
-        _check(command.name, command.peer, command.native, command.rack)
+        _check_fields(command.name, command.peer, command.native, command.rack)
         if self.was_removed(command.node_id):
             raise AlreadyExists(
                 f"node {command.node_id} was removed from this cluster and cannot rejoin: start it with "
@@ -171,9 +171,10 @@ class Nodes:
         if existing is None:
             self._check_room(is_host=True)
         incarnation = existing.incarnation if existing else 0
-        if existing is not None and command.start > 0 and command.start == incarnation:
+        has_start_count = command.start > 0  # without one, `register` adds one to the incarnation
+        if existing is not None and has_start_count and command.start == incarnation:
             return existing
-        if 0 < command.start < incarnation:
+        if has_start_count and command.start < incarnation:
             raise AlreadyExists(
                 f"node {command.node_id} has been started {plural(incarnation, 'time')}, and this is start "
                 f"{command.start}: it was replaced by a later one, or its data directory is an older copy; "
@@ -183,7 +184,9 @@ class Nodes:
 
     def register(self, command: RegisterNode, log_time_ms: int) -> Node:
         """Record a node's start count and addresses after it starts. Call `check_registration` first."""
-        existing = self._nodes.get(command.node_id) or Node(command.node_id, command.name, 0, log_time_ms)
+        existing = self._nodes.get(command.node_id) or Node(
+            command.node_id, command.name, incarnation=0, registered_ms=log_time_ms
+        )
         return self.put(
             replace(
                 existing,
@@ -220,12 +223,15 @@ class Nodes:
     def with_shards(self, command: SetShards) -> Node:
         """Return the host's first shard with the count from `command`. Raises PlaitError."""
         first = self.find(command.host)
-        if first.shard or command.shards < 1:
+        if first.shard != 0 or command.shards < 1:
             raise BadRequest(f"node {command.host} cannot have {command.shards} shards; nothing was changed")
-        others = sum(node.shards for node in self._nodes.values() if not node.shard and node is not first)
-        if others + command.shards > NODES_MAX:
+        other_hosts_shards = sum(
+            node.shards for node in self._nodes.values() if node.shard == 0 and node is not first
+        )
+        if other_hosts_shards + command.shards > NODES_MAX:
             raise BadRequest(
-                f"a cluster has at most {NODES_MAX:,} shards, and its other hosts have {others:,}; lower --shards"
+                f"a cluster has at most {NODES_MAX:,} shards, and its other hosts have {other_hosts_shards:,}; "
+                "lower --shards"
             )
         return replace(first, shards=command.shards, shared_native=command.shared_native[:ADDRESS_CHARACTERS_MAX])
 
@@ -256,15 +262,15 @@ class Nodes:
         self._nodes[node.node_id] = node
         if self._hosts is not None and self._hosts.get(node.node_id) != node.host_id:
             self._hosts = None
-        self._next = max(self._next, node.node_id + 1)
+        self._next_id = max(self._next_id, node.node_id + 1)
         return node
 
     def to_snapshot(self) -> tuple[int, list[list[Any]], list[int]]:
         """Return (next node id, the field values of each node, ids of removed nodes)."""
-        return self._next, [node.to_row() for node in self.all()], sorted(self._removed)
+        return self._next_id, [node.to_row() for node in self.all()], sorted(self._removed)
 
     def restore(self, next_id: int, nodes: Sequence[Sequence[Any]], removed: Sequence[int]) -> None:
-        self._next = next_id
+        self._next_id = next_id
         self._nodes = {node_id: Node(node_id, *fields) for node_id, *fields in nodes}
         self._removed = dict.fromkeys(removed)
         self._hosts = None
@@ -275,7 +281,7 @@ def _check_id(node_id: int) -> None:
         raise BadRequest(f"node id {node_id}: must be between 1 and {NODE_ID_MAX:,}")
 
 
-def _check(name: str, peer: str, native: str, rack: str) -> None:
+def _check_fields(name: str, peer: str, native: str, rack: str) -> None:
     check_node_name(name)
     if max(len(peer), len(native)) > ADDRESS_CHARACTERS_MAX:
         raise BadRequest(f"an address has at most {ADDRESS_CHARACTERS_MAX} characters; the node was not added")

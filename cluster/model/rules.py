@@ -93,7 +93,9 @@ class Rules(Struct, frozen=True, kw_only=True):
     def priority_level(self, amqp_priority: int, max_priority: int) -> int:
         """Return a message's level in a queue with the setting `max_priority`."""
         if self.is_quorum:
-            return min(QUORUM_HIGH_PRIORITY, max_priority) if amqp_priority >= QUORUM_HIGH_PRIORITY else 0
+            if amqp_priority < QUORUM_HIGH_PRIORITY:
+                return 0
+            return min(QUORUM_HIGH_PRIORITY, max_priority)
         if max_priority == PRIORITY_MAX:  # the setting cannot be higher, but AMQP's `x-max-priority` can
             return min(amqp_priority, self.highest_priority)
         return min(amqp_priority, max_priority)
@@ -113,7 +115,7 @@ def strict_level(priority: int) -> int:
 
 
 def queue_rules(attributes: Attributes, strict_priorities: bool = False) -> Rules:
-    common = _common(attributes)
+    common = _common_rules(attributes)
     overflow = _argument(attributes, "x-overflow")
     queue_type = _argument(attributes, "x-queue-type")
     if queue_type == "quorum" and overflow == "reject-publish":  # only then does RabbitMQ offer a choice
@@ -142,7 +144,7 @@ def queue_rules(attributes: Attributes, strict_priorities: bool = False) -> Rule
 
 def topic_rules(attributes: Attributes, is_compacted: bool, keeps_timestamps: bool) -> Rules:
     return Rules(
-        **_common(attributes),
+        **_common_rules(attributes),
         segments=kafka_configs.segment_rules(attributes, is_compacted),
         timestamp_behind_ms=kafka_configs.timestamp_limit_ms(attributes, "before") if keeps_timestamps else None,
         timestamp_ahead_ms=kafka_configs.timestamp_limit_ms(attributes, "after") if keeps_timestamps else None,
@@ -169,12 +171,13 @@ def _delayed_retry(attributes: Attributes) -> DelayedRetry:
     min_ms = lowest_ms("x-delayed-retry-min")
     if not min_ms:
         return NO_DELAYED_RETRY
-    return DelayedRetry(str(retry_type), min_ms, lowest_ms("x-delayed-retry-max") or min_ms)
+    max_ms = lowest_ms("x-delayed-retry-max") or min_ms
+    return DelayedRetry(str(retry_type), min_ms, max_ms)
 
 
-def _common(attributes: Attributes) -> dict[str, Any]:
+def _common_rules(attributes: Attributes) -> dict[str, Any]:
     return {
-        "by_amqp": ATTRIBUTE_PREFIX + "durable" in attributes,
+        "by_amqp": ATTRIBUTE_PREFIX + "durable" in attributes,  # only its presence matters, not its value
         "by_kafka": kafka_configs.created_by_kafka(attributes),
         "by_redis": CREATED_BY_REDIS in attributes,
         "declared_in": attributes.get(DECLARED_IN),
