@@ -47,8 +47,9 @@ class PartitionInfo(Struct, frozen=True):
     subscriptions: dict[str, list[int]] | UnsetType = UNSET
     """By shared subscription: [lowest unsettled offset, records lost to retention]."""
     subscription_dead_letters: dict[str, int] | UnsetType = UNSET
+    """By subscription, the dead letters that have not been moved yet."""
     dead_letters: int | UnsetType = UNSET
-    """A queue's dead letters that have not been moved yet. The field above has those of each subscription."""
+    """A queue's dead letters that have not been moved yet."""
     dead_letters_problem: str | UnsetType = UNSET
     """The error that keeps them from being moved, or ""."""
     discarded: dict[str, int] | UnsetType = UNSET
@@ -93,7 +94,7 @@ class TopicInfo(Struct, frozen=True):
     unavailable: list[int] | UnsetType = UNSET
     """Partitions that keyless publishes should avoid."""
     time_ms: int | UnsetType = UNSET
-    """The node's time. A reader that starts at the end uses it in place of offsets in those partitions."""
+    """The node's time. A reader that starts at the end reads the `unavailable` partitions from this time on."""
     tenants: list[TenantInfo] | UnsetType = UNSET
 
 
@@ -277,12 +278,15 @@ class GroupMember(Struct, frozen=True):
 
 
 class GroupPartition(Struct, frozen=True):
-    """A partition's current owner, its owner after the rebalance, and its committed offset (-1 if none)."""
+    """A partition's assignment in a consumer group."""
 
     partition: int
     member: str
+    """The current owner."""
     meant_for: str
+    """The owner after the rebalance."""
     position: int
+    """The committed offset, or -1 if there is none."""
 
 
 class GroupTopic(Struct, frozen=True):

@@ -96,14 +96,14 @@ class Topology(BrokerService):
         placements = list(assignment.placements)
         if nodes is not None:
             placements = ReplicaPlans(self._catalogue, self._peers.is_up).requested_placement(assignment, nodes)
-        places = [[node, int(is_voter)] for node, is_voter in placements]
+        encoded_placements = [[node, int(is_voter)] for node, is_voter in placements]
         # Without `nodes`, `replicas` is 0, which cancels the move. The epoch makes the command fail if the
         # assignment has changed.
         await self._metadata.submit(
             RequestMove(
                 group,
                 assignment.epoch,
-                places,
+                encoded_placements,
                 renew=[],
                 log_time_ms=self._clock.wall_ms(),
                 replicas=len(nodes or ()),
@@ -117,8 +117,8 @@ class Topology(BrokerService):
         nodes that it cannot reach, so that clients can move to them.
         """
         announcements = self._announcements
-        is_connected = announcements.leader(METADATA_GROUP).node_id != 0
-        address_of = announcements.recent_address if is_connected else announcements.last_address
+        knows_catalogue_leader = announcements.leader(METADATA_GROUP).node_id != 0
+        address_of = announcements.recent_address if knows_catalogue_leader else announcements.last_address
         return self._endpoints(listener, address_of)
 
     def _endpoints(self, listener: str, address_of: Callable[[int, str], Address | None]) -> list[Endpoint]:
@@ -140,7 +140,7 @@ class Topology(BrokerService):
             return leader
         endpoints = self._endpoints(listener, self._announcements.address)
         if not endpoints:
-            return Leader(0, leader.term)
+            return Leader(node_id=0, term=leader.term)
         forwarder = endpoints[group % len(endpoints)]  # spreads the groups over the nodes
         return Leader(forwarder.node_id, leader.term)
 
@@ -149,7 +149,8 @@ class Topology(BrokerService):
         goals = self._catalogue.leader_goals(group)
         if goals is None:
             return 0
-        return choose_leader(goals, lambda node: True, self._announcements.leader(group).node_id)
+        current_leader = self._announcements.leader(group).node_id
+        return choose_leader(goals, is_healthy=lambda node: True, current=current_leader)
 
     def is_in_rack(self, rack: str) -> bool:
         return bool(rack) and rack == self._catalogue.rack_of(self.node_id)

@@ -59,6 +59,7 @@ class BrokerTransactions(BrokerService):
 
         Rejects with NameInvalid, SettingInvalid or LimitReached, or with Overloaded while the previous transaction
         is ending. `attempt` numbers a client's requests, so that a delayed one cannot fence a later one.
+        It is 0 if the client does not number them.
         """
         check_transaction_name(name)
         self.check_timeout(timeout_ms, TRANSACTION_MS_MIN)
@@ -122,6 +123,7 @@ class BrokerTransactions(BrokerService):
     ) -> None:
         """Stage offsets that take effect when the transaction commits, unless there was a seek since `seek_epoch`.
 
+        This commits offsets only; `end` commits the transaction.
         `member` is "" outside a consumer group. Rejects like `ConsumerGroups.commit` and `join`.
         """
         check_subscription_name(subscription)
@@ -149,8 +151,8 @@ class BrokerTransactions(BrokerService):
         request = EndTransactionRpc(key.name, key.producer_id, key.epoch, committed, reason)
         decision = await self._rpc.call(self._coordinator(key.name), request).wait()
         if committed and not decision.committed:
-            kind = ProducerFenced if decision.why == FENCED else TransactionAborted
-            raise kind(
+            error_class = ProducerFenced if decision.why == FENCED else TransactionAborted
+            raise error_class(
                 f"the transaction {key.name} was aborted ({decision.why or 'on request'}) and had no "
                 "effect; retry in a new transaction",
                 why=decision.why,
@@ -161,6 +163,7 @@ class BrokerTransactions(BrokerService):
     async def names(self) -> list[TransactionInfo]:
         """List the unfinished transactions."""
         groups = coordinator_groups(self._catalogue)
+        # The empty id asks a coordinator for all its unfinished transactions.
         pending = [self._rpc.call(group, DescribeTransactionsRpc("")) for group in groups]
         rows = []
         for promise in pending:
@@ -210,7 +213,7 @@ class BrokerTransactions(BrokerService):
         If clock skew makes a group reject the deadline as past, confirm with the coordinator that the transaction
         is still open, then retry with a deadline based on that group's clock.
         """
-        ahead: dict[int, int] = {}  # the time of each group whose clock is past the deadline
+        fast_clocks_ms: dict[int, int] = {}  # the time of each group whose clock is past the deadline
         calls = [(group, self._rpc.call(group, begin(until_ms))) for group in groups]
         for group, pending in calls:
             try:
@@ -218,10 +221,12 @@ class BrokerTransactions(BrokerService):
             except TransactionAborted as refused:
                 if refused.clock_ms is None:
                     raise
-                ahead[group] = refused.clock_ms
-        if ahead:
-            await self._join_groups(key, list(ahead))  # raises if the transaction has ended
-            retries = [self._rpc.call(group, begin(clock_ms + LATE_MS)) for group, clock_ms in ahead.items()]
+                fast_clocks_ms[group] = refused.clock_ms
+        if fast_clocks_ms:
+            await self._join_groups(key, list(fast_clocks_ms))  # raises if the transaction has ended
+            retries = [
+                self._rpc.call(group, begin(clock_ms + LATE_MS)) for group, clock_ms in fast_clocks_ms.items()
+            ]
             for pending in retries:
                 await pending.wait()
 

@@ -38,6 +38,8 @@ SAVE_MS = 60_000
 DOWNTIME_MS = 1_800_000
 """Apparent downtime beyond which the clock may be wrong."""
 GRACE_MS = 3_600_000
+_THREAD_QUEUE = "identity"
+"""The queue of blocking calls on which the stored time is read and written."""
 
 _logger = structlog.get_logger("plait.clock")
 
@@ -55,9 +57,9 @@ class ClockMonitor:
         self._peers = peers
         self.voters: Callable[[Iterable[int]], list[int]] = list
         """Picks the peers whose clocks count."""
-        self._is_first = True  # until the first comparison, in which a jump may be just downtime
-        self._is_guess = True  # until a time is read from disk or agreed; a guess is never stored
-        self._is_wrong = False  # whether the last comparison found the system clock wrong
+        self._is_first_comparison = True  # a jump in the first comparison may be just downtime
+        self._is_time_guessed = True  # until a time is read from disk or agreed; a guess is never stored
+        self._is_system_clock_wrong = False  # as of the last comparison
         self._is_saving = False
         self._next_save_ns = 0
         peers.serve(CHANNEL, self._serve)
@@ -76,9 +78,9 @@ class ClockMonitor:
         """Find a time that is safe to use. In a cluster, call `compare` once a majority is up."""
         clock = self._clock
         peers = self._peers
-        stored = await self._environment.tasks.offload("identity", partial(read_time, self._environment.disk))
+        stored = await self._environment.tasks.offload(_THREAD_QUEUE, partial(read_time, self._environment.disk))
         if stored is not None:
-            self._is_guess = False
+            self._is_time_guessed = False
             clock.set(stored.cluster_ms)
             self._adopt_jump(stored)
         until_ns = clock.monotonic_ns() + FIRST_PEER_MS * NS_PER_MS
@@ -108,9 +110,10 @@ class ClockMonitor:
         if first_shard == self._peers.identity.node_id or self.error_ms or not self._clock.status.is_agreed:
             return False
         answer = await self._ask(first_shard).wait()
-        if answer is None or not answer.is_agreed or self._is_wrong:
+        if answer is None or not answer.is_agreed or self._is_system_clock_wrong:
             return False
-        if not agree(answer.after(self._clock.monotonic_ns() // NS_PER_MS).cluster_ms, self._clock.wall_ms()):
+        shard_now = answer.after(self._clock.monotonic_ns() // NS_PER_MS)
+        if not agree(shard_now.cluster_ms, self._clock.wall_ms()):
             return False
         self._save_if_due()
         return True
@@ -124,21 +127,21 @@ class ClockMonitor:
         own = self._reading()
         now_ms = clock.monotonic_ns() // NS_PER_MS
         others = [answer.after(now_ms) for answer in answers if answer is not None]
-        nodes = len(self.voters(self._peers.nodes_known())) + 1
-        time_ms, is_agreed = choose_time([own, *others], nodes, self._is_guess)
+        voter_count = len(self.voters(self._peers.nodes_known())) + 1  # including this node
+        time_ms, is_agreed = choose_time([own, *others], voter_count, self._is_time_guessed)
         if is_agreed:
-            self._is_guess = False
+            self._is_time_guessed = False
         clock.set(time_ms)
         status.is_agreed = is_agreed
         if not agree(time_ms, own.cluster_ms):
             self._on_jump(own.cluster_ms, time_ms, others)
-        self._is_first = False
+        self._is_first_comparison = False
         self._report_error()
         self._save_if_due()
 
     def _save_if_due(self) -> None:
         clock = self._clock
-        if clock.monotonic_ns() >= self._next_save_ns and not self._is_saving and not self._is_guess:
+        if clock.monotonic_ns() >= self._next_save_ns and not self._is_saving and not self._is_time_guessed:
             self._is_saving = True
             self._next_save_ns = clock.monotonic_ns() + SAVE_MS * NS_PER_MS
             self._environment.tasks.spawn("clock/save", self._save)
@@ -148,9 +151,9 @@ class ClockMonitor:
         status = self._clock.status
         jump_ms = to_ms - from_ms
         status.steady_since_ns = self._clock.monotonic_ns()
-        self._next_save_ns = 0
+        self._next_save_ns = 0  # the new time is due to be saved at once
         confirming = [peer for peer in others if peer.is_agreed and agree(peer.cluster_ms, to_ms)]
-        harmless_ms = DOWNTIME_MS if self._is_first else STEP_MS
+        harmless_ms = DOWNTIME_MS if self._is_first_comparison else STEP_MS
         if confirming:
             self._adopt_jump(max(confirming, key=lambda peer: peer.grace_ms))
         elif jump_ms > harmless_ms:
@@ -179,11 +182,11 @@ class ClockMonitor:
 
     def _report_error(self) -> None:
         error_ms = self.error_ms
-        was_wrong = self._is_wrong
-        self._is_wrong = error_ms != 0
-        if self._is_wrong and not was_wrong:
+        was_wrong = self._is_system_clock_wrong
+        self._is_system_clock_wrong = error_ms != 0
+        if self._is_system_clock_wrong and not was_wrong:
             _logger.warning("the system clock is wrong, and is not used; correct it", ahead_s=error_ms // 1_000)
-        elif was_wrong and not self._is_wrong:
+        elif was_wrong and not self._is_system_clock_wrong:
             _logger.info("the system clock is right again")
 
     def _reading(self) -> Reading:
@@ -227,7 +230,7 @@ class ClockMonitor:
 
     async def _save(self) -> None:
         environment = self._environment
-        await environment.tasks.offload("identity", partial(write_time, environment.disk, self._reading()))
+        await environment.tasks.offload(_THREAD_QUEUE, partial(write_time, environment.disk, self._reading()))
         self._is_saving = False
 
     async def _sleep(self, duration_ms: int) -> None:

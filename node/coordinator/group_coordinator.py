@@ -235,7 +235,8 @@ class CoordinatorState:
         offsets_before = len(self.positions)
         self.positions.apply_command(index, encode_command(ForgetSubscription(name)))
         had_staged = unstages and self.transactions.staged.unstage_group(name)
-        if len(self.positions) == offsets_before and not had_staged and self.classic.group(name) is None:
+        had_offsets = len(self.positions) != offsets_before
+        if not had_offsets and not had_staged and self.classic.group(name) is None:
             raise NotFound(f"group {name} does not exist; nothing was deleted")
         self.classic.forget(name)
 
@@ -528,7 +529,7 @@ class Coordinator(Actor):
         self._reconcile_topics(name)
         if acknowledged == assigned.generation and self.state.groups.owes_acknowledgement(*key):
             self._acknowledge(key, acknowledged)
-        self._complete_poll(key)
+        self._complete_poll(key)  # answers the previous heartbeat, if it is still waiting
         if assigned.generation != known_generation or wait_ms <= 0 or not self.replica.ready:
             promise.resolve(assigned)
             return
@@ -576,6 +577,9 @@ class Coordinator(Actor):
             return member.session_ms
         return int(self._configs_of(name).overrides.get("consumer.session.timeout.ms", member.session_ms))
 
+    def _has_session(self, key: MemberKey) -> bool:
+        return self._session_ms(key) != 0
+
     def _renew_session(self, key: MemberKey) -> None:
         session_ms = self._session_ms(key)
         if session_ms and self.replica.ready and key not in self._expiring:
@@ -602,7 +606,7 @@ class Coordinator(Actor):
         self._set_alarm()
 
     def _expire_session(self, key: MemberKey) -> None:
-        if not self.replica.ready or not self._session_ms(key):
+        if not self.replica.ready or not self._has_session(key):
             return
         command = LeaveGroup(*key, expired=True, log_time_ms=self.wall_ms())
         promise = self.replica.submit(encode_group_command(command))
@@ -610,7 +614,7 @@ class Coordinator(Actor):
 
         def ended(done: Promise[None]) -> None:
             self._expiring.pop(key, None)
-            if done.error is not None and self.replica.ready and self._session_ms(key):
+            if done.error is not None and self.replica.ready and self._has_session(key):
                 self._sessions.set(key, self.host.clock.monotonic_ns() + EXPIRE_RETRY_MS * 1_000_000)
                 self._set_alarm()
 
@@ -670,7 +674,11 @@ class Coordinator(Actor):
         group = self.state.groups.group(name)
         if group is None:
             return
-        for topic_id, known in group.partitions.items():
-            size = self._partition_count(topic_id)
-            if size is not None and size != known and topic_id not in self._topics_changing:
-                self._propose_size(topic_id, size)
+        for topic_id, known_count in group.partitions.items():
+            current_count = self._partition_count(topic_id)
+            if (
+                current_count is not None
+                and current_count != known_count
+                and topic_id not in self._topics_changing
+            ):
+                self._propose_size(topic_id, current_count)

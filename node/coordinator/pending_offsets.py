@@ -6,7 +6,7 @@ commits. Until it ends, reads of the subscription's offsets are rejected, becaus
 old offsets could process records twice (KIP-447).
 
 A *serial* identifies one transaction of a producer: it packs the producer's epoch and a transaction number. The
-`epoch` fields here hold serials, with one exception. A Kafka producer knows only its bare epoch, which
+`epoch` fields of commands hold serials, with one exception. A Kafka producer knows only its bare epoch, which
 `StageGroupOffsets` and `StagedOffsets.check_open` take. Its offsets join the transaction that `OpenOffsets` has
 opened here.
 
@@ -52,8 +52,7 @@ STAGED_RETRY_MS = 50
 class _Staged(Struct):
     """The offset commits staged by one transaction."""
 
-    epoch: int
-    """The transaction's serial, which includes the producer's epoch."""
+    serial: int
     commits: dict[bytes, CommitOffsets]
     """Commits keyed by their encoded form, which deduplicates retries."""
 
@@ -74,19 +73,19 @@ class StagedOffsets:
         """Stage offsets until their transaction ends. Raises TransactionAborted or LimitReached."""
         self.log_time_ms = max(self.log_time_ms, command.log_time_ms)
         producer_id = command.producer_id
-        epoch = command.epoch
+        serial = command.epoch
         staged = self._open.get(producer_id)
-        error = self._fences.check_open(self.log_time_ms, producer_id, epoch, command.until_ms)
+        error = self._fences.check_open(self.log_time_ms, producer_id, serial, command.until_ms)
         if error is not None:
             raise error
-        if staged is not None and staged.epoch != epoch:
+        if staged is not None and staged.serial != serial:
             raise TransactionAborted(
-                f"producer {producer_id} has staged offsets in another transaction (epoch {staged.epoch}, "
-                f"not {epoch}); nothing was committed: begin a new transaction"
+                f"producer {producer_id} has staged offsets in another transaction (epoch {staged.serial}, "
+                f"not {serial}); nothing was committed: begin a new transaction"
             )
         self._check_capacity(commit)
         if staged is None:
-            staged = _Staged(epoch, {})
+            staged = _Staged(serial, {})
             self._open[producer_id] = staged
         if command.commit not in staged.commits:
             staged.commits[command.commit] = commit
@@ -96,7 +95,7 @@ class StagedOffsets:
         """Open a Kafka producer's transaction, idempotently. Raises TransactionAborted or Overloaded."""
         self.log_time_ms = max(self.log_time_ms, command.log_time_ms)
         staged = self._open.get(command.producer_id)
-        if staged is not None and staged.epoch == command.epoch:
+        if staged is not None and staged.serial == command.epoch:
             return
         error = self._fences.check_open(self.log_time_ms, command.producer_id, command.epoch, command.until_ms)
         if error is not None:
@@ -113,9 +112,9 @@ class StagedOffsets:
     def check_open(self, producer_id: int, epoch: int) -> None:
         """Raise ProducerFenced or TransactionAborted unless a Kafka producer's epoch has an open transaction."""
         staged = self._open.get(producer_id)
-        if staged is not None and epoch_of(staged.epoch) == epoch:
+        if staged is not None and epoch_of(staged.serial) == epoch:
             return
-        newest_serial = self._fences.last_ended(producer_id) if staged is None else staged.epoch
+        newest_serial = self._fences.last_ended(producer_id) if staged is None else staged.serial
         if fences_epoch(newest_serial, epoch):
             raise ProducerFenced(
                 f"epoch {epoch} of producer {producer_id} is fenced; nothing was committed: create a new producer"
@@ -148,14 +147,14 @@ class StagedOffsets:
         """Store a transaction's staged offsets on commit, or discard them on abort. Idempotent."""
         self.log_time_ms = max(self.log_time_ms, command.log_time_ms)
         staged = self._open.get(command.producer_id)
-        if staged is not None and staged.epoch <= command.epoch:  # offsets of an older serial are discarded
+        if staged is not None and staged.serial <= command.epoch:  # offsets of an older serial are discarded
             del self._open[command.producer_id]
             for commit in staged.commits.values():
                 self._count -= _size(commit)
-                if command.committed and staged.epoch == command.epoch and self._is_current(commit):
+                if command.committed and staged.serial == command.epoch and self._is_current(commit):
                     self.positions.store(replace(commit, log_time_ms=self.log_time_ms))
                     if command.supersedes and commit.annotations:
-                        self.supersede(commit, commit.log_time_ms)
+                        self.supersede(commit, before_ms=commit.log_time_ms)
         self._fences.end(self.log_time_ms, command.producer_id, command.epoch, command.until_ms)
 
     def supersede(self, stored: CommitOffsets, before_ms: float = inf) -> None:
@@ -166,8 +165,10 @@ class StagedOffsets:
         partitions = {partition for partition, _ in stored.positions}
 
         def is_affected(commit: CommitOffsets) -> bool:
-            is_same = commit.subscription == stored.subscription and commit.topic_id == stored.topic_id
-            return is_same and bool(commit.annotations) and commit.log_time_ms < before_ms
+            is_same_topic_and_group = (
+                commit.subscription == stored.subscription and commit.topic_id == stored.topic_id
+            )
+            return is_same_topic_and_group and bool(commit.annotations) and commit.log_time_ms < before_ms
 
         for staged in self._open.values():
             if not any(map(is_affected, staged.commits.values())):
@@ -221,7 +222,8 @@ class StagedOffsets:
     def snapshot(self) -> Steps[list[Any]]:
         """Return the current state as canonical, serializable values."""
         rows = [
-            [producer_id, staged.epoch, list(staged.commits)] for producer_id, staged in sorted(self._open.items())
+            [producer_id, staged.serial, list(staged.commits)]
+            for producer_id, staged in sorted(self._open.items())
         ]
         return gather_steps([self.log_time_ms, rows, self._fences.snapshot()])
 
@@ -233,8 +235,8 @@ class StagedOffsets:
     def from_snapshot(cls, snapshot: list[Any], positions: OffsetStore) -> Steps[StagedOffsets]:
         restored = cls(positions)
         restored.log_time_ms, rows, fences = snapshot
-        for producer_id, epoch, commits in rows:
-            staged = _Staged(epoch, {encoded: _decode_commit(encoded) for encoded in commits})
+        for producer_id, serial, commits in rows:
+            staged = _Staged(serial, {encoded: _decode_commit(encoded) for encoded in commits})
             restored._open[producer_id] = staged
             restored._count += sum(map(_size, staged.commits.values()))
             yield
@@ -257,6 +259,7 @@ class CoordinatedTransactions:
 
     def __bool__(self) -> bool:
         """Return whether any transaction command has been applied, so that snapshots must include this state."""
+        # Each log time is 0 until a command sets it.
         return bool(self.table.log_time_ms or self.staged.log_time_ms)
 
     def apply_command(self, command: bytes) -> ProducerEpoch | Decision | None:

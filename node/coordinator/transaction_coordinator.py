@@ -89,7 +89,7 @@ class TransactionCoordinator(Actor):
         self._wait_deadlines: Deadlines[TransactionKey] = Deadlines()
         self._unrecorded: list[TransactionKey] = []
         """Transactions that all participants have confirmed, and whose FinishTransaction is not submitted yet."""
-        self._record_ns: int | None = None
+        self._record_finished_by_ns: int | None = None
         """When those commands are submitted at the latest."""
 
     @property
@@ -181,7 +181,8 @@ class TransactionCoordinator(Actor):
         if transaction is None or not transaction.is_decided:
             return transaction
         unconfirmed = self._unconfirmed.get((name, transaction.producer_id, transaction.serial))
-        if unconfirmed is not None and not unconfirmed:
+        all_have_confirmed = unconfirmed is not None and not unconfirmed
+        if all_have_confirmed:
             transaction = copy(transaction)
             transaction.finish()
         return transaction
@@ -200,7 +201,7 @@ class TransactionCoordinator(Actor):
         self._unconfirmed.clear()
         self._retries.clear()
         self._unrecorded.clear()
-        self._record_ns = None
+        self._record_finished_by_ns = None
         for key in list(self._waiting):
             self._respond(key)
         if self._replica.ready:
@@ -208,7 +209,10 @@ class TransactionCoordinator(Actor):
                 self.post(name, always=True)
 
     def handle(self, messages: list[str | None]) -> None:
-        """Process changed transactions, timeouts and marker retries."""
+        """Process changed transactions, timeouts and marker retries.
+
+        Each message is the id of a changed transaction, or None for an alarm.
+        """
         if not self._replica.ready:
             return
         now_ns = self.host.clock.monotonic_ns()
@@ -219,7 +223,7 @@ class TransactionCoordinator(Actor):
             self._abort_timed_out(name)
         for key in self._wait_deadlines.due(now_ns):
             self._respond(key)
-        if self._record_ns is not None and self._record_ns <= now_ns:
+        if self._record_finished_by_ns is not None and self._record_finished_by_ns <= now_ns:
             self._record_finished()
         retries = self._retries
         self._retries = []
@@ -237,7 +241,7 @@ class TransactionCoordinator(Actor):
     def _record_finished(self) -> None:
         finished = self._unrecorded
         self._unrecorded = []
-        self._record_ns = None
+        self._record_finished_by_ns = None
         for key in finished:
             self._notify(key, FINISH_RECORD)
 
@@ -270,7 +274,12 @@ class TransactionCoordinator(Actor):
         if transaction is not None and name in self._table.active and not transaction.is_decided:
             reason = f"its time limit of {transaction.timeout_ms / 1_000:g} s was over"
             abort = EndTransaction(
-                name, transaction.producer_id, transaction.serial, False, reason, self._wall_ms()
+                name,
+                transaction.producer_id,
+                transaction.serial,
+                committed=False,
+                reason=reason,
+                log_time_ms=self._wall_ms(),
             )
             self._submit(abort).then(partial(self._retry_failed_abort, name))
 
@@ -281,7 +290,7 @@ class TransactionCoordinator(Actor):
 
     def _notify(self, key: TransactionKey, group: int) -> None:
         """Send the transaction's marker to a participant. For FINISH_RECORD, record it as finished."""
-        name, producer_id, epoch = key
+        name, producer_id, serial = key
         transaction = self._table.get(name)
         if transaction is None or key not in self._unconfirmed or not transaction.is_decided:
             return
@@ -290,7 +299,7 @@ class TransactionCoordinator(Actor):
             return
         committed = transaction.decision.committed
         until_ms = transaction.until_ms
-        self._send_marker(group, producer_id, epoch, committed, until_ms).then(
+        self._send_marker(group, producer_id, serial, committed, until_ms).then(
             partial(self._on_notified, key, group)
         )
 
@@ -309,9 +318,9 @@ class TransactionCoordinator(Actor):
             self._respond(key)
         elif not unconfirmed:
             self._unrecorded.append(key)
-            if self._record_ns is None:
-                self._record_ns = self.host.clock.monotonic_ns() + FINISH_DELAY_MS * NS_PER_MS
-                self._set_alarm(self._record_ns)
+            if self._record_finished_by_ns is None:
+                self._record_finished_by_ns = self.host.clock.monotonic_ns() + FINISH_DELAY_MS * NS_PER_MS
+                self._set_alarm(self._record_finished_by_ns)
             self._respond(key)
 
     def _respond(self, key: TransactionKey) -> None:
@@ -326,7 +335,9 @@ class TransactionCoordinator(Actor):
 
     def _schedule_next(self) -> None:
         times = [
-            at for at in (self._timeouts.next_ns, self._wait_deadlines.next_ns, self._record_ns) if at is not None
+            at
+            for at in (self._timeouts.next_ns, self._wait_deadlines.next_ns, self._record_finished_by_ns)
+            if at is not None
         ]
         if times:
             self._set_alarm(min(times))

@@ -166,7 +166,7 @@ class AttributeIndex:
     def priority_runs(self, first: int, last: int) -> Iterator[tuple[int, int, int]]:
         """Split first..last into (first, last, priority) ranges, omitting records blocked by a message group."""
         for low, high, ordering in self._orderings.within(first, last):
-            if first < low:
+            if first < low:  # the records between two runs have priority 0 and no group
                 yield first, low - 1, 0
             first = high + 1
             if not ordering.group:
@@ -185,6 +185,7 @@ class AttributeIndex:
         expired = [(low, high) for low, high, when_ms in self.expiry.within(first, last) if when_ms <= log_time_ms]
         unexpired: list[Range] = []
         for low, high, _ in self.priority_runs(first, last):
+            # Cut the expired ranges out of low..high. `low` advances past each one.
             for expired_first, expired_last in expired:
                 overlaps = expired_first <= high and low <= expired_last
                 if low <= high and overlaps:
@@ -274,17 +275,18 @@ class AttributeIndex:
     @classmethod
     def restored(cls, snapshot: list[Any]) -> Steps[AttributeIndex]:
         """Rebuild the index from a snapshot. The caller must suspend the expiry of leased and locked records."""
-        distinct, numbered_runs, schedule, expiry, *sizes = snapshot
+        ordering_rows, numbered_runs, schedule, expiry, *optional_tables = snapshot
         index = cls()
-        if sizes:
-            for number, run in enumerate(unpack_runs(sizes[0])):
+        if optional_tables:
+            size_runs = optional_tables[0]
+            for number, run in enumerate(unpack_runs(size_runs)):
                 index.sizes.add(*run)
                 if number % STEP_ITEMS == 0:
                     yield
         index.schedule = yield from DeadlineIndex.restored(schedule)
         index.expiry = yield from DeadlineIndex.restored(expiry)
         orderings: list[Ordering] = []
-        for row in unpack_rows(distinct):
+        for row in unpack_rows(ordering_rows):
             orderings.append(Ordering(*row))
             if len(orderings) % STEP_ITEMS == 0:
                 yield

@@ -128,7 +128,7 @@ class History:
         self._latest = _Ack(at_ms=0, first=0, last=-2, state=UNDELIVERED, merge_until_ms=0)
         self._acked: list[_Ack] | deque[_Ack] = []  # a list, which is smaller, until it is full
         self._others: deque[Event] = EMPTY_DEQUE
-        self._began_ms = 0  # when the newest event of `_others` began
+        self._began_ms = 0  # when the newest event of `_others` began, before any merges
 
     def ack(self, log_time_ms: int, first: int, last: int, state: RecordState) -> None:
         """Record an ack. This runs for every acked range, so it must stay cheap."""
@@ -137,10 +137,10 @@ class History:
         if latest.state is state and latest.last == first - 1 and log_time_ms < latest.merge_until_ms:
             latest.at_ms = log_time_ms
             latest.last = last
-        elif state.deliveries == 1:
+        elif state.deliveries == 1:  # acked on the first delivery
             self._latest = _Ack(log_time_ms, first, last, state, log_time_ms + MERGE_MS)
             if isinstance(self._acked, list) and len(self._acked) == HISTORY_EVENTS_MAX:
-                self._acked = deque(self._acked, HISTORY_EVENTS_MAX)
+                self._acked = deque(self._acked, maxlen=HISTORY_EVENTS_MAX)
             self._acked.append(self._latest)
         else:
             self.record(ACKED, first, last, state)

@@ -5,7 +5,9 @@ are derived from them. To keep these consistent, change a record's state by call
 `finish`. `SharedSubscription` decides which transitions to make.
 
 Records from `end` on were never delivered, and need no state. A run is a range of consecutive records in one
-state. A record that waits for delivery has the kind RETURNED, even before its first delivery.
+state. A record that waits for delivery has the kind RETURNED, even before its first delivery. UNDELIVERED is not
+another kind: it is the state of kind RETURNED with no deliveries yet. A record below `end` has it if, for example,
+a later one was leased first.
 
 A record is "free" if it is RETURNED or DELAYED. It is HELD while an open transaction locks it. A record is
 "reserved" once the leader has picked it for a lease or an eviction that the replicated state does not show yet. A
@@ -253,7 +255,7 @@ class InflightWindow:
         return returned
 
     def free_ranges(self, first: int, last: int) -> list[Range]:
-        """Return the normalized ranges of undelivered, returned and delayed records in first..last.
+        """Return the normalized ranges of free records in first..last, including those from `end` on.
 
         `last` must be below the partition's next offset.
         """
@@ -266,7 +268,7 @@ class InflightWindow:
         return free
 
     def oldest_free(self, limit: int, next_offset: int, budget: int = HIGHEST_OFFSET) -> list[Range]:
-        """Return up to `limit` of the oldest undelivered, returned or delayed records.
+        """Return up to `limit` of the oldest free records, including those from `end` on.
 
         Stops once removing them would cost `budget`. No range crosses `end`.
         """
@@ -403,8 +405,8 @@ class InflightWindow:
         return granted
 
     def next_requeue_ms(self) -> int | None:
-        first = self._deadlines.first
-        return None if first is None else first >> OFFSET_BITS
+        first_key = self._deadlines.first
+        return None if first_key is None else first_key >> OFFSET_BITS
 
     def first_due(self, log_time_ms: int) -> Run | None:
         """Return the offset range whose lease or delay ends first, if it has ended by `log_time_ms`."""
@@ -601,11 +603,11 @@ class InflightWindow:
         """Remove first..last from the deadline index, keeping adjacent records that share the deadline."""
         if until_ms == NEVER_MS:
             return
-        when = until_ms << OFFSET_BITS
-        self._deadlines.remove(when | first, when | last)
+        deadline_bits = until_ms << OFFSET_BITS
+        self._deadlines.remove(deadline_bits | first, deadline_bits | last)
         following = self.states.get(last + 1)
         if following is not None and following.until_ms == until_ms:
-            self._deadlines.add(when | (last + 1))  # the rest of the run needs its own key
+            self._deadlines.add(deadline_bits | (last + 1))  # the rest of the run needs its own key
 
     def fill_to(self, offset: int) -> None:
         """Track the records from `end` up to `offset` as UNDELIVERED, before the caller moves `end` past them."""
@@ -639,7 +641,7 @@ class InflightWindow:
             first, last, _ = self.states.overlapping(self.end - 1, self.end - 1)[0]
             if self.attributes:
                 first = self.attributes.plain_from(first, last)
-            if first > last:
+            if first > last:  # the last record has attributes, so it must stay in the window
                 return
             self.leave(first, last, state)
             self.states.assign(first, last, None)

@@ -38,9 +38,9 @@ class LeaseIndex:
 
     def __init__(self) -> None:
         self.by_id: dict[int, Lease] = {}  # ascending, which is log order, except for late leases
-        self._is_ordered = True
+        self._is_ordered = True  # False from a late lease until `oldest_first` sorts `by_id`
         self._by_consumer: dict[str, dict[int, None]] = {}  # each consumer's lease ids, ascending
-        self._connected: dict[str, None] = {}  # see `connected`
+        self._connected: dict[str, None] = {}  # the consumers whose leases end with their connection or node
         self._records: dict[str, int] = {}  # how many records each consumer holds; never 0
 
     def add(self, lease_id: int, consumer: str, ranges: list[Range], records: int) -> None:
@@ -107,7 +107,7 @@ class LeaseIndex:
             consumer_leases = self._by_consumer[consumer]
             self._is_ordered = False
             # Keep the consumer's ids ascending: move the higher ones behind the new id.
-            for higher in _higher(reversed(consumer_leases)):
+            for higher in _ids_above_newest(reversed(consumer_leases)):
                 consumer_leases[higher] = consumer_leases.pop(higher)
         else:
             _, last_held = lease.ranges[-1]
@@ -139,7 +139,7 @@ class LeaseIndex:
         return index
 
 
-def _higher(newest_first: Iterable[int]) -> list[int]:
+def _ids_above_newest(newest_first: Iterable[int]) -> list[int]:
     """Given lease ids, last added first, return those greater than the last added one, in ascending order."""
     ids = iter(newest_first)
     higher: list[int] = []

@@ -114,11 +114,11 @@ EXCUSED = Loss(Blame.NONE)
 CRASHED = Loss(Blame.SOLE)
 
 
-UNDELIVERED = RecordState(RETURNED, 0, 0)
+UNDELIVERED = RecordState(RETURNED, deliveries=0, first_delivery_ms=0)
 """A record that was never delivered but is in the window, for example because a later one was leased first."""
-PUBLISHING = RecordState(HELD, 0, 0)
+PUBLISHING = RecordState(HELD, deliveries=0, first_delivery_ms=0)
 """Published in a transaction that has not ended."""
-SCHEDULED = RecordState(DELAYED, 0, 0)
+SCHEDULED = RecordState(DELAYED, deliveries=0, first_delivery_ms=0)
 """A record published with a delay. `AttributeIndex.schedule` has its delivery time."""
 
 
@@ -218,7 +218,7 @@ def with_deadline(state: RecordState, until_ms: int) -> RecordState:
 
 @lru_cache(maxsize=64)
 def returned(state: RecordState, log_time_ms: int, delay_ms: int = 0, count_delivery: bool = True) -> RecordState:
-    """Return the state of a record after it is requeued."""
+    """Return the state of a record after it is requeued. Without `count_delivery`, its delivery is undone."""
     deliveries = state.deliveries if count_delivery else state.deliveries - 1
     since_ms = state.first_delivery_ms if deliveries else 0
     if delay_ms > 0:
@@ -232,7 +232,8 @@ def returned(state: RecordState, log_time_ms: int, delay_ms: int = 0, count_deli
 
 def moving_state(state: RecordState, until_ms: int = NEVER_MS) -> RecordState:
     """Return the state of a record being moved to another queue, saving the end of its delay, `until_ms`."""
-    return state.with_kind(DEAD_LETTER_PENDING, leased_ms=until_ms if until_ms < NEVER_MS else 0)
+    delay_end_ms = until_ms if until_ms < NEVER_MS else 0  # 0 means no delay
+    return state.with_kind(DEAD_LETTER_PENDING, leased_ms=delay_end_ms)
 
 
 def unmoved_state(state: RecordState) -> RecordState:

@@ -10,7 +10,8 @@
 
 The window stores only unsettled records, as runs of equal state, so memory grows with the records in flight and
 not with the backlog. The lowest available offset is leased first, so a returned record keeps its place. Records
-with a delay, TTL, priority or message group enter the window as soon as they are stored.
+with a delay, TTL, priority or message group enter the window as soon as they are stored. A record
+below `end` that has no state is done, so moving `end` past records without giving them a state settles them.
 
 The state changes only through commands, each carrying the log time (milliseconds, never decreasing). Equal states
 have equal snapshots. The design follows rabbit_fifo's checkout and the share-partition state of KIP-932 (SPSO,
@@ -91,7 +92,7 @@ LIST_RANGES_MAX = 1_000
 PENDING_RUNS_MAX = 1_000
 """Maximum offset ranges in one listing of unacknowledged records."""
 
-SOFTLY_DELIVERED = RecordState(RETURNED, 1, 0)
+SOFTLY_DELIVERED = RecordState(RETURNED, deliveries=1, first_delivery_ms=0)
 """The state that tracing shows for a record acked under an unreplicated lease, whose consumer is unknown."""
 
 LeaseItem = Sequence[int]
@@ -201,14 +202,14 @@ class SharedSubscription:
             return []
         until_ms = min(log_time_ms + lease_ms, NEVER_MS)
         granted: list[tuple[int, int, int]] = []
-        before: RecordState | None = None
+        previous_state: RecordState | None = None
         lease_fields = until_ms, lease_id, consumer, log_time_ms
         for first, last in normalize([(first, last) for first, last in ranges]):
             if first < window.end:
                 for low, high, state in window.leasable(log_time_ms, first, min(last, window.end - 1)):
                     # Adjacent runs usually share one state object, and can then share `leased` too.
-                    if state is not before:
-                        before = state
+                    if state is not previous_state:
+                        previous_state = state
                         deliveries = state.deliveries + 1
                         since_ms = state.first_delivery_ms if state.deliveries else log_time_ms
                         leased = RecordState(
@@ -227,15 +228,15 @@ class SharedSubscription:
                 window.enter(first, last, leased)
                 granted.append((first, last, 1))
         if granted:
-            held: list[Range] = []
+            lease_ranges: list[Range] = []
             records = 0
             for first, last, _ in granted:
-                extend(held, first, last)
+                extend(lease_ranges, first, last)
                 records += last - first + 1
             if late:
-                window.leases.add_late(lease_id, consumer, held, records)
+                window.leases.add_late(lease_id, consumer, lease_ranges, records)
             else:
-                window.leases.add(lease_id, consumer, held, records)
+                window.leases.add(lease_id, consumer, lease_ranges, records)
         if self.uncommitted is None or self.rules.isolation == READ_UNCOMMITTED:
             return granted
         return self._without_uncommitted(granted)
@@ -304,12 +305,12 @@ class SharedSubscription:
         visible: list[Leased] = []
         for first, last, deliveries in granted:
             aborted_ranges = aborted.overlapping(first, last)
-            held = open_.overlapping(first, last)
+            open_ranges = open_.overlapping(first, last)
             for piece in aborted_ranges:
                 self._withhold(*piece, is_open=False)
-            for piece in held:
+            for piece in open_ranges:
                 self._withhold(*piece, is_open=True)
-            withheld = normalize((*aborted_ranges, *held))
+            withheld = normalize((*aborted_ranges, *open_ranges))
             visible += [(low, high, deliveries) for low, high in subtract([(first, last)], withheld)]
         return visible
 
@@ -632,12 +633,12 @@ class SharedSubscription:
         window = self.window
         # Records that the application never saw are requeued as if they had not been delivered.
         if (state.lease_id, last) > (loss.seen_lease_id, loss.seen_offset):
-            unseen = max(first, loss.seen_offset + 1) if state.lease_id == loss.seen_lease_id else first
-            self.requeue(unseen, last, state, log_time_ms, count_delivery=False)
+            first_unseen = max(first, loss.seen_offset + 1) if state.lease_id == loss.seen_lease_id else first
+            self.requeue(first_unseen, last, state, log_time_ms, count_delivery=False)
             window.lower_end()
-            if unseen == first:
+            if first_unseen == first:
                 return
-            last = unseen - 1
+            last = first_unseen - 1
         consumer_failed = loss.blame != Blame.NONE
         always_counts = loss.blame == Blame.ALL or counts_every_timeout(state.consumer)
         if consumer_failed and is_share_owner(state.consumer):  # a Kafka share consumer
@@ -654,13 +655,13 @@ class SharedSubscription:
             window.lost_several[state.consumer] = None
         # The consumer must also have held no records of other partitions. Blame.SOLE says so, and a record that
         # was already a suspect was delivered alone.
-        alone_elsewhere = loss.blame == Blame.SOLE or state.suspicion > 0
-        alone = alone_elsewhere and state.consumer not in window.lost_several
-        count_delivery = consumer_failed and (alone or state.suspicion >= SUSPICION_MAX)
+        held_none_elsewhere = loss.blame == Blame.SOLE or state.suspicion > 0
+        alone = held_none_elsewhere and state.consumer not in window.lost_several
+        is_at_fault = consumer_failed and (alone or state.suspicion >= SUSPICION_MAX)
         if consumer_failed and not state.suspicion:
             # `requeue` sees only the new state, so the count of suspects is corrected here.
             window.suspects += last - first + 1
-        excused = state.excused if count_delivery else state.excused + 1
+        excused = state.excused if is_at_fault else state.excused + 1
         suspicion = state.suspicion + 1 if consumer_failed else state.suspicion
         state = state._replace(excused=excused, suspicion=suspicion)
         self.requeue(first, last, state, log_time_ms, delay_ms)

@@ -43,18 +43,18 @@ def pack_entries(
     commands: Iterable[QueuedCommand], costs: Costs, cut: Cut = lambda subscription, item, budget: (item,)
 ) -> Iterator[list[QueuedCommand]]:
     """Group commands, in order, into log entries that are each quick to apply, splitting large ones."""
-    part: list[QueuedCommand] = []
-    left = ENTRY_RANGES_MAX
+    entry: list[QueuedCommand] = []
+    budget_left = ENTRY_RANGES_MAX
     for command, waiter in commands:
         for cost, chunk in _split_command(command, waiter, costs, cut):
-            if cost > left and part:
-                yield part
-                part = []
-                left = ENTRY_RANGES_MAX
-            part.append(chunk)
-            left -= cost
-    if part:
-        yield part
+            if cost > budget_left and entry:
+                yield entry
+                entry = []
+                budget_left = ENTRY_RANGES_MAX
+            entry.append(chunk)
+            budget_left -= cost
+    if entry:
+        yield entry
 
 
 def _split_command(
@@ -68,7 +68,7 @@ def _split_command(
         else:  # a function of the command's arguments
             cost = max(1, declared.cost(costs, *command[1:]))
         return ((cost, (command, waiter)),)
-    kind, subscription, items, *more = command
+    number, subscription, items, *other_arguments = command
     if len(items) == 1:  # the usual case
         _, first, last = items[0]
         cost = costs(subscription, first, last)
@@ -76,7 +76,7 @@ def _split_command(
             return ((max(1, cost), (command, waiter)),)
     if any(costs(subscription, first, last) > ENTRY_RANGES_MAX for _, first, last in items):
         items = [piece for item in _merge_items(items) for piece in cut(subscription, item, ENTRY_RANGES_MAX)]
-        command = [kind, subscription, items, *more]
+        command = [number, subscription, items, *other_arguments]
 
     chunks: list[tuple[int, list[Any]]] = []  # (cost, items)
     chunk: list[Any] = []
@@ -94,7 +94,7 @@ def _split_command(
         return ((max(1, chunk_cost), (command, waiter)),)
     chunks.append((chunk_cost, chunk))
     on_result = combine_results(len(chunks), waiter)
-    return [(cost, ([kind, subscription, part, *more], on_result)) for cost, part in chunks]
+    return [(cost, ([number, subscription, part, *other_arguments], on_result)) for cost, part in chunks]
 
 
 def _merge_items(items: Iterable[Sequence[int]]) -> Iterator[list[int]]:
@@ -140,7 +140,7 @@ def enqueue(commands: list[QueuedCommand], command: list[Any], waiter: Waiter) -
     if step is None:
         commands.append((command, waiter))
     else:
-        _enqueue_steps(commands, [step, *command[1:]], waiter, FIRST_STEP_RUNS, 1)
+        _enqueue_steps(commands, [step, *command[1:]], waiter, runs=FIRST_STEP_RUNS, step_count=1)
 
 
 def enqueue_all(commands: list[QueuedCommand], new_commands: Sequence[list[Any]], waiter: Waiter) -> None:
@@ -174,7 +174,8 @@ def _enqueue_steps(
         if isinstance(has_more, PlaitError):
             waiter(has_more)
         elif has_more:
-            next_count = 1 if runs == FIRST_STEP_RUNS else 2 * step_count
+            was_first_step = runs == FIRST_STEP_RUNS
+            next_count = 1 if was_first_step else 2 * step_count
             _enqueue_steps(commands, step, waiter, ENTRY_RANGES_MAX, next_count)
         else:
             waiter(None)

@@ -5,7 +5,8 @@ consumer reports the last record it received, and its later leased records are s
 
 A record goes through three stages. `choose` reserves it for a consumer in a `Grant`. The leader proposes the grant
 as a lease. When that has committed, the record waits as a `_PendingDelivery` until it has been read and sent. A
-consumer's credit is the unused part of its prefetch.
+consumer's credit is the unused part of its prefetch. `proposed_next` is the offset after the last record that the
+leader has proposed, whether or not it has committed.
 
 AMQP consumers are recognized by their untimed leases, and a basic.get request by `is_node_owner`. A "soft" lease
 exists only in the leader's memory, which saves a log write. It is "made durable" by writing it to the log. In a
@@ -110,11 +111,11 @@ class _PendingDelivery(Struct):
     deliveries: int
 
 
-def _one_record_per_turn(ready: Sequence[tuple[Consumer, int]], records: int) -> list[tuple[Consumer, int]]:
+def _one_record_per_turn(with_credit: Sequence[tuple[Consumer, int]], records: int) -> list[tuple[Consumer, int]]:
     """Deal out `records` in round robin among (consumer, credit) pairs. Return (consumer, 1) for each record."""
     turns = []
     for round_number in range(records):
-        for consumer, credit in ready:
+        for consumer, credit in with_credit:
             if credit > round_number:
                 turns.append((consumer, 1))
     return turns[:records]
@@ -145,7 +146,7 @@ class Dispatcher:
         """Called when a subscription's in-flight limit begins to hold back records."""
         self.tiered: TieredLog | None = None
         """A topic's log, whose oldest records may be only in the archive. None for a queue."""
-        self._behind = False  # whether leasing is paused until disk reads have caught up
+        self._is_waiting_for_disk = False  # whether leasing is paused until disk reads have caught up
         self._in_flight: dict[Grant, None] = {}  # grants that have neither been leased nor failed
         self._ranges_left = ENTRY_RANGES_MAX  # the remaining work budget of this turn
         self._room = 0  # how many more records the rate limit allows the current subscription in this turn
@@ -246,14 +247,14 @@ class Dispatcher:
 
     def resume(self) -> None:
         """Deliver the records held back for consumers that are no longer paused."""
-        ready = []
+        resumed = []
         for name in self._held_back:
             consumer = self.find(name)
             if consumer is None or not consumer.paused:
-                ready.append(name)
-        for name in ready:
+                resumed.append(name)
+        for name in resumed:
             self._pending.extendleft(reversed(self._pop_held_back(name)))
-        if ready:
+        if resumed:
             self._deliver_soon()
 
     def find(self, consumer_id: str) -> Consumer | None:
@@ -315,8 +316,8 @@ class Dispatcher:
         grant_max = max(1, GRANT_BYTES // max(1, mean_record_bytes))
         # Leases that ran ahead of the disk would fill a whole prefetch before the client could throttle them.
         unread = sum(delivery.last - delivery.first + 1 for delivery in self._pending) if self._reading else 0
-        self._behind = unread * mean_record_bytes > UNREAD_BYTES_MAX
-        if self._behind:
+        self._is_waiting_for_disk = unread * mean_record_bytes > UNREAD_BYTES_MAX
+        if self._is_waiting_for_disk:
             return grants
         self.large = self.allows_large_windows()
         for pool in self._pools.values():
@@ -358,8 +359,10 @@ class Dispatcher:
         The next lease then commits together with the ACK. Leases that have ended free nothing.
         """
         shared = self._pools[consumer.subscription].shared
-        named = sum([min(last - first + 1, shared.held_records(lease_id)) for lease_id, first, last in items])
-        records = max(0, min(named, shared.leased_by(consumer.consumer_id) - consumer.acking))
+        acked_records = sum(
+            [min(last - first + 1, shared.held_records(lease_id)) for lease_id, first, last in items]
+        )
+        records = max(0, min(acked_records, shared.leased_by(consumer.consumer_id) - consumer.acking))
         consumer.acking += records
 
         def on_result(result: Any) -> None:
@@ -478,18 +481,20 @@ class Dispatcher:
         grants: list[Grant],
     ) -> None:
         """Append one subscription's grants to `grants`, serving consumers of higher priority first."""
-        ready: list[tuple[Consumer, int]] = []
+        with_credit: list[tuple[Consumer, int]] = []
         for consumer in consumers:
             if consumer.paused or consumer.throttled:
                 continue
             credit = self._credit(pool, consumer)
             if credit > 0:
-                ready.append((consumer, credit))
+                with_credit.append((consumer, credit))
         if not pool.ranked:
-            self._distribute(pool, ready, proposed_next, grant_max, available, grants)
+            self._distribute(pool, with_credit, proposed_next, grant_max, available, grants)
             return
-        for priority in sorted({consumer.options.priority for consumer, _ in ready}, reverse=True):
-            equals = [(consumer, credit) for consumer, credit in ready if consumer.options.priority == priority]
+        for priority in sorted({consumer.options.priority for consumer, _ in with_credit}, reverse=True):
+            equals = [
+                (consumer, credit) for consumer, credit in with_credit if consumer.options.priority == priority
+            ]
             available = self._distribute(pool, equals, proposed_next, grant_max, available, grants)
             if available <= 0 or any(self._credit(pool, consumer) > 0 for consumer, _ in equals):
                 return  # this priority gets the rest in the next turn
@@ -497,18 +502,18 @@ class Dispatcher:
     def _distribute(
         self,
         pool: _ConsumerPool,
-        ready: Sequence[tuple[Consumer, int]],
+        with_credit: Sequence[tuple[Consumer, int]],
         proposed_next: int,
         grant_max: int,
         available: int,
         grants: list[Grant],
     ) -> int:
         """Divide `available` records evenly among (consumer, credit) pairs, and return how many are left."""
-        may_interleave = len(ready) > 1 and available <= INTERLEAVE_RECORDS_MAX
-        if may_interleave and all(consumer.has_untimed_leases for consumer, _ in ready):
-            ready = _one_record_per_turn(ready, available)
-        for index, (consumer, credit) in enumerate(ready):
-            consumers_left = len(ready) - index
+        may_interleave = len(with_credit) > 1 and available <= INTERLEAVE_RECORDS_MAX
+        if may_interleave and all(consumer.has_untimed_leases for consumer, _ in with_credit):
+            with_credit = _one_record_per_turn(with_credit, available)
+        for index, (consumer, credit) in enumerate(with_credit):
+            consumers_left = len(with_credit) - index
             even_share = (available + consumers_left - 1) // consumers_left  # rounded up
             left = min(credit, even_share, grant_max)
             if consumer.whole_groups:  # `available` counts only the first record of each message group
@@ -517,11 +522,11 @@ class Dispatcher:
                 left = self._isolate(pool, consumer, left, proposed_next)
                 if not left:
                     continue
-            given = False
+            has_granted = False
             while left > 0:
                 ranges = self._select(pool, consumer, left, proposed_next)
                 if ranges and self.tiered is not None:
-                    ranges = self._downloaded(self.tiered, pool, ranges)
+                    ranges = self._keep_downloaded(self.tiered, pool, ranges)
                 if not ranges:
                     break
                 records = 0
@@ -535,8 +540,8 @@ class Dispatcher:
                 grant = Grant(consumer, ranges, records)
                 grants.append(grant)
                 self._in_flight[grant] = None
-                given = True
-            if not given:
+                has_granted = True
+            if not has_granted:
                 break
             pool.granted_ms = self.now_ms
             # Round robin: move the consumer to the end.
@@ -572,7 +577,7 @@ class Dispatcher:
         ranges = pool.selector.choose(limit, proposed_next, self._ranges_left, batch.admit)
         return self._shrink(pool, consumer, ranges)
 
-    def _downloaded(self, log: TieredLog, pool: _ConsumerPool, ranges: list[Range]) -> list[Range]:
+    def _keep_downloaded(self, log: TieredLog, pool: _ConsumerPool, ranges: list[Range]) -> list[Range]:
         """Return the part of `ranges` before the first record that is only in the archive, and release the rest.
 
         If the rest were leased now, a slow object store could make the leases time out and use up deliveries.
@@ -623,6 +628,7 @@ class Dispatcher:
         )
 
     def _unreserve(self, grant: Grant, lease_id: int = -1) -> None:
+        """End a grant's reservation. `lease_id` is the lease that it became, or -1 if that failed."""
         self._in_flight.pop(grant, None)
         grant.consumer.reserved -= grant.records
         pool = self._pools.get(grant.consumer.subscription)
@@ -647,18 +653,18 @@ class Dispatcher:
             if consumer.consumer_id in self._held_back:  # held-back records go first
                 self._pending.extendleft(reversed(self._pop_held_back(consumer.consumer_id)))
                 continue
-            ready: list[LeasedRun] = []
+            decoded: list[LeasedRun] = []
             try:
-                complete = self._decode(consumer, ready)
+                complete = self._decode(consumer, decoded)
             except PlaitError as error:  # an undecodable batch must not block later deliveries
                 if not consumer.subscription:  # a queue, whose only subscription has no name
                     self._close_consumer(consumer, error)
                     continue
                 self._drop_undecodable(self._pending[0], error)
                 complete = True  # no disk read is needed to go on
-            if ready:
+            if decoded:
                 try:
-                    consumer.deliver(ready)
+                    consumer.deliver(decoded)
                 except Exception as error:  # a gateway bug must not affect other consumers
                     _logger.error("delivery not taken", partition=self._name, exc_info=error)
             if not complete:
@@ -680,8 +686,8 @@ class Dispatcher:
                     left.append(replace(delivery, first=first, last=last))
         return left
 
-    def _decode(self, consumer: Consumer, ready: list[LeasedRun]) -> bool:
-        """Decode the consumer's deliveries at the head of the queue into `ready`. Return False on a cache miss."""
+    def _decode(self, consumer: Consumer, decoded: list[LeasedRun]) -> bool:
+        """Move the consumer's deliveries at the head of `_pending` to `decoded`. Return False on a cache miss."""
         while self._pending:
             delivery = self._pending[0]
             if delivery.consumer_id != consumer.consumer_id:
@@ -689,7 +695,7 @@ class Dispatcher:
             alone_ms = self._isolation_ms(consumer, delivery.first)
             runs, delivery.first = self._source.runs(delivery.first, delivery.last)
             for run in runs:
-                ready.append(LeasedRun(delivery.lease_id, delivery.deliveries, run, alone_ms))
+                decoded.append(LeasedRun(delivery.lease_id, delivery.deliveries, run, alone_ms))
             if delivery.first <= delivery.last:
                 return False
             self._pending.popleft()
@@ -728,7 +734,7 @@ class Dispatcher:
                     self._pending = deque(filter(self._still_leased, self._pending))
         finally:
             self._reading = False
-        if self._behind:
+        if self._is_waiting_for_disk:
             self.on_caught_up()
 
     def _still_leased(self, delivery: _PendingDelivery) -> bool:

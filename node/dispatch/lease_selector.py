@@ -21,7 +21,7 @@ from node.delivery.subscription import SharedSubscription
 from node.state.commands.declaration import ENTRY_RANGES_MAX
 from node.structures.ranges import Range, extend, normalize
 
-TURN_RECORDS = 3
+OLDEST_EVERY_RECORDS = 3
 """In a quorum queue, one record in this many is the oldest, so that high priorities cannot starve the rest."""
 
 
@@ -100,7 +100,8 @@ class LeaseSelector:
             priority, _, end = self._next_priority(limit, self._end(next_offset))
             suspicion = shared.fair.next_suspicion(priority, self._overtaking_end(end, limit))
             if suspicion is not None:
-                return (0, suspicion) if suspicion else (limit, 0)
+                records_before = 0 if suspicion else limit
+                return records_before, suspicion
         return shared.window.next_suspect(limit, ENTRY_RANGES_MAX)
 
     def _next_priority(self, limit: int, end: int) -> _Next:
@@ -113,9 +114,9 @@ class LeaseSelector:
         if highest >= STRICT_LOWEST_LEVEL:  # stored under `strict_priorities`, where the oldest gets no turn
             return self._before_setting_change(limit, end) or _Next(highest, limit, end)
         if ready.default_level:  # records of priority 0 are waiting
-            before_oldest_is_due = TURN_RECORDS - 1 - shared.selected % TURN_RECORDS
+            before_oldest_is_due = OLDEST_EVERY_RECORDS - 1 - shared.selected % OLDEST_EVERY_RECORDS
             limit = min(limit, before_oldest_is_due)
-            if not limit:
+            if not limit:  # it is the oldest record's turn
                 return _Next(ready.priority_of_oldest(), 1, end)
         return _Next(highest, limit, end)
 
@@ -124,16 +125,19 @@ class LeaseSelector:
 
         Records stored with and without that setting have separate priority levels, which cannot be compared.
         """
-        # The oldest ready range of each priority.
-        heads = {priority: next(iter(level)) for priority, level in self._shared.window.ready.levels() if level}
-        strict = [first for priority, (first, _) in heads.items() if priority >= STRICT_LOWEST_LEVEL]
-        others = [first for priority, (first, _) in heads.items() if priority < STRICT_LOWEST_LEVEL]
-        if not others:
+        ready = self._shared.window.ready
+        oldest_ranges = {priority: next(iter(level)) for priority, level in ready.levels() if level}
+        strict_firsts = [
+            first for priority, (first, _) in oldest_ranges.items() if priority >= STRICT_LOWEST_LEVEL
+        ]
+        other_firsts = [first for priority, (first, _) in oldest_ranges.items() if priority < STRICT_LOWEST_LEVEL]
+        if not other_firsts:
             return None
-        change = max(min(strict), min(others))  # the first offset that was stored under the newer setting
+        # The first offset that was stored under the newer setting.
+        change = max(min(strict_firsts), min(other_firsts))
         # Among the records from before the change, the highest priority goes first.
-        priority = max(priority for priority, (first, _) in heads.items() if first < change)
-        first, last = heads[priority]
+        priority = max(priority for priority, (first, _) in oldest_ranges.items() if first < change)
+        first, last = oldest_ranges[priority]
         return _Next(priority, min(limit, last - first + 1), min(end, change))
 
     def _choose_fairly(self, fair: FairOrder, selection: Selection, next_offset: int) -> list[Range]:
@@ -165,6 +169,7 @@ class LeaseSelector:
         offset = shared.window.end
         while left > 0 and offset < next_offset and len(chosen) < ranges_max:
             reserved = shared.window.reserved.ranges_from(offset)
+            # If no reserved range follows, the gap ends at `next_offset`.
             reserved_first, reserved_last = next(reserved, (next_offset, next_offset))
             last = min(reserved_first, next_offset, offset + left) - 1
             if offset <= last:

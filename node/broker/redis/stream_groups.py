@@ -206,7 +206,7 @@ class StreamGroupHandle:
         read = read._replace(consumer=_checked(read.consumer), limit=min(read.limit, COMMAND_ENTRIES_MAX))
         request = rpc.ReadGroupRpc(self._next_request(), _checked(self._name), read)
         result, entries, wakeup = await self._send(request).wait()
-        deliveries = await self._load(_value(result), map(StreamEntry._make, entries))
+        deliveries = await self._load(_value_or_raise(result), map(StreamEntry._make, entries))
         return [delivery for delivery in deliveries if delivery.entry is not None], Wakeup(*wakeup)
 
     def wait(self, wakeup: Wakeup) -> Promise[None]:
@@ -225,27 +225,28 @@ class StreamGroupHandle:
         return total
 
     async def claim(self, ids: list[int], claim: Claim, force: bool) -> list[Delivery]:
-        _checked(claim.consumer)
-        forced = await self._forced(ids, force)
+        _checked(claim.consumer)  # raises if the name is too long
+        forced = await self._entries_to_force(ids, force)
         rows = await self._apply(Operation.CLAIM, ids, *claim, forced)
-        return await self._claimed(rows, claim)
+        return await self._claimed_deliveries(rows, claim)
 
     async def auto_claim(self, first_id: int, limit: int, claim: Claim) -> tuple[list[Delivery], list[int], int]:
         """Return the claimed entries, the IDs of deleted ones, and the ID to continue from or 0."""
         arguments = claim.min_idle_ms, first_id, min(limit, COMMAND_ENTRIES_MAX), claim.delivers
         rows, dropped, next_id = await self._apply(Operation.AUTO_CLAIM, _checked(claim.consumer), *arguments)
-        return await self._claimed(rows, claim), dropped, next_id
+        return await self._claimed_deliveries(rows, claim), dropped, next_id
 
     async def nack(self, ids: list[int], deliveries: int | None, uncounts: bool, force: bool) -> int:
         """Take entries from their consumers, make them claimable at once, and return how many.
 
         Their delivery count becomes `deliveries` if that is given, or else falls by one with `uncounts`.
         """
-        return int(await self._apply(Operation.NACK, ids, deliveries, uncounts, await self._forced(ids, force)))
+        forced = await self._entries_to_force(ids, force)
+        return int(await self._apply(Operation.NACK, ids, deliveries, uncounts, forced))
 
     async def summary(self) -> PendingSummary:
         result = await self._send(rpc.PendingSummaryRpc(_checked(self._name))).wait()
-        return PendingSummary(*_value(result))
+        return PendingSummary(*_value_or_raise(result))
 
     async def pending(self, query: PendingQuery) -> PendingRows:
         rows: list[PendingRow] = []
@@ -257,22 +258,22 @@ class StreamGroupHandle:
             request = rpc.PendingRangeRpc(
                 name, first_id, query.last_id, limit - len(rows), consumer, query.min_idle_ms
             )
-            now_ms, page, first_id = _value(await self._send(request).wait())
+            now_ms, page, first_id = _value_or_raise(await self._send(request).wait())
             rows += map(PendingRow._make, page)
             if first_id is None or len(rows) == limit:
                 return PendingRows(now_ms, rows)
 
     async def _apply(self, operation: Operation, *arguments: Any) -> Any:
         request = rpc.GroupCommandRpc(self._next_request(), operation, _checked(self._name), list(arguments))
-        return _value(await self._send(request).wait())
+        return _value_or_raise(await self._send(request).wait())
 
-    async def _forced(self, ids: list[int], force: bool) -> Any:
+    async def _entries_to_force(self, ids: list[int], force: bool) -> Any:
         """Check the number of IDs. With FORCE, also look up their entries, which need not be pending yet."""
         if len(ids) > COMMAND_ENTRIES_MAX:
             raise BadRequest(f"a command may name {COMMAND_ENTRIES_MAX} entries, not {len(ids)}; split it")
         return await self._send(rpc.FindEntriesRpc(ids)).wait() if force else []
 
-    async def _claimed(self, rows: list[list[int]], claim: Claim) -> list[Delivery]:
+    async def _claimed_deliveries(self, rows: list[list[int]], claim: Claim) -> list[Delivery]:
         if not claim.delivers:
             return [Delivery(row[_ROW_ID], None) for row in rows]
         return [delivery for delivery in await self._load(rows) if delivery.entry is not None]
@@ -283,19 +284,19 @@ class StreamGroupHandle:
         Rows beyond REPLY_BYTES_MAX are left out.
         """
         entries = {entry.offset: entry for entry in known}
-        offsets = [row[_ROW_OFFSET] for row in rows if row[_ROW_OFFSET] not in entries]
+        unloaded_offsets = [row[_ROW_OFFSET] for row in rows if row[_ROW_OFFSET] not in entries]
         size_bytes = 0
-        while offsets and size_bytes < REPLY_BYTES_MAX:
-            loaded_count, page = await self._send(rpc.LoadEntriesRpc(offsets)).wait()
-            offsets = offsets[loaded_count:]
+        while unloaded_offsets and size_bytes < REPLY_BYTES_MAX:
+            loaded_count, page = await self._send(rpc.LoadEntriesRpc(unloaded_offsets)).wait()
+            unloaded_offsets = unloaded_offsets[loaded_count:]
             for entry in map(StreamEntry._make, page):
                 entries[entry.offset] = entry
                 size_bytes += rpc.entry_bytes(entry)
         self._on_read(entries.values())
-        omitted = set(offsets)
+        omitted = set(unloaded_offsets)
         return [
-            Delivery(entry_id, entries.get(offset), *history)
-            for entry_id, offset, *history in rows
+            Delivery(entry_id, entries.get(offset), *idle_and_deliveries)
+            for entry_id, offset, *idle_and_deliveries in rows
             if offset not in omitted
         ]
 
@@ -306,7 +307,7 @@ def _checked(name: bytes) -> bytes:
     return name
 
 
-def _value(result: Sequence[Any]) -> Any:
+def _value_or_raise(result: Sequence[Any]) -> Any:
     """Return the value of a (status, value) result, or raise the error for its status."""
     status, value = result
     if status == Status.OK:

@@ -94,7 +94,8 @@ class StringService(BrokerService):
             if may_create or changes_old_strings:
                 await self._move()
             elif not self._catalogue.keys.strings:  # a cluster without strings needs no Raft group for them
-                return Outcomes(0, [Outcome(0, [None] * len(operation.names)) for operation in operations])
+                not_found = [Outcome(matched=0, values=[None] * len(operation.names)) for operation in operations]
+                return Outcomes(now_ms=0, items=not_found)
         group = await self._group()
         if group is None:
             try:
@@ -117,6 +118,7 @@ class StringService(BrokerService):
 
         Return the next page's `bucket` and `after`, and the values by name. After the last page, the bucket is -1.
         """
+        # A scan's cursor is a bucket number.
         next_cursor, scanned = await self.scan(bucket, EXPORT_NAMES)
         scanned_positions = [(bucket_of(name), name) for name in scanned]
         positions = sorted(position for position in scanned_positions if position > (bucket, after))
@@ -211,7 +213,7 @@ class StringService(BrokerService):
         if operation.action in READS:
             values = [self._catalogue_value(key) for key in keys]
             if sum(len(value) for value in values if value) > REPLY_BYTES_MAX:
-                return Outcome(0, [], "too_large")
+                return Outcome(matched=0, values=[], refusal="too_large")
             return Outcome(len(values) - values.count(None), values)
         # The catalogue cannot increment a value or set several at once. Those need the strings' Raft group.
         if operation.action.startswith("add") or len(operation.values) > 1:
@@ -253,10 +255,10 @@ class StringService(BrokerService):
 
     async def would_be_replaced(self, topic: str) -> bool:
         """Return whether a string has the name of a topic or queue."""
-        outcome = await self._run_one(Operation("stat", [self._replaced_by(topic)]))
+        outcome = await self._run_one(Operation("stat", [self._string_name_of_topic(topic)]))
         return outcome.matched > 0
 
-    def _replaced_by(self, topic: str) -> str:
+    def _string_name_of_topic(self, topic: str) -> str:
         """Return the name of the string that has the same Redis key as a topic."""
         name = self.name_of(topic)
         if self.key_of(name) == topic:  # the topic is in the default namespace
@@ -268,13 +270,14 @@ class StringService(BrokerService):
         replica = self._replicas.string_replica
         time_slice = TimeSlice(self._clock)
         for topic in topics:
-            name = self._replaced_by(topic.name)
+            name = self._string_name_of_topic(topic.name)
             if replica is not None and replica.state.index.get(name):
                 with suppress(PlaitError):  # the next leader tries again
                     await self._metadata.read_barrier()
-                    state = self._keys.peek(topic.name)
-                    if state and not state.is_expired:
-                        await replica.submit(encode_command(Command(None, [Operation("delete", [name])]))).wait()
+                    topic_key = self._keys.peek(topic.name)
+                    if topic_key and not topic_key.is_expired:
+                        delete = Command(request=None, operations=[Operation("delete", [name])])
+                        await replica.submit(encode_command(delete)).wait()
             await time_slice.maybe_yield()
 
 

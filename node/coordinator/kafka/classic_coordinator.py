@@ -5,6 +5,9 @@ that were waiting.
 
 Two leaders appear here. `replica.ready` means that this node is the coordinator's Raft leader. `group.leader` is
 the Kafka client that assigns the group's partitions.
+
+A rebalance has two *phases*. In PREPARING the members join. In COMPLETING they wait for `group.leader` to send the
+assignments, after which the group is STABLE.
 """
 
 from __future__ import annotations
@@ -91,7 +94,7 @@ class ClassicCoordinator(Actor):
         self._waiters: dict[str, dict[str, _Waiter]] = {}  # by group and member id
         self._sessions: Deadlines[MemberKey] = Deadlines()
         self._rebalances: Deadlines[str] = Deadlines()
-        self._phases: dict[str, tuple[int, str]] = {}
+        self._timed_phases: dict[str, tuple[int, str]] = {}
         """The generation and state to which each rebalance deadline applies."""
 
     @property
@@ -118,8 +121,8 @@ class ClassicCoordinator(Actor):
             del self._issued[name, member_id]
             is_new = True
 
-        def wait(promise: Promise[Joined], replaced: str) -> None:
-            self._wait(name, member_id, promise, partial(self._poll_join, name, member_id, profile, replaced))
+        def wait(promise: Promise[Joined], previous_id: str) -> None:
+            self._wait(name, member_id, promise, partial(self._poll_join, name, member_id, profile, previous_id))
 
         return _after(self.submit(Join(name, member_id, is_new, profile, self._wall_ms())), wait)
 
@@ -156,8 +159,8 @@ class ClassicCoordinator(Actor):
 
     # Waiting requests
 
-    def _poll_join(self, name: str, member_id: str, profile: MemberProfile, replaced: str) -> Joined | None:
-        """`replaced` is the previous member id of a static member that has restarted, or empty."""
+    def _poll_join(self, name: str, member_id: str, profile: MemberProfile, previous_id: str) -> Joined | None:
+        """`previous_id` is the previous member id of a static member that has restarted, or empty."""
         self._groups.member(name, member_id, profile.instance_id)  # raises if the member was removed
         group = self._groups.group(name)
         assert group is not None
@@ -169,7 +172,7 @@ class ClassicCoordinator(Actor):
             (other_id, member.profile.instance_id, dict(member.profile.protocols)[group.protocol])
             for other_id, member in group.members.items()
         ]
-        replaced_leader = replaced if group.state == STABLE else ""
+        replaced_leader = previous_id if group.state == STABLE else ""
         return Joined(group.generation, group.protocol, member_id, members, replaced_leader)
 
     def _poll_sync(self, name: str, caller: Caller) -> Synced | None:
@@ -211,17 +214,17 @@ class ClassicCoordinator(Actor):
             self._waiters.pop(name, None)
         group = self._groups.group(name)
         if group is None or group.state not in (PREPARING, COMPLETING):
-            self._phases.pop(name, None)
+            self._timed_phases.pop(name, None)
             self._rebalances.drop(name)
-        elif self._phases.get(name) != (group.generation, group.state):
-            self._phases[name] = (group.generation, group.state)
+        elif self._timed_phases.get(name) != (group.generation, group.state):
+            self._timed_phases[name] = (group.generation, group.state)
             self._set_deadline(self._rebalances, name, group.rebalance_ms)
 
     def on_role_change(self, refusal: Callable[[], PlaitError]) -> None:
         """Start all timers on gaining leadership, or fail the waiting requests on losing it."""
         self._sessions.clear()
         self._rebalances.clear()
-        self._phases.clear()
+        self._timed_phases.clear()
         if self._replica.ready:
             for name in self._groups.names():
                 group = self._groups.group(name)
@@ -265,7 +268,7 @@ class ClassicCoordinator(Actor):
                 leaving = self.submit(Leave(name, [(member_id, None)], self._wall_ms()))
                 leaving.then(partial(self._retry_expiry, (name, member_id)))
         for name in self._rebalances.due(now_ns):
-            generation, state = self._phases[name]
+            generation, state = self._timed_phases[name]
             timing_out = self.submit(TimeOutRebalance(name, generation, state, self._wall_ms()))
             timing_out.then(partial(self._retry_rebalance_timeout, name))
         self._set_alarm()
@@ -277,9 +280,10 @@ class ClassicCoordinator(Actor):
     def _retry_rebalance_timeout(self, name: str, done: Promise[Any]) -> None:
         """Time the phase again if it goes on: the command failed, or only absent static members remain."""
         group = self._groups.group(name)
-        if group is not None and name in self._phases and name not in self._rebalances:
-            delay_ms = 0 if done.error is not None else group.rebalance_ms
-            self._set_deadline(self._rebalances, name, max(delay_ms, TIMEOUT_RETRY_MS))
+        if group is not None and name in self._timed_phases and name not in self._rebalances:
+            has_failed = done.error is not None
+            delay_ms = TIMEOUT_RETRY_MS if has_failed else max(group.rebalance_ms, TIMEOUT_RETRY_MS)
+            self._set_deadline(self._rebalances, name, delay_ms)
 
 
 def _after(first: Promise[Any], step: Callable[[Promise[T], Any], None]) -> Promise[T]:

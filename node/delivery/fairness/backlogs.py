@@ -23,7 +23,7 @@ from node.structures.ranges import RangeSet
 STEP_RUNS = 1_000
 """About how many runs of records one step lists, which takes a millisecond or two."""
 SPARE_RECORDS = 1_000
-"""The lists are rebuilt once `listed` exceeds 2 * unsettled records + SPARE_RECORDS."""
+"""The lists are rebuilt once over half of `listed` must be stale. This margin exempts small lists."""
 _LISTED_COUNT = attrgetter("offsets.count")
 
 
@@ -57,16 +57,17 @@ class TenantBacklogs:
     def list_some(self) -> None:
         """Add the oldest of the unlisted records to their tenants, if they are available."""
         window = self._window
-        runs = self.index.runs
+        tenant_runs = self.index.runs
         budget = STEP_RUNS
         while budget > 0 and self.unlisted:
             first, last = next(iter(self.unlisted))
             # Take only as many of them as the budget allows in each table that must be searched.
-            end = min(last + 1, runs.chunk_end(first, budget), window.states.chunk_end(first, budget))
+            end = min(last + 1, tenant_runs.chunk_end(first, budget), window.states.chunk_end(first, budget))
             if window.attributes:
                 end = min(end, window.attributes.chunk_end(first, budget))
             self.unlisted.remove(first, end - 1)
-            budget -= 1 + runs.changes(first, end - 1) + window.states.changes(first, end - 1)
+            runs_searched = 1 + tenant_runs.changes(first, end - 1) + window.states.changes(first, end - 1)
+            budget -= runs_searched
             for priority, _ in window.ready.levels():
                 budget -= self._list(priority, first, end)
 
@@ -109,6 +110,6 @@ class TenantBacklogs:
                 continue
             oldest_offset, _ = oldest
             for tenant in nlargest(count, rotation.tenants.values(), key=_LISTED_COUNT):
-                tenant.offsets.remove_below(oldest_offset)
+                tenant.offsets.remove_below(oldest_offset)  # these are no longer available
                 sizes[tenant.name] += tenant.offsets.count
         return sizes

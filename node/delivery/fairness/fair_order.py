@@ -12,6 +12,9 @@ older ones. A "suspect" is a record that may have crashed its consumer, and is t
 
 A tenant is "new" until its first turn after having had no backlog. A record is "listed" once its offset is in its
 tenant's backlog. A listed offset is "stale" if the record is no longer available.
+
+There are two budgets. `Selection.budget` counts the stored ranges of one lease. The overtaking budget counts
+microseconds, and carries over from one selection to the next.
 """
 
 from __future__ import annotations
@@ -94,8 +97,8 @@ class FairOrder:
         """Earlier records are in the archive, where only reading in order is affordable."""
         self.waits_until_ms = 0
         """A new leader delivers nothing before this time, unless it has read the tenants of its backlog."""
-        self._takes_suspect = False  # whether the next selection may include a suspect
-        self._has_announced = False  # whether `select` must begin with the record that `next_suspicion` saw
+        self._may_take_suspect = False  # whether the next selection may include a suspect
+        self._is_next_record_fixed = False  # whether `select` must begin with the one that `next_suspicion` saw
         # A tenant is "noisy" while it holds its share of the records in flight, and so misses turns.
         self._noisy = NoisyTenants(self.backlogs.index)
         self._read_cost_us = read_cost_us
@@ -115,7 +118,7 @@ class FairOrder:
         """Take turns until a limit of `selection` is reached. The caller reserves the records."""
         wanted = selection.records_left
         rotation = self._prepare(selection)
-        self._has_announced = False
+        self._is_next_record_fixed = False
         if rotation is None:
             selection.oldest_records = wanted
             self.in_order_end = HIGHEST_OFFSET
@@ -162,8 +165,8 @@ class FairOrder:
         result of 0, the caller expects ordinary records, so the next `select` stops before any suspect.
         """
         selection = Selection(priority, records_left=1, end=end, budget=1)
-        self._takes_suspect = True
-        self._has_announced = False
+        self._may_take_suspect = True
+        self._is_next_record_fixed = False
         if (rotation := self._prepare(selection)) is None:
             return None
         while (tenant := self._next_tenant(rotation, selection)) is not None:
@@ -171,8 +174,8 @@ class FairOrder:
             if (head := self._head(tenant, selection)) is not None:
                 first, _ = head
                 suspicion = self._suspicion(first)
-                self._takes_suspect = suspicion > 0
-                self._has_announced = True
+                self._may_take_suspect = suspicion > 0
+                self._is_next_record_fixed = True
                 return suspicion
             if tenant.offsets:  # its records cannot overtake now
                 break
@@ -182,7 +185,7 @@ class FairOrder:
         """Estimate which tenants have the most records that are available or in flight."""
         if self.backlogs.tenant_count > REPORT_TENANTS_MAX and self._now_ms() < self._report_until_ms:
             return self._report
-        ready = self.backlogs.largest(REPORT_TENANTS_MAX // 10)
+        ready = self.backlogs.largest(count=REPORT_TENANTS_MAX // 10)
         leased = self.backlogs.index.in_flight()
         busiest = (ready + leased).most_common(BUSIEST_TENANTS)
         self._report = [TenantLoad(name, ready[name], leased[name]) for name, _ in busiest]
@@ -205,7 +208,7 @@ class FairOrder:
         oldest_offset, _ = oldest
         if oldest_offset < self.first_local:
             return None
-        if not self._has_announced:  # an update could change whose turn it is
+        if not self._is_next_record_fixed:  # an update could change whose turn it is
             self._noisy.update(rotation, selection.records_left, self._now_ms())
         self._overtaking.refill(self._now_ms())
         selection.oldest = oldest_offset
@@ -293,10 +296,10 @@ class FairOrder:
         The range is shortened so that a poison message does not fail the others of its batch.
         """
         if self._window.suspects:
-            if self._suspicion(first) and not self._takes_suspect:
+            if self._suspicion(first) and not self._may_take_suspect:
                 return first - 1
             # Stop where the record state changes, since the next record may be a suspect.
-            last = min(last, self._window.states.chunk_end(first, 0) - 1)
+            last = min(last, self._window.states.chunk_end(first, runs=0) - 1)
         if selection.admit is not None:
             return first + selection.admit(first, last) - 1
         return last

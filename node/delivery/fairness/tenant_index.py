@@ -44,12 +44,12 @@ class TenantIndex:
 
         An offset that compaction removed gets the tenant of the record before it.
         """
-        known = bisect_right(starts, self.end, key=itemgetter(0))
-        later = starts[known:]
+        started_count = bisect_right(starts, self.end, key=itemgetter(0))
+        later = starts[started_count:]
         # The run that contains `self.end` continues until the first of the later runs starts.
         current_tenant = NO_TENANT
-        if known:
-            _, current_tenant = starts[known - 1]
+        if started_count:
+            _, current_tenant = starts[started_count - 1]
         current_end = end
         if later:
             current_end, _ = later[0]
@@ -93,11 +93,11 @@ class TenantIndex:
         for _ in range(SWEEP_GAPS_MAX):
             if offset >= stop:
                 break
-            first, last = self.next_unsettled(offset)
-            if offset < first:
-                self.runs.assign(offset, min(first, stop) - 1, None)
-            offset = last + 1 if first < stop else stop
-        self._swept_until = offset if offset < self.end else 0
+            unsettled_first, unsettled_last = self.next_unsettled(offset)
+            if offset < unsettled_first:
+                self.runs.assign(offset, min(unsettled_first, stop) - 1, None)
+            offset = unsettled_last + 1 if unsettled_first < stop else stop
+        self._swept_until = offset if offset < self.end else 0  # at the end, start over
 
     def in_flight(self) -> Counter[bytes]:
         """Count the records that consumers hold, by tenant. Stops after SAMPLED_RUNS_MAX runs, oldest first."""
