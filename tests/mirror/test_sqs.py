@@ -9,7 +9,7 @@ import pytest
 from botocore.exceptions import ClientError
 
 from tests.compare import brokers
-from tests.mirror.harness import until, working
+from tests.mirror.harness import Operator, running_plait, until, working
 
 pytestmark = pytest.mark.verify
 
@@ -150,7 +150,10 @@ def test_queue_that_was_created_on_plait_returns_by_default(operator, old, new, 
     assert name in operator.dry_run("to")
 
 
-def test_another_region_is_refused_each_time(operator, old, new, name):
+def test_another_region_is_refused_each_time(tmp_path, old, name):
     old.create(name)
-    for _ in range(2):
-        assert "--sqs-region" in operator.mirror("from", "--gateway", f"{new.endpoint}?region=eu-west-3", code=1)
+    with running_plait(tmp_path / "regional", 1, "--sqs-region", "us-east-1") as plait:
+        gateway = f"http://{plait.address('sqs')}?region=eu-west-3"
+        operator = Operator(tmp_path, plait, old.endpoint, name, "--gateway", gateway)
+        for _ in range(2):
+            assert "--sqs-region" in operator.mirror("from", "--once", code=1)
