@@ -88,7 +88,7 @@ class _LocalTopic(Struct):
     partitions: dict[int, Partition]
     """The local partitions, by partition number."""
     ready: trio.Event
-    opened: int = 0
+    opened_count: int = 0
     """The topic's partition count when its replicas were last opened."""
 
 
@@ -195,6 +195,7 @@ class Replicas:
                     self._subscriptions_changed(local.partitions.values())
             case PutPolicy() | PutPolicies() | DeletePolicy() | ChangeClusterSettings() | FinishRestore():
                 await self._policies_changed()
+            # A change of a virtual host needs handling only if there are policies.
             case CreateVirtualHost() | PutVirtualHost() | DeleteVirtualHost() if (
                 self._catalogue.definitions.policies
             ):
@@ -374,10 +375,10 @@ class Replicas:
         count = len(topic.groups)
         self._request(topic.groups[0])
         local = self._topics.get(topic.topic_id)
-        while local is None or local.opened < count or not local.ready.is_set():
+        while local is None or local.opened_count < count or not local.ready.is_set():
             if self._catalogue.topic_is_deleted(topic.topic_id):
                 raise _deleted_error(topic)
-            if local is None or local.opened < count:
+            if local is None or local.opened_count < count:
                 await self._changed.wait()
             else:
                 await local.ready.wait()
@@ -423,7 +424,7 @@ class Replicas:
             await self._reconcile_partition(local, number, group_id)
             if number % OPEN_SLICE == OPEN_SLICE - 1:
                 await trio.lowlevel.checkpoint()
-        local.opened = len(topic.groups)
+        local.opened_count = len(topic.groups)
         self.apply_settings(topic.topic_id)
         if not local.ready.is_set():
             if self._context.alone():  # election is immediate, so let requests wait instead of failing
@@ -522,7 +523,7 @@ class Replicas:
         assignment = self._catalogue.assignment(group_id)
         # The log of a replica with which the group was created does not record the replica's id, so look it up.
         if replica == INITIAL_REPLICA and assignment is not None:
-            replica = assignment.initial_replica_on(self.groups.node_id)
+            replica = assignment.initial_replica_on(self.groups.node_id)  # 0 if this node had none
             return replica != 0 and self._catalogue.replica_is_gone(group_id, replica)
         return self._catalogue.replica_is_gone(group_id, replica)
 

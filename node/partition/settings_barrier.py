@@ -71,7 +71,7 @@ class SettingsBarrier:
         while self._waiting is change and self._is_behind():
             polls += 1
             if polls % CATALOGUE_POLLS_MAX == 0:
-                successor = choose_successor(group, lambda node: True, attempts)
+                successor = choose_successor(group, may_lead=lambda node: True, offers=attempts)
                 if successor:
                     assert successor.voter, "only a voter can take over the leadership"
                     attempts[successor.node] += 1
@@ -101,7 +101,7 @@ def configure_commands(
     keeps_unmoved = settings.rules.keeps_unmoved and context.features() >= LEVEL_6
     if keeps_unmoved and settings.dead_letter and context.topic(settings.dead_letter) is None:
         # As in SQS, messages stay deliverable while their dead-letter queue does not exist.
-        rules = rules._replace(max_deliveries=0)
+        rules = rules._replace(max_deliveries=0)  # no limit
     if context.features() >= LEVEL_9:
         retry = settings.rules.delayed_retry
         rules = rules._replace(

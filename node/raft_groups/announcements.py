@@ -118,8 +118,8 @@ class Announcements(Actor):
 
     def may_use_dns(self, node: int) -> bool:
         """Return whether a node advertises a DNS name. If it has announced nothing, whether any node does."""
-        own = self._addresses.get(node)
-        candidates = [own] if own else self._addresses.values()
+        announced = self._addresses.get(node)
+        candidates = [announced] if announced else self._addresses.values()
         return any(is_dns_name(host) for addresses in candidates for host, _ in addresses.values())
 
     def leader(self, group: int) -> Leader:
@@ -133,8 +133,8 @@ class Announcements(Actor):
             own.expedite_election()  # the client sends no request until it learns of a leader
         announced = self._leaders.leader(group)
         if announced is not None:
-            names_unknown_leader = announced.term == term and not node
-            if announced.term > term or names_unknown_leader:
+            fills_in_leader = announced.term == term and not node
+            if announced.term > term or fills_in_leader:
                 node = announced.node_id
                 term = announced.term
         return Leader(node if self.is_up(node) else 0, term)
@@ -158,10 +158,10 @@ class Announcements(Actor):
     def handle(self, messages: list[Any]) -> None:
         """Send each peer what it lacks, with one announcement in flight per peer."""
         self._check_listeners()
-        if self._catalogue.features < LEVEL_6:
+        if self._catalogue.features < LEVEL_6:  # older nodes do not know announcements, so check again later
             self._schedule(TIMEOUT_MS)
             return
-        told = 0
+        peers_told = 0
         for node in self._peers.nodes_up():
             outbox = self._outboxes.get(node)
             if outbox is None:
@@ -169,8 +169,8 @@ class Announcements(Actor):
                 self._outboxes[node] = outbox
             if outbox.due and not outbox.in_flight:
                 self._send(node, outbox)
-                told += 1
-        pause_ms = told // PEERS_PER_MS
+                peers_told += 1
+        pause_ms = peers_told // PEERS_PER_MS
         self._next_round_ns = self.host.clock.monotonic_ns() + pause_ms * 1_000_000
 
     def _check_listeners(self) -> None:

@@ -67,7 +67,7 @@ class Outages(Actor):
         """The nodes of the hosts that are bridges. Empty unless a peer reaches a node that this one cannot."""
         self.on_bridges: Callable[[], None] = lambda: None
         """Called when `bridges` changes."""
-        self._bridged_ns: int | None = None  # when `bridges` last changed
+        self._bridges_changed_ns: int | None = None  # when `bridges` last changed
         peers.serve(CHANNEL, self._serve)
         peers.on_node.append(self._node_changed)
 
@@ -117,14 +117,14 @@ class Outages(Actor):
 
     def lacked_link_since(self, time_ns: int) -> bool:
         """Return whether, at any time after `time_ns`, this node lacked a link that other nodes had."""
-        return bool(self.bridges) or (self._bridged_ns is not None and self._bridged_ns > time_ns)
+        return bool(self.bridges) or (self._bridges_changed_ns is not None and self._bridges_changed_ns > time_ns)
 
     def handle(self, messages: list[Any]) -> None:
         unreachable = self.unreachable_nodes()
         if not unreachable:
             self._answers.clear()
             return
-        if self._catalogue.features >= LEVEL_7:
+        if self._catalogue.features >= LEVEL_7:  # older nodes do not serve CHANNEL
             for peer in self._peers_to_ask():
                 call = self._peers.call(peer, CHANNEL, NodeList(unreachable).to_head(), timeout_ms=ASK_MS)
                 call.then(partial(self._on_answer, peer))
@@ -142,6 +142,7 @@ class Outages(Actor):
             if node.node_id in up and (host not in by_host or node.shard == own_shard):
                 by_host[host] = node.node_id
         peers = sorted({*by_host.values(), *self._answers})
+        # Ask all hosts once any peer reaches a node that this one cannot.
         if self._answers or len(peers) <= HOSTS_ASKED:
             return peers
         return self._peers.environment.random.sample(peers, HOSTS_ASKED)
@@ -164,19 +165,25 @@ class Outages(Actor):
 
     def _update_bridges(self) -> None:
         reached_by: dict[int, set[int]] = {}  # by peer: the nodes that it reaches and this node does not
-        wanted: set[int] = set()  # the union of those; a bridge must reach them all
+        reached_by_any: set[int] = set()  # the union of those; a bridge must reach them all
         if self._catalogue.features >= LEVEL_8:  # an older node would hand the leaderships back
             for peer, counts in self._answers.items():
                 confirmed = [node for node, count in counts.items() if count >= BRIDGE_ANSWERS]
                 reached_by[peer] = {node for node in confirmed if not self._peers.is_up(node)}
-                wanted |= reached_by[peer]
-        hosts = {self._catalogue.host_of(peer) for peer, nodes in reached_by.items() if nodes and nodes == wanted}
+                reached_by_any |= reached_by[peer]
+        hosts = {
+            self._catalogue.host_of(peer)
+            for peer, nodes in reached_by.items()
+            if nodes and nodes == reached_by_any
+        }
         bridges = {shard.node_id for host in hosts for shard in self._catalogue.shards_of(host)}
         if bridges != self.bridges:
             self.bridges = bridges
-            self._bridged_ns = self.host.clock.monotonic_ns()
+            self._bridges_changed_ns = self.host.clock.monotonic_ns()
             if bridges:
-                _logger.warning("no link to nodes that others reach", nodes=sorted(wanted), via=sorted(bridges))
+                _logger.warning(
+                    "no link to nodes that others reach", nodes=sorted(reached_by_any), via=sorted(bridges)
+                )
             self.on_bridges()
 
     def _node_changed(self, node: int, up: bool) -> None:

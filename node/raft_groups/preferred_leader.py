@@ -74,14 +74,14 @@ class LeaderBalancer(Actor):
         self._node_id = node_id
         self._may_lead = may_lead
         self._use_preferred = use_preferred
-        self._leaving = leaving
+        self._low_disk_groups = leaving
         self._offer = offer
         self._is_slow = is_slow
         self._wait_ms = wait_ms
         self._low_disk = False
         self._bridges: Collection[int] = ()
-        self._offers: dict[int, int] = {}  # transfers offered, by node
-        self._misplaced = 0  # misplaced leaderships in the previous round
+        self._times_chosen: dict[int, int] = {}  # how often each node was chosen for an urgent transfer
+        self._previous_misplaced_count = 0  # misplaced leaderships in the previous round
         self._led: dict[int, Group] = {}
         self._gained: dict[int, Group] | None = None
         """The leaderships gained since the last round, or None if the next round must check all."""
@@ -97,7 +97,7 @@ class LeaderBalancer(Actor):
             if self._gained is not None:
                 self._gained.pop(group.group, None)
             self._led.pop(group.group, None)
-            self._leaving.pop(group.group, None)
+            self._low_disk_groups.pop(group.group, None)
 
     def reconcile(self) -> None:
         """Schedule a balancing round after nodes or assignments have changed."""
@@ -111,7 +111,7 @@ class LeaderBalancer(Actor):
                 self.on_leadership(self._led[number], leads=True)  # the next round checks it like a new one
 
     def _schedule_round(self) -> None:
-        self._update_leaving()
+        self._update_low_disk_groups()
         self._pause_ms = self._first_pause_ms
         self._schedule_in(0 if self._is_urgent else BALANCE_DELAY_MS)
 
@@ -137,11 +137,11 @@ class LeaderBalancer(Actor):
     def stop(self) -> None:
         """Stop balancing. Controlled shutdown transfers the remaining leaderships."""
         super().stop()
-        self._leaving.clear()
+        self._low_disk_groups.clear()
 
     def handle(self, messages: list[Any]) -> None:
         """Run one round of leadership transfers."""
-        self._update_leaving()
+        self._update_low_disk_groups()
         groups = self._led if self._gained is None else self._gained
         wait_ms = cache(self._wait_ms)
         is_healthy = cache(self.is_healthy)
@@ -156,14 +156,14 @@ class LeaderBalancer(Actor):
             self._transfer(misplaced)
         else:
             self._offer_all(misplaced)
-        has_progressed = len(misplaced) < self._misplaced
+        has_progressed = len(misplaced) < self._previous_misplaced_count
         must_hand_over = self._is_urgent and bool(self._led)
-        if misplaced or self._leaving or must_hand_over:
+        if misplaced or self._low_disk_groups or must_hand_over:
             if has_progressed:
                 self._pause_ms = self._first_pause_ms
             self._schedule_in(self._pause_ms)
             self._pause_ms = min(2 * self._pause_ms, BACKOFF_MAX_MS)
-        self._misplaced = len(misplaced)
+        self._previous_misplaced_count = len(misplaced)
 
     def _offer_all(self, misplaced: list[_Transfer]) -> None:
         by_node: dict[int, list[_Transfer]] = {}
@@ -196,12 +196,12 @@ class LeaderBalancer(Actor):
         # Publishes would stop until the follower has been sent its backlog of older entries.
         return self._is_urgent or not target.has_backlog
 
-    def _update_leaving(self) -> None:
+    def _update_low_disk_groups(self) -> None:
         """While disk space is low, list the groups that another node could lead, possibly after catching up."""
-        self._leaving.clear()
+        self._low_disk_groups.clear()
         if self._low_disk and not self.stopped:
             eligible = [number for number, group in self._led.items() if self._has_candidate(group)]
-            self._leaving.update(dict.fromkeys(eligible))
+            self._low_disk_groups.update(dict.fromkeys(eligible))
 
     def _has_candidate(self, group: Group) -> bool:
         """Return whether the group has a voter on another node that can take over leadership."""
@@ -211,10 +211,10 @@ class LeaderBalancer(Actor):
     def _successor(self, group: Group, wait_ms: Callable[[int], int], is_healthy: Callable[[int], bool]) -> int:
         """Return the replica to transfer leadership to, or 0 to keep it."""
         if self._is_urgent:
-            successor = choose_successor(group, self._serves_better, self._offers, wait_ms)
+            successor = choose_successor(group, self._serves_better, self._times_chosen, wait_ms)
             if successor is None or not successor.caught_up:
                 return 0  # keep leading until a follower has caught up
-            self._offers[successor.node] = self._offers.get(successor.node, 0) + 1
+            self._times_chosen[successor.node] = self._times_chosen.get(successor.node, 0) + 1
             return successor.replica
         return self._chosen(group, is_healthy) if self._use_preferred else 0
 
@@ -249,7 +249,7 @@ class LeaderBalancer(Actor):
         own = self._catalogue.node(self._node_id)
         if own is None or own.state == "active":
             return 0
-        successor = choose_successor(group, self._is_active, self._offers, self._wait_ms)
+        successor = choose_successor(group, self._is_active, self._times_chosen, self._wait_ms)
         return successor.replica if successor is not None else 0
 
     def _is_active(self, number: int) -> bool:

@@ -58,7 +58,7 @@ class Reassigner(Actor):
         self._in_flight: dict[int, None] = {}  # groups with a step in flight
         self._lost: dict[int, int] = {}  # local replicas to replace, by group
         self._learners: dict[int, LearnerTracker] = {}  # by group
-        self._probes: dict[int, int] = {}  # monotonic ns at which the latest membership entry was appended
+        self._probed_at_ns: dict[int, int] = {}  # by group: when its latest probe was appended
 
     def on_leadership(self, group: Group, leads: bool) -> None:
         """Record whether this node leads `group`, and request a new replica if the local one has lost data."""
@@ -68,7 +68,7 @@ class Reassigner(Actor):
         else:
             self._led.pop(group.group, None)
             self._pending.pop(group.group, None)
-            self._probes.pop(group.group, None)
+            self._probed_at_ns.pop(group.group, None)
             if self._learners.pop(group.group, None) is not None:
                 group.set_throttled(())
         if group.lost and group.group != METADATA_GROUP and self._lost.get(group.group) != group.replica:
@@ -89,8 +89,8 @@ class Reassigner(Actor):
                 self._throttle_learners(self._led[number])
             else:  # the topic was deleted
                 del self._learners[number]
-        for group in self._probes.keys() - self._pending.keys():
-            del self._probes[group]
+        for group in self._probed_at_ns.keys() - self._pending.keys():
+            del self._probed_at_ns[group]
         for group in self._next_round(self._pending):
             assignment = self._catalogue.assignment(group)
             led = self._led.get(group)
@@ -99,7 +99,8 @@ class Reassigner(Actor):
             elif self._matches_assignment(led, assignment):
                 self._pending.pop(group, None)
                 if not assignment.settled:
-                    self._track(group, self._submit(CompleteReassignment(group, assignment.epoch, 0)), retry=True)
+                    completion = CompleteReassignment(group, assignment.epoch, log_time_ms=0)
+                    self._track(group, self._submit(completion), retry=True)
             else:
                 del self._pending[group]  # move to the back, so a stuck group does not starve others
                 self._pending[group] = None
@@ -129,7 +130,8 @@ class Reassigner(Actor):
         self._lost[group] = lost  # back at the end of the line, until it is replaced
         if own in assignment.target:  # a replica that is leaving anyway needs no replacement
             places = [[node, int(votes)] for node, votes in assignment.placements]
-            self._track(group, self._submit(Reassign(group, assignment.epoch, places, [self._node_id], 0)))
+            replacement = Reassign(group, assignment.epoch, places, renew=[self._node_id], log_time_ms=0)
+            self._track(group, self._submit(replacement))
 
     def _throttle_learners(self, group: Group) -> None:
         """Update the learners' progress and throttle those that are still catching up."""
@@ -168,20 +170,21 @@ class Reassigner(Actor):
         if missing:  # add new replicas as learners first
             self._probe(group, {**members.learners, **missing})
         entering = [*missing, *(replica for replica in members.learners if replica in voters)]
+        # This also starts to throttle the learners that were just added, so it comes before the return.
         is_catching_up = self._is_catching_up(group, entering)
         if missing:
             return
         if is_catching_up:
-            self._probes.pop(group.group, None)
+            self._probed_at_ns.pop(group.group, None)
         elif voters == members.voters or self._confirm_majority(group, voters):
-            self._probes.pop(group.group, None)
+            self._probed_at_ns.pop(group.group, None)
             self._track(group.group, group.change_membership(voters, learners))  # the next round retries a failure
 
     def _probe(self, group: Group, learners: Mapping[int, int]) -> None:
         """Append a probe: a membership entry that keeps the voters and sets the learners to `learners`."""
         pending = group.change_membership(group.membership.voters, learners)
         if pending.error is None:
-            self._probes[group.group] = self.host.clock.monotonic_ns()
+            self._probed_at_ns[group.group] = self.host.clock.monotonic_ns()
         self._track(group.group, pending)
 
     def _confirm_majority(self, group: Group, voters: Mapping[int, int]) -> bool:
@@ -196,9 +199,9 @@ class Reassigner(Actor):
                 if follower.index >= probe_index:
                     has_probe.add(follower.replica)
         if not _is_majority(caught_up, voters):
-            self._probes.pop(group.group, None)
+            self._probed_at_ns.pop(group.group, None)
             return False
-        probed_ns = self._probes.get(group.group)
+        probed_ns = self._probed_at_ns.get(group.group)
         if probed_ns is None or self.host.clock.monotonic_ns() - probed_ns > PROBE_MS * 1_000_000:
             self._probe(group, group.membership.learners)
             return False

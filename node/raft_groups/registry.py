@@ -79,7 +79,7 @@ class GroupRegistry:
             throttle=self.throttle,
             is_throttled=self._is_throttled,
         )
-        self._in_use: dict[int, int] = {}  # log id of the open replica, by group
+        self._open_log_ids: dict[int, int] = {}  # log id of the open replica, by group
         self._replicas: dict[int, tuple[int, ...]] = {}  # replicas with a local log, by group
         for group, replica in self.stored_replicas():
             self._replicas[group] = (*self.replicas_of(group), replica)
@@ -91,7 +91,7 @@ class GroupRegistry:
         """Lets a backup pause the applying of entries in the groups."""
         self.is_being_copied: Callable[[int], bool] = lambda group: False
         """Returns whether a backup still reads a group's log, which `drop` then leaves to `drop_postponed`."""
-        self._postponed: dict[tuple[int, int], None] = {}
+        self._postponed_drops: dict[tuple[int, int], None] = {}
         self.leadership_log = LeadershipLog(alone=lambda: not peers.nodes_known())
 
     def find(self, group: int) -> Group | None:
@@ -110,12 +110,12 @@ class GroupRegistry:
 
     def log_of(self, group: int, replica: int) -> GroupLog:
         """Return a replica's log, creating it if needed (the node may have crashed just after the assignment)."""
-        number = _log_id(group, replica)
-        if self._store.has(number):
-            return self._store.log(number)
-        _, stored_replica = split_log_id(number)
+        log_id = _log_id(group, replica)
+        if self._store.has(log_id):
+            return self._store.log(log_id)
+        _, stored_replica = split_log_id(log_id)
         self._replicas[group] = (*self.replicas_of(group), stored_replica)
-        return self._store.create(number)
+        return self._store.create(log_id)
 
     def replicas_of(self, group: int) -> list[int]:
         """Return the ids of a Raft group's replicas on this disk. An initial replica reports INITIAL_REPLICA."""
@@ -150,7 +150,7 @@ class GroupRegistry:
             gate=self.gate,
         )
         machine.driven_by(opened)
-        self._in_use[group] = _log_id(group, replica)
+        self._open_log_ids[group] = _log_id(group, replica)
         self.opened[group] = opened
         await opened.open(members, eager=eager)
         if not opened.stopped:
@@ -159,30 +159,30 @@ class GroupRegistry:
     def unregister(self, group: int) -> None:
         """Stop routing Raft messages to a group's local replica, but keep its data on disk."""
         self._peers.remove(group)
-        self._in_use.pop(group, None)
+        self._open_log_ids.pop(group, None)
         self.opened.pop(group, None)
         self.leadership_log.forget(group)
 
     def drop(self, group: int, replica: int) -> None:
         """Unregister a replica and delete its data. `replica` may be INITIAL_REPLICA."""
         assert group != METADATA_GROUP, "the catalogue's log must never be deleted"
-        number = _log_id(group, replica)
-        if self._in_use.get(group) == number:
+        log_id = _log_id(group, replica)
+        if self._open_log_ids.get(group) == log_id:
             self.unregister(group)
         if self.is_being_copied(group):
-            self._postponed[group, replica] = None
+            self._postponed_drops[group, replica] = None
             return
-        assert self._in_use.get(group) != number, "a log in use must not be deleted"
-        _, dropped = split_log_id(number)
+        assert self._open_log_ids.get(group) != log_id, "a log in use must not be deleted"
+        _, dropped = split_log_id(log_id)
         others = tuple(stored for stored in self._replicas.pop(group, ()) if stored != dropped)
         if others:
             self._replicas[group] = others
-        if self._store.has(number):  # there is no log if the topic was deleted before it was opened
-            self._store.delete(number, partial(_on_dropped, group))
+        if self._store.has(log_id):  # there is no log if the topic was deleted before it was opened
+            self._store.delete(log_id, partial(_on_dropped, group))
 
     def drop_postponed(self) -> None:
-        postponed = self._postponed
-        self._postponed = {}
+        postponed = self._postponed_drops
+        self._postponed_drops = {}
         for group, replica in postponed:
             self.drop(group, replica)
 
@@ -197,8 +197,8 @@ class GroupRegistry:
         )
 
     def _log_in_use(self, group: int) -> GroupLog | None:
-        number = self._in_use.get(group)
-        return self._store.log(number) if number is not None and self._store.has(number) else None
+        log_id = self._open_log_ids.get(group)
+        return self._store.log(log_id) if log_id is not None and self._store.has(log_id) else None
 
 
 def initial_membership(assignment: Assignment, replica: Replica) -> Membership | None:
@@ -211,7 +211,7 @@ def initial_membership(assignment: Assignment, replica: Replica) -> Membership |
 
 
 def _log_id(group: int, replica: int) -> int:
-    if group == METADATA_GROUP or replica <= INITIAL_REPLICAS_MAX:
+    if group == METADATA_GROUP or replica <= INITIAL_REPLICAS_MAX:  # later replicas have higher ids
         return group
     return (replica << GROUP_BITS) | group
 

@@ -75,7 +75,7 @@ class ArchiveCache:
     def __init__(
         self, store: ObjectStore | None, tasks: Tasks, clock: Clock, may_grow: Callable[[], bool]
     ) -> None:
-        self.downloader = Downloader(store, tasks, clock, self._keep)
+        self.downloader = Downloader(store, tasks, clock, self._on_download_ended)
         self._tasks = tasks
         self._clock = clock
         self._may_grow = may_grow
@@ -111,7 +111,7 @@ class ArchiveCache:
             slot = self._start(source, following)
         elif self._is_due_for_retry(slot):
             self._evict(slot)
-            slot = self._start(source, (), slot.download.cause)
+            slot = self._start(source, following=(), cause=slot.download.cause)
         if slot.pool is self._running:
             self._awaited.add(slot.download)
         return slot.download
@@ -158,6 +158,7 @@ class ArchiveCache:
         return self._ahead.size_bytes + self._held.size_bytes + self._spare.size_bytes
 
     def _has_room_ahead(self) -> bool:
+        """Read-ahead stops at half of CACHE_BYTES, or once readers need half of the current limit."""
         unread_bytes = self._running.size_bytes + self._ahead.size_bytes
         return unread_bytes < CACHE_BYTES // 2 and self.room_bytes > self._limit_bytes // 2
 
@@ -181,7 +182,7 @@ class ArchiveCache:
         self._running.add(slot)
         return download
 
-    def _keep(self, download: Download) -> None:
+    def _on_download_ended(self, download: Download) -> None:
         """Move an ended download out of the running pool. It is kept even if it alone exceeds the limit."""
         slot = self._slots[download.source]
         self._running.remove(slot)
@@ -207,7 +208,7 @@ class ArchiveCache:
             for slot in [*self._ahead.slots.values(), *self._held.slots.values()]:
                 if slot.deadline_ns <= now_ns:
                     self._spare.take(slot)
-            self._make_room(0)
+            self._make_room(new_bytes=0)
         self._is_expiring = False
 
     def _make_room(self, new_bytes: int) -> None:

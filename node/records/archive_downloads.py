@@ -107,7 +107,7 @@ class Downloader:
         self._tasks = tasks
         self._clock = clock
         self._on_end = on_end
-        self._slots = trio.Semaphore(DOWNLOADS_MAX)
+        self._request_permits = trio.Semaphore(DOWNLOADS_MAX)
         self._latencies_ns = deque[int](maxlen=LATENCIES_KEPT)
         self._next_warning_ns = 0
         self.downloaded_bytes = 0
@@ -146,7 +146,7 @@ class Downloader:
         try:
             await self._read(downloads)
         except (OSError, DecodeError) as error:
-            if len(downloads) > 1:  # one blob's damage must not keep readers from its neighbours
+            if len(downloads) > 1:  # retry each alone, so that one damaged blob does not fail the others
                 for download in downloads:
                     self.start([download])
                 return
@@ -159,9 +159,9 @@ class Downloader:
         if self._store is None:
             raise OSError(f"this node needs --archive for {self._url(first)}")
         blobs = [download.source.contents.blob for download in downloads]
-        async with self._slots:
-            contents = await self._store.read(first.source.cluster_id, blobs)
-        decoded = [download.source.decode(data) for download, data in zip(downloads, contents, strict=True)]
+        async with self._request_permits:
+            blob_data = await self._store.read(first.source.cluster_id, blobs)
+        decoded = [download.source.decode(data) for download, data in zip(downloads, blob_data, strict=True)]
         for download, items in zip(downloads, decoded, strict=True):
             download.items = items
             download.cause = ""

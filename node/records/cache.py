@@ -75,6 +75,7 @@ class DecodedBatch:
             records_left -= section.count
             self.starts = positions(self.body)
             deltas = offset_deltas(self.body, section, self.starts)
+            # The last section extends to the end of the entry, even if its last records were removed.
             self.last = entry.base_offset + (deltas[-1] if records_left else entry.record_count - 1)
             if not records_left or offset <= self.last:
                 break
@@ -163,7 +164,7 @@ class RecordCache:
         self._current: DecodedBatch | None = None  # the most recently used batch
         self._unfinished: DecodedBatch | None = None  # the section that was being read at the last `clear`
         self._invalid: tuple[int, BatchInvalid] | None = None  # (base offset, error) of the last failed decode
-        self._warm = _NO_READ
+        self._warm = _NO_READ  # the last disk read for a sequential reader, which reads ahead
         self._scattered = _NO_READ  # the last read without read-ahead, which must not replace `_warm`
         self._cold_batch_us = FIRST_COLD_BATCH_US  # a moving average
         self._cold_record_bytes = 0  # the mean record size in the first batch of the last `_scattered` read
@@ -267,7 +268,7 @@ class RecordCache:
             batch = self._decode(entry, offset)
             if batch is None:
                 assert self._tasks is not None, "without threads, every batch is decoded inline"
-                rest = self._take_decoder(entry, offset)
+                rest = self._take_undecoded_rest(entry, offset)
                 batch = await decode_in_thread(self._tasks, partial(DecodedBatch, entry, offset, rest=rest))
                 self._touch(batch)
         except BatchInvalid as error:
@@ -275,8 +276,8 @@ class RecordCache:
             return True
         return batch.run(offset, offset) is not None
 
-    def _take_decoder(self, entry: Entry, offset: int) -> Rest | None:
-        """Take over the decoder of the closest cached section before `offset`, to continue instead of restart."""
+    def _take_undecoded_rest(self, entry: Entry, offset: int) -> Rest | None:
+        """Take the `Rest` of the closest cached section before `offset`, so that decoding continues from there."""
         for section in sorted(self._decoded.values(), key=attrgetter("first"), reverse=True):
             rest = section.take_rest(entry, offset)
             if rest is not None:
@@ -318,6 +319,7 @@ class RecordCache:
 
     def _decode(self, entry: Entry, offset: int) -> DecodedBatch | None:
         """Return an entry's records around `offset`, or None if decoding needs a thread. Raises BatchInvalid."""
+        # If `clear` kept a section of this same log entry, put it back into the cache.
         if self._unfinished is not None and self._unfinished.source == (entry.index, entry.term):
             self._touch(self._unfinished)
             self._unfinished = None

@@ -74,10 +74,14 @@ def option_runs_of(
 
 def has_no_options(batch: Buffer, header: BatchHeader) -> bool:
     """Return True if a batch is uncompressed and a quick search shows that it has no delivery options."""
-    return len(batch) <= INLINE_BYTES_MAX and header.compression == "none" and not _names_option(as_bytes(batch))
+    return (
+        len(batch) <= INLINE_BYTES_MAX
+        and header.compression == "none"
+        and not _contains_option_name(as_bytes(batch))
+    )
 
 
-def _names_option(data: bytes) -> bool:
+def _contains_option_name(data: bytes) -> bool:
     """Return whether `data` contains the name of a delivery option.
 
     The search for the prefix is quick, but also matches other broker headers, such as a routed message's exchange.
@@ -100,11 +104,11 @@ def parse_options(
     STRICT_PRIORITY_DEFAULT.
     """
     option_runs: list[OptionRun] = []
-    start = 0
+    section_start = 0
     is_on_event_loop = max_decoded_bytes < DECODED_BYTES_MAX
     for body, section in sections(batch, header, max_decoded_bytes):
         runs = [(0, _NO_HEADERS)]  # (first index, encoded headers) of records with equal headers
-        if is_strict or _names_option(as_bytes(body)):
+        if is_strict or _contains_option_name(as_bytes(body)):
             if is_on_event_loop and header.count > INLINE_PARSE_RECORDS:
                 return None
             runs = header_runs(body, section.count)
@@ -112,9 +116,10 @@ def parse_options(
             return []
         if is_on_event_loop and sum(len(headers) for _, headers in runs) > INLINE_HEADER_BYTES:
             return None
-        in_batch = [(start + first, headers) for first, headers in runs]
-        _add_options(option_runs, in_batch, start + section.count, cache, is_strict)
-        start += section.count
+        in_batch = [(section_start + first, headers) for first, headers in runs]
+        _add_options(option_runs, in_batch, section_start + section.count, cache, is_strict)
+        section_start += section.count
+    # One run without options that covers the whole batch is reported as no runs.
     return [] if option_runs == [OptionRun(0, header.count - 1, NO_OPTIONS)] else option_runs
 
 
@@ -153,7 +158,7 @@ def _read(headers: bytes, index: int, is_strict: bool) -> tuple[Delivery, int, s
     amqp_priority = 0
     if delivery.priority:
         text = bytes(dict(pairs).get(AMQP_PRIORITY) or b"")
-        is_number = text.isdigit() and len(text) <= 3
+        is_number = text.isdigit() and len(text) <= 3  # an AMQP priority is at most 255
         # An AMQP message has two headers: its exact priority, and Plait's, which is capped at PRIORITY_MAX. If
         # they disagree, a native client has republished it with a new priority, and the exact one is outdated.
         if is_number and min(int(text), PRIORITY_MAX) == delivery.priority:

@@ -39,9 +39,9 @@ KIND_COMMANDS = 2
 VERSION = 1
 """The version of batch entries without attributes, and of command entries before LEVEL_6."""
 VERSION_DISCARDS = 2
-"""The version of command entries from LEVEL_6 on: the same layout, but replicas count discards."""
+"""The version of command entries from LEVEL_6 on: the same layout, but replicas count discarded messages."""
 VERSION_ATTRIBUTES = 2
-"""The version of batch entries with attributes."""
+"""The version of batch entries with attributes or a stamp."""
 VERSION_PRODUCERS = 3
 """The version of merged batches. Higher versions come from newer nodes and cannot be applied."""
 
@@ -154,15 +154,15 @@ def read_attributes(payload: Buffer) -> list[RecordAttributes]:
     """Decode a batch entry's record attributes, whose ranges are indexes within the batch."""
     if not payload[_FLAGS_BYTE] & HAS_ATTRIBUTES:
         return []
-    return [RecordAttributes(*fields) for fields in cbor2.loads(_last_section(payload))]
+    return [RecordAttributes(*fields) for fields in cbor2.loads(_attributes_or_stamp(payload))]
 
 
 def read_stamp(payload: Buffer) -> bytes:
     """Return a batch entry's encoded stream IDs, or nothing if they are implicit."""
-    return bytes(_last_section(payload)) if payload[_FLAGS_BYTE] & HAS_STAMP else b""
+    return bytes(_attributes_or_stamp(payload)) if payload[_FLAGS_BYTE] & HAS_STAMP else b""
 
 
-def _last_section(payload: Buffer) -> memoryview:
+def _attributes_or_stamp(payload: Buffer) -> memoryview:
     """Return the attributes or the stamp, which follow the producers if there are any."""
     position = ENVELOPE_BYTES
     if payload[_FLAGS_BYTE] & HAS_PRODUCERS:

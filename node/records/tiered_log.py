@@ -65,7 +65,7 @@ class TieredLog:
     def cached_from_offset(self, offset: int, max_bytes: int) -> list[Entry] | None:
         if offset >= self._state.tier.end:
             return self._log.cached_from_offset(offset, max_bytes)
-        archived = self._find(offset, max_bytes, {})
+        archived = self._find(offset, max_bytes, seen={})
         if isinstance(archived, Download) or not archived:
             return None
         return archived
@@ -122,6 +122,7 @@ class TieredLog:
             return 0
         listing = self._cache.peek(Source(span.cluster_id, span))
         if listing is None or listing.items is None:
+            # Two blobs are needed: the listing, and an extent whose size is not known yet.
             return span.blob.size_bytes + PAGE_BYTES + 2 * BLOB_BYTES
         place = self._place(span, listing.items, offset)
         source = self._source(place, place.index)
@@ -157,6 +158,7 @@ class TieredLog:
             entries, hold_ms = _take(download.items, offset, max_bytes)
             is_last_extent = place.index == len(place.extents) - 1
             self._cache.hold(download, hold_ms)
+            # The reader needs the listing until it has finished the span's last extent.
             self._cache.hold(listing, hold_ms if is_last_extent else LONG_HOLD_MS)
             if entries:
                 return entries
@@ -175,9 +177,9 @@ class TieredLog:
         upcoming = self._leave_neighbour(place)
         download = self._get(source, seen, upcoming[: REQUEST_EXTENTS - 1])
         if download.items is not None:
-            # Each request fetches up to REQUEST_EXTENTS. Start none so far ahead that AHEAD_EXTENTS would cut it
-            # short.
-            for number, later in enumerate(upcoming[: AHEAD_EXTENTS - REQUEST_EXTENTS + 1]):
+            # A request may start only where all its REQUEST_EXTENTS lie within AHEAD_EXTENTS.
+            request_starts = upcoming[: AHEAD_EXTENTS - REQUEST_EXTENTS + 1]
+            for number, later in enumerate(request_starts):
                 self._cache.read_ahead(later, upcoming[number + 1 : number + REQUEST_EXTENTS])
         return download
 

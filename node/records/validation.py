@@ -63,12 +63,12 @@ def batch_limits(settings: Settings, node_limits: BatchLimits, size_bytes: int) 
     batch_bytes = node_limits.max_batch_bytes
     # A topic may have Kafka's max.message.bytes, which limits the compressed batch and may exceed the node's
     # limits.
-    given_bytes = settings.rules.max_message_bytes or 0
-    kafka_bytes = min(given_bytes, RECORD_BYTES_MAX)
+    kafka_config_bytes = settings.rules.max_message_bytes or 0
+    kafka_limit_bytes = min(kafka_config_bytes, RECORD_BYTES_MAX)
     # That config also set `max_record_bytes`. If the setting has been changed since, the config no longer applies.
-    is_current = settings.max_record_bytes in (given_bytes, min(given_bytes, record_bytes))
-    if is_current and size_bytes <= kafka_bytes:
-        return BatchLimits(max(record_bytes, kafka_bytes), max(batch_bytes, kafka_bytes))
+    kafka_config_applies = settings.max_record_bytes in (kafka_config_bytes, min(kafka_config_bytes, record_bytes))
+    if kafka_config_applies and size_bytes <= kafka_limit_bytes:
+        return BatchLimits(max(record_bytes, kafka_limit_bytes), max(batch_bytes, kafka_limit_bytes))
     return BatchLimits(record_limit_bytes(settings, record_bytes), batch_bytes)
 
 
@@ -99,14 +99,16 @@ def check_batch(
     time rely on it. Returns None if it needs a thread. `features` is the cluster's feature level. Raises
     BatchInvalid or RecordTooLarge.
     """
-    max_bytes = DECODED_BYTES_MAX if features >= LEVEL_7 else _older_limit(batch, header, limits, features)
+    max_bytes = (
+        DECODED_BYTES_MAX if features >= LEVEL_7 else _limit_before_level_7(batch, header, limits, features)
+    )
     max_headers = BATCH_HEADERS_MAX
     is_on_event_loop = max_decoded_bytes < DECODED_BYTES_MAX  # only a thread gets the full limit
     if is_on_event_loop:  # a batch that exceeds these lower limits is checked again in a thread
         max_headers = INLINE_HEADERS_MAX
         max_bytes = INLINE_LZ4_BYTES if header.compression == "lz4" else max_decoded_bytes
     highest_ms = -1
-    first = 0
+    first = 0  # the index in the batch of the section's first record
     for body, section in sections(batch, header, max_bytes):
         highest_ms = max(highest_ms, check_records(body, section, limits.max_record_bytes, max_headers, first))
         # Without a lower bound, a valid highest timestamp means that all are valid.
@@ -118,7 +120,7 @@ def check_batch(
     return batch if highest_ms == header.max_timestamp_ms else with_max_timestamp(batch, highest_ms)
 
 
-def _older_limit(batch: Buffer, header: BatchHeader, limits: BatchLimits, features: int) -> int:
+def _limit_before_level_7(batch: Buffer, header: BatchHeader, limits: BatchLimits, features: int) -> int:
     """Return the largest decompressed batch that nodes before LEVEL_7 can read.
 
     Raises BatchInvalid if the batch's zstd window is too large for them.
@@ -170,6 +172,7 @@ class BatchValidator:
         promise: Promise[T] = Promise()
         if client not in self._queues and _run_inline(work, records, promise):
             return promise
+        # If nothing is waiting, a batch of any size is accepted.
         if self._waiting_bytes and self._waiting_bytes + size_bytes > QUEUED_BYTES_MAX:
             return rejected(
                 Overloaded(

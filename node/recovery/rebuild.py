@@ -121,12 +121,12 @@ class Recovery:
     async def plan(self, environment: Environment) -> Report:
         """Replay and repair every group. Raises OSError, or NewerVersion."""
         old = self._survivors[0].identity
-        await self._replay_catalogue(old.node_id if old else 1)
+        await self._replay_catalogue(fallback_node_id=old.node_id if old else 1)
         catalogue = self._catalogue
         node_id = self._new_node_id()
         await self._replay_groups()
         orphans = await self._replay_orphans()
-        unconfirmed = {group for group in self._partitions if self._may_lag(group)}
+        unconfirmed = {group for group in self._partitions if self._may_lack_commits(group)}
         removed = [node.node_id for node in catalogue.hosts() if node.node_id != node_id]
         self._warn_of_missing_shards(node_id)
         self._warn_of_lag()
@@ -201,10 +201,10 @@ class Recovery:
         writer = StoreWriter(environment)
         index = self._last_index(self._logs.get(METADATA_GROUP))
         self._catalogue.applied_index = index
-        self._add_snapshot(writer, METADATA_GROUP, index, 0, self._catalogue.snapshot())
+        self._add_snapshot(writer, METADATA_GROUP, index, last_offset=0, state=self._catalogue.snapshot())
         for group, coordinator in self._coordinators.items():
             index = self._last_index(self._logs.get(group))
-            self._add_snapshot(writer, group, index, 0, run_steps(coordinator.snapshot()))
+            self._add_snapshot(writer, group, index, last_offset=0, state=run_steps(coordinator.snapshot()))
         for group, partition in self._partitions.items():
             state = partition.state
             await _copy_batches(writer, group, partition.source, state.live_entries(), on_copied)
@@ -219,7 +219,7 @@ class Recovery:
 
     # Replay
 
-    async def _replay_catalogue(self, node_id: int) -> None:
+    async def _replay_catalogue(self, fallback_node_id: int) -> None:
         source = self._logs.get(METADATA_GROUP)
         if source is not None:
             self._catalogue = await replay_catalogue(source, stop_at_gap=False)
@@ -230,7 +230,9 @@ class Recovery:
         if not self._catalogue.cluster_id:
             self._is_catalogue_lost = True
             coordinators = await estimate_coordinators(self._logs)
-            self._apply(Bootstrap("lost", log_time_ms=0, initial_nodes={node_id: 1}, coordinators=coordinators))
+            self._apply(
+                Bootstrap("lost", log_time_ms=0, initial_nodes={fallback_node_id: 1}, coordinators=coordinators)
+            )
             self._warnings.append(
                 "The catalogue is lost, with all names, settings, exchanges and users. Authentication is off."
             )
@@ -288,7 +290,7 @@ class Recovery:
         self._strings[group] = state, source
         if source is None or source.has_gaps or lost:
             self._warnings.append("Redis strings are damaged: some may be missing, or have older values.")
-        elif self._may_lag(group):
+        elif self._may_lack_commits(group):
             self._warnings.append("Redis strings may have older values.")
 
     async def _adopt_strings(self, source: SurvivingLog) -> None:
@@ -299,7 +301,7 @@ class Recovery:
         assert topic is not None, "the topic was just created"
         await self._replay_strings(topic.groups[0], source)
 
-    def _may_lag(self, group: int) -> bool:
+    def _may_lack_commits(self, group: int) -> bool:
         """Return whether the group could have committed entries after the last one that a survivor has."""
         assignment = self._catalogue.assignment(group)
         assert assignment is not None, "the group is in the catalogue"
@@ -311,7 +313,7 @@ class Recovery:
                 complete_on.add(survivor.identity.node_id if survivor.identity else only_node)
         if assignment.settled:
             lost_voters = [node for node in assignment.voters.values() if node not in complete_on]
-            return 2 * len(lost_voters) > len(assignment.voters)
+            return 2 * len(lost_voters) > len(assignment.voters)  # a majority can commit without the survivors
         # The replicas were moving, so any of them may have been a voter, and all must have survived.
         intact = {
             survivor.identity.node_id
@@ -330,12 +332,12 @@ class Recovery:
                 self._warnings.append(f"Shard {node.shard} of this node is missing.")
 
     def _warn_of_lag(self) -> None:
-        if self._may_lag(METADATA_GROUP):
+        if self._may_lack_commits(METADATA_GROUP):
             self._warnings.append(
                 "Queues, topics, users and settings may return to an earlier state. "
                 "Queues and topics created since then are not listed, and are lost with ALL their messages."
             )
-        if any(map(self._may_lag, self._coordinators)):
+        if any(map(self._may_lack_commits, self._coordinators)):
             self._warnings.append("Consumer groups may resume from older offsets.")
 
     def _warn_if_out_of_service(self, node_id: int) -> None:
@@ -368,7 +370,9 @@ class Recovery:
         """
         catalogue = self._catalogue
         old = self._survivors[0].identity
-        node = catalogue.node(node_id) or Node(node_id, f"node-{node_id}", 0, catalogue.log_time_ms)
+        node = catalogue.node(node_id) or Node(
+            node_id, f"node-{node_id}", incarnation=0, registered_ms=catalogue.log_time_ms
+        )
         starts = max(node.incarnation, old.starts if old else 0)
         identity = NodeIdentity(node_id, disk, starts, founders={node_id: disk})
         name = identity.cluster_id + RECOVERED_FROM + (old.cluster if old else catalogue.cluster_id)

@@ -59,7 +59,8 @@ def _end_in_partition(partition: ReplayedPartition, committed: set[tuple[int, in
     for producer_id, transaction in list(state.transactions.open.items()):
         serial = transaction.epoch
         commits = (producer_id, serial) in committed
-        if transaction.committed is None and not commits:
+        is_undecided = transaction.committed is None
+        if is_undecided and not commits:
             partition.aborted_records += transaction.published
         state.transactions.end(state.log_time_ms, producer_id, serial, commits, transaction.until_ms)
     for name, shared in state.shared.items():
@@ -129,16 +130,16 @@ def align_mirror(state: PartitionState, inbound_epoch: int | None) -> None:
     `inbound_epoch` identifies that mirror. It is None if the catalogue knows of none. The lock must then go,
     because `plait mirror finish` could never lift it.
     """
-    known = replace(state.mirror, next_gaps=None)  # stop expecting the next batch to be the mirror's
+    mirror = replace(state.mirror, next_gaps=None)  # stop expecting the next batch to be the mirror's
     if inbound_epoch is None:
-        state.mirror = replace(known, is_locked=False)
+        state.mirror = replace(mirror, is_locked=False)
         return
     # The log may end before the entry with which the mirror locked it. Then it holds only copied records.
-    has_missed_the_claim = known.epoch < inbound_epoch and state.next_offset == known.copied_end
-    if known.is_locked or has_missed_the_claim:
-        state.mirror = replace(known, epoch=inbound_epoch, is_locked=True, is_finished=False)
+    lost_lock_entry = mirror.epoch < inbound_epoch and state.next_offset == mirror.copied_end
+    if mirror.is_locked or lost_lock_entry:
+        state.mirror = replace(mirror, epoch=inbound_epoch, is_locked=True, is_finished=False)
     else:  # the mirror has finished, and the catalogue has lost the entry that says so
-        state.mirror = known
+        state.mirror = mirror
 
 
 def requeue_leases(state: PartitionState) -> None:
@@ -150,6 +151,7 @@ def requeue_leases(state: PartitionState) -> None:
         window = shared.window
         for first, last, record in list(window.states):
             if record.kind == LEASED:
+                # `excused` is the number of deliveries that do not count toward the limit.
                 excused = record._replace(excused=record.excused + 1)
                 window.leave(first, last, record)
                 window.enter(first, last, returned(excused, state.log_time_ms))

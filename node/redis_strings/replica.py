@@ -70,16 +70,16 @@ class StringReplica(CommandReplica):
 
     def write(self, parts: Sequence[Buffer], grows: bool) -> Promise[Outcomes]:
         """Replicate the result of `encode_command`. A write that `grows` the data is refused in a shortage."""
-        refusal = self._shortage() if self.ready and grows else None
+        refusal = self._shortage_error() if self.ready and grows else None
         if refusal is not None:
             refused = self._pressure.refused
             reason = refusal.reason
             refused[reason] = refused.get(reason, 0) + 1
             return rejected(refusal)
-        return self._loaded(self.submit(parts))
+        return self._with_large_values(self.submit(parts))
 
     def read(self, operations: Sequence[Operation]) -> Promise[Outcomes]:
-        return self._loaded(self.when_current(lambda: self.state.read(operations, self.now_ms)))
+        return self._with_large_values(self.when_current(lambda: self.state.read(operations, self.now_ms)))
 
     def scan(self, first_bucket: int, count: int) -> tuple[int, list[str]]:
         """Return the next bucket, or 0 at the end, and the unexpired names among about `count` strings."""
@@ -99,7 +99,7 @@ class StringReplica(CommandReplica):
     def rewind_if_ahead(self) -> None:
         wall_ms = self.host.clock.wall_ms()
         if self.ready and self.clock_status.must_rewind(self.state.log_time_ms, wall_ms):
-            self.submit(encode_command(Command(None, rewind_to_ms=wall_ms)))
+            self.submit(encode_command(Command(request=None, rewind_to_ms=wall_ms)))
 
     def close(self) -> None:
         self.stop()
@@ -138,7 +138,7 @@ class StringReplica(CommandReplica):
         self._sweeper.schedule()
         return outcomes
 
-    def _shortage(self) -> PlaitError | None:
+    def _shortage_error(self) -> PlaitError | None:
         """Return the error for a write while disk space or memory is short, otherwise None."""
         assert self.group is not None, "the replica leads"
         pressure = self._pressure
@@ -163,7 +163,7 @@ class StringReplica(CommandReplica):
             retry_after_ms=NODE_RETRY_MS,
         )
 
-    def _loaded(self, source: Promise[Outcomes]) -> Promise[Outcomes]:
+    def _with_large_values(self, source: Promise[Outcomes]) -> Promise[Outcomes]:
         """Return a promise of the same outcomes, after their large values have been read from the log."""
         promise: Promise[Outcomes] = Promise()
 
@@ -220,19 +220,19 @@ class _Sweeper(Actor):
     def __init__(self, replica: StringReplica) -> None:
         super().__init__(replica.host, f"{replica.name}/sweeper")
         self._replica = replica
-        self._planned_ms: float = inf
-        self._is_sweeping = False
+        self._planned_ms: float = inf  # the due time for which the timer was set
+        self._has_running_task = False
 
     def schedule(self) -> None:
         """Set the timer for the next expiry or release of dead values, unless an earlier one is planned."""
         state = self._replica.state
-        if state.is_rewinding and not (self._is_sweeping or self.stopped):
-            self._is_sweeping = True
+        if state.is_rewinding and not (self._has_running_task or self.stopped):
+            self._has_running_task = True
             self._replica._tasks.spawn(self.name, self._finish_rewind)
         due_ms = min(state.due_ms, state.unpin_ms) if self._replica.ready else inf
         if state.freed_bytes * RELEASE_SHARE > state.index.size_bytes:
             due_ms = 0  # as soon as possible
-        if due_ms < self._planned_ms and not (self._is_sweeping or self.stopped):
+        if due_ms < self._planned_ms and not (self._has_running_task or self.stopped):
             wait_ms = int(min(max(due_ms - self._replica.now_ms, SWEEP_MS), SWEEP_MS_MAX))
             deadline_ns = self.host.clock.monotonic_ns() + wait_ms * 1_000_000
             self._planned_ms = due_ms
@@ -247,13 +247,13 @@ class _Sweeper(Actor):
             state.freed_bytes = 0
             replica.group.release()
         due_ms = min(state.due_ms, state.unpin_ms)
-        is_due = due_ms <= now_ms and not self._is_sweeping
-        if replica.ready and is_due and not self._is_in_grace(int(due_ms)):
-            self._is_sweeping = True
+        is_due = due_ms <= now_ms and not self._has_running_task
+        if replica.ready and is_due and not self._must_delay_removal(int(due_ms)):
+            self._has_running_task = True
             replica._tasks.spawn(self.name, self._sweep, now_ms)
         self.schedule()
 
-    def _is_in_grace(self, due_ms: int) -> bool:
+    def _must_delay_removal(self, due_ms: int) -> bool:
         """Return whether removal must wait, because a jump of the clock may have expired the strings.
 
         They are only hidden meanwhile, so that a correction of the clock brings them back.
@@ -264,7 +264,7 @@ class _Sweeper(Actor):
         time_slice = TimeSlice(self.host.clock)
         for _ in self._replica.state.finish_rewind():
             await time_slice.maybe_yield()
-        self._is_sweeping = False
+        self._has_running_task = False
         self._planned_ms = inf
         self.schedule()
 
@@ -278,7 +278,7 @@ class _Sweeper(Actor):
                 has_expired_pins = state.unpin_ms <= now_ms  # even an empty command ends some pins
                 if not buckets and not has_expired_pins:
                     break
-                await replica.submit(encode_command(Command(None, expired_buckets=buckets))).wait()
+                await replica.submit(encode_command(Command(request=None, expired_buckets=buckets))).wait()
         state.due_ms = min(state.index.earliest_ms.values(), default=inf)
-        self._is_sweeping = False
+        self._has_running_task = False
         self.schedule()

@@ -119,7 +119,7 @@ class StringState:
                 self._live.remove(first, last)
 
     def read(self, operations: Sequence[Operation], now_ms: int) -> Outcomes:
-        return self._outcomes(operations, max(now_ms, self.log_time_ms), {})
+        return self._outcomes(operations, max(now_ms, self.log_time_ms), unused={})
 
     def _run(self, command: Command, unused: dict[int, int]) -> Outcomes:
         now_ms = self.log_time_ms
@@ -132,7 +132,7 @@ class StringState:
                 raise OutcomeUnknown("the request took too long and may have been applied", forgotten=True)
         self._expire(command.expired_buckets)
         if command.is_import and self.is_written:
-            return Outcomes(now_ms, [Outcome(0) for _ in command.operations])
+            return Outcomes(now_ms, [Outcome(matched=0) for _ in command.operations])
         outcomes = self._outcomes(command.operations, now_ms, unused, pins=True)
         if request is not None:
             if not command.is_import:
@@ -151,7 +151,7 @@ class StringState:
             returned = stored if operation.action == "get" or operation.wants_previous else []
             returned_bytes = sum(len(value) for value in returned if value)
             if returned_bytes > REPLY_BYTES_MAX:
-                outcomes.items.append(Outcome(0, [], "too_large"))
+                outcomes.items.append(Outcome(matched=0, values=[], refusal="too_large"))
                 continue
             size_bytes += returned_bytes
             if outcomes.items and size_bytes > PAGE_BYTES:
@@ -159,7 +159,7 @@ class StringState:
             if pins:
                 for value in returned:
                     if value and value.size_bytes:
-                        self.pinned[value.offset] = now_ms + PINNED_MS, 0
+                        self.pinned[value.offset] = now_ms + PINNED_MS, 0  # `_free` fills in the size
                         self.pinned.move_to_end(value.offset)
             outcome = self._execute(operation, stored, now_ms, unused)
             if returned:
@@ -186,10 +186,10 @@ class StringState:
         for position, (name, current) in enumerate(zip(names, stored, strict=True)):
             old_deadline_ms = inf if current is None or current.deadline_ms is None else current.deadline_ms
             new_deadline_ms = new_deadline(operation.deadline, operation.deadline_ms, old_deadline_ms, now_ms)
-            is_equal = current is not None and current.equals(operation.token)
+            equals_token = current is not None and current.equals(operation.token)
             value = operation.values[position] if action == "set" else current
             if value and conditions_hold(
-                operation.conditions, current is not None, is_equal, old_deadline_ms, new_deadline_ms
+                operation.conditions, current is not None, equals_token, old_deadline_ms, new_deadline_ms
             ):
                 is_kept = action != "delete" and new_deadline_ms > now_ms
                 matched[name] = (
@@ -210,10 +210,11 @@ class StringState:
             number = b""  # a large value is refused as not a number
         else:
             number = current.data
+        # For these actions, `token` is the amount to add.
         add = numbers.add if operation.action == "add" else numbers.add_float
         total = add(number, operation.token)
         if isinstance(total, str):  # the reason for a refusal
-            return Outcome(0, [], total)
+            return Outcome(matched=0, values=[], refusal=total)
         value = Value(total, current.deadline_ms if current else None)
         self._put(operation.names[0], value)
         return Outcome(1, [value])

@@ -127,7 +127,7 @@ class Accumulator(Actor):
         self._waiting_count = 0
         self._waiting_bytes = 0
         self._parts: list[list[WaitingMessage]] = []  # the parts of a refused batch; the last is sent next
-        self._rejection: PlaitError | None = None  # set while the next part is sent only to be dead-lettered
+        self._dead_letter_error: PlaitError | None = None  # set while a part is sent to be dead-lettered
         self._sent: list[_Sent] = []
         self._may_pipeline = False  # whether the partition's limits allow several batches in flight
         self._has_failed = False  # set by a failure, until a batch that was sent alone is stored
@@ -210,7 +210,7 @@ class Accumulator(Actor):
         # A blocking queue may have room for only a part of the batch. Have it refuse at once, so as to split it.
         wait_ms = 0 if header.count > 1 and self._blocks else PUBLISH_WAIT_MS
         pending = PendingPublish(batch, len(batch), header, f"accumulator/{self._group}", self._sent_ns, wait_ms)
-        pending.kind = BatchKind.DIVISIBLE if self._rejection is None else BatchKind.REJECTED
+        pending.kind = BatchKind.DIVISIBLE if self._dead_letter_error is None else BatchKind.REJECTED
         if self._sent:
             pending.after = self._sent[-1].pending
         sent = _Sent(pending, messages, shared)
@@ -270,12 +270,12 @@ class Accumulator(Actor):
         # Break the reference cycle, so that the batch is freed without the garbage collector.
         sent.pending.on_stall = None
         if sent.shared is not None:
-            is_counted = False  # whether the fanout answers the messages itself
+            fanout_answers = False
             if error is None:
-                is_counted = sent.shared.on_stored(self)
-            if not is_counted:
+                fanout_answers = sent.shared.on_stored(self)
+            if not fanout_answers:
                 sent.messages = sent.shared.copies_for(self)
-        if error is None and self._rejection is None:
+        if error is None and self._dead_letter_error is None:
             self._sent.remove(sent)
             if not (self._sent or self._parts):
                 self._has_failed = False
@@ -301,9 +301,9 @@ class Accumulator(Actor):
         if isinstance(error, PlaitError) and not (error.unknown or isinstance(error, NotFound)):
             return
         self._sent.remove(sent)
-        final = error or self._rejection
+        final = error or self._dead_letter_error
         assert final is not None, "the batch has failed, or was stored as dead letters"
-        self._rejection = None
+        self._dead_letter_error = None
         if isinstance(final, NotFound):
             for message in sent.messages:
                 message.resolve(0)
@@ -325,23 +325,30 @@ class Accumulator(Actor):
             if self._sent:
                 self._requeue(unanswered)
                 continue
-            was_rejected = self._rejection is not None
-            self._rejection = None
+            was_dead_letter_batch = self._dead_letter_error is not None
+            self._dead_letter_error = None
             if unanswered:
-                probed = sent.pending.wait_ms == 0
-                delay_ns = self._on_refused(unanswered, probed, error, was_rejected=was_rejected)
+                could_not_wait = sent.pending.wait_ms == 0
+                delay_ns = self._on_refused(
+                    unanswered, could_not_wait, error, was_dead_letter_batch=was_dead_letter_batch
+                )
                 if self._waiting:
                     self._retry_ns = self.host.clock.monotonic_ns() + delay_ns
 
     def _on_refused(
-        self, messages: list[WaitingMessage], probed: bool, error: Exception, *, was_rejected: bool
+        self,
+        messages: list[WaitingMessage],
+        could_not_wait: bool,
+        error: Exception,
+        *,
+        was_dead_letter_batch: bool,
     ) -> int:
         """Split, requeue or reject the messages of a failed batch. Return the delay before the next batch.
 
-        `probed` means that the batch was not allowed to wait for room. `was_rejected` means that it was already
-        sent to be dead-lettered.
+        `could_not_wait` means that the batch was not allowed to wait for room. `was_dead_letter_batch` means that
+        it was already sent to be dead-lettered.
         """
-        if len(messages) > 1 and _part_may_fit(error, probed):
+        if len(messages) > 1 and _part_may_fit(error, could_not_wait):
             half = len(messages) // 2
             self._parts += (messages[half:], messages[:half])
             return 0
@@ -349,7 +356,7 @@ class Accumulator(Actor):
             _reject(messages, error)
             return 0
         reason = error.reason
-        if reason == "backlog" and self._dead_letters_rejected and not was_rejected:
+        if reason == "backlog" and self._dead_letters_rejected and not was_dead_letter_batch:
             self._resend_as_dead_letters(messages, error)
             return 0
         if reason == "backlog" and not self._blocks:
@@ -362,7 +369,7 @@ class Accumulator(Actor):
         while self._parts and all(_fits_no_better(messages[0], message) for message in self._parts[-1]):
             messages += self._parts.pop()
         self._parts.append(messages)
-        self._rejection = error
+        self._dead_letter_error = error
 
     def _reject_overflow(self, messages: list[WaitingMessage], error: PlaitError) -> None:
         """Reject what a full queue has refused, and the rest of the batch that cannot fit either."""
@@ -386,6 +393,7 @@ class Accumulator(Actor):
             self._waiting[first.client] = self._waiting.pop(first.client)
         _reject(failed + self._take_impatient(PUBLISH_WAIT_MS), error)
         self._report_wait(error)
+        # If the first refused message has been answered, the next batch is not its retry and need not wait.
         return 0 if first.done else retry_delay_ns(error)
 
     def _on_stall(self, sent: _Sent, error: PlaitError) -> None:
@@ -396,7 +404,7 @@ class Accumulator(Actor):
             sent.pending.on_stall = None
             sent.pending.stalled_ns = 0
             return
-        unsent = self._take_parts(lambda message: message.flow is None) + self._take_impatient(0)
+        unsent = self._take_parts(lambda message: message.flow is None) + self._take_impatient(waited_ms=0)
         for refused in self._sent:
             if refused.pending.promise.done:
                 unsent += [message for message in refused.messages if message.flow is None]
@@ -487,10 +495,10 @@ def _fits_no_better(refused: WaitingMessage, message: WaitingMessage) -> bool:
     return message.size_bytes >= refused.size_bytes and len(message.body or b"") >= len(refused.body or b"")
 
 
-def _part_may_fit(error: Exception, probed: bool) -> bool:
+def _part_may_fit(error: Exception, could_not_wait: bool) -> bool:
     """Return whether a batch was certainly not stored, for a reason that may not apply to all its records."""
     if isinstance(error, Overloaded):
-        return probed or error.reason in ("backlog", "specials")  # "specials": too many delivery options
+        return could_not_wait or error.reason in ("backlog", "specials")  # "specials": too many delivery options
     return isinstance(error, BadRequest | BatchInvalid)
 
 

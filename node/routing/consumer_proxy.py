@@ -293,15 +293,15 @@ class ConsumerProxy:
         session = self._router.session_with(node)
         self.session = session
         session.consumers[self.number] = self
-        paused = self.paused
-        prefetch = self.prefetch
+        sent_paused = self.paused
+        sent_prefetch = self.prefetch
         self._set_attach_time(await session.attach(self))
         # Send what has changed during the attach. The request has no field for throttling.
-        if paused is not self.paused:
+        if sent_paused is not self.paused:
             session.pause(self.number, self.paused)
         if self.throttled:
-            session.throttle(self.number, True)
-        if prefetch != self.prefetch:
+            session.throttle(self.number, throttled=True)
+        if sent_prefetch != self.prefetch:
             session.set_prefetch(self.number, self.prefetch)
 
 
@@ -369,7 +369,7 @@ class _Session:
                 number = LeaseTimedOut.from_head(row).consumer
                 self._deliver(number, runs.pop(number, []))
                 if number in self.consumers:
-                    self.consumers[number].deliver([])
+                    self.consumers[number].deliver([])  # signals the lease timeout
             elif length == DETACHED_ROW_LENGTH:
                 detached = ConsumerDetached.from_head(row)
                 number = detached.consumer
@@ -488,8 +488,8 @@ class ConsumerRouter:
 
         def on_result(call: Promise[Any]) -> None:
             error = call.error
-            failed = isinstance(error, PlaitError) and (error.retriable or error.unknown)
-            if failed and not self.stopped and not self.is_deleted(group):
+            may_retry = isinstance(error, PlaitError) and (error.retriable or error.unknown)
+            if may_retry and not self.stopped and not self.is_deleted(group):
                 self.tasks.spawn(f"retry/{group}", retry)
             else:
                 done.resolve(None)

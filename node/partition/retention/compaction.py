@@ -63,6 +63,7 @@ PASS_INTERVAL_MS = 1_000
 """Minimum interval between compaction passes over a partition."""
 PASS_INTERVAL_MAX_MS = 3_600_000
 """Interval after which any new record triggers a compaction pass; also the delay after an incomplete pass."""
+_CHECKS_PER_LAG = 8  # how often, within `compact_lag_ms`, to look for records that have become old enough
 DIGEST_BYTES = 16
 """Length of the hash that stands for a key in the offset map."""
 OFFSET_BYTES = 8
@@ -166,6 +167,7 @@ def _records(chunk: Chunk, before: int) -> Iterator[tuple[Record, bytes]]:
             if offset >= before:
                 return
             while last < offset:  # advance to the kept range that may contain this record
+                # After the last range, the default makes the test below skip all remaining records.
                 first, last = next(kept, (before, before))
             if first <= offset and record.key is not None:
                 key_hash = new_hash()
@@ -284,12 +286,15 @@ class LogCleaner:
             if dirty * 100 >= (state.backlog_records() or 1) * DIRTY_PERCENT:
                 times.append(log_time_ms)
             else:
-                last_ms = 0
+                # Too few are dirty. Wait for the longest interval, and until the first is older than the lag.
+                last_pass_ms = 0
                 if compacted.passes:
-                    _, last_ms = compacted.passes[-1]
-                times.append(max(last_ms + PASS_INTERVAL_MAX_MS, state.time_index.stored_by_ms(first) + lag_ms))
+                    _, last_pass_ms = compacted.passes[-1]
+                times.append(
+                    max(last_pass_ms + PASS_INTERVAL_MAX_MS, state.time_index.stored_by_ms(first) + lag_ms)
+                )
                 if lag_ms:  # records become cleanable as they age, so check again
-                    times.append(log_time_ms + max(lag_ms // 8, PASS_INTERVAL_MS))
+                    times.append(log_time_ms + max(lag_ms // _CHECKS_PER_LAG, PASS_INTERVAL_MS))
         if compacted.tombstones:
             for until, pass_ms in compacted.passes:
                 if until > self._tombstones_removed_before:  # the oldest pass whose tombstones remain
@@ -302,8 +307,8 @@ class LogCleaner:
         lag_ms = self._settings.compact_lag_ms
         end = segments.cleanable_end(log_time_ms, lag_ms)
         due_ms = segments.compaction_due_ms(first, end)
-        if lag_ms and end < segments.cleanable_end(log_time_ms, 0):  # only the lag holds some records back
-            again_ms = log_time_ms + max(lag_ms // 8, PASS_INTERVAL_MS)
+        if lag_ms and end < segments.cleanable_end(log_time_ms, lag_ms=0):  # the lag holds some records back
+            again_ms = log_time_ms + max(lag_ms // _CHECKS_PER_LAG, PASS_INTERVAL_MS)
             due_ms = again_ms if due_ms is None else min(due_ms, again_ms)
         idle_ms = segments.idle_close_ms()  # when the last segment closes without further publishes
         if idle_ms is not None and idle_ms > log_time_ms and first < self._state.last_stable_offset:

@@ -97,15 +97,15 @@ def trim_commands(topic: Topic, state: PartitionState, log_time_ms: int) -> list
     assert steps[-1] <= start_offset, "a trim must stop at the retention point"
     assert steps[-1] <= state.last_stable_offset, "a trim must not reach into an open transaction"
     commands: list[list[Any]] = [retention.trim(offset) for offset in steps]
-    lost_before = retention_point(state, topic.settings, log_time_ms, DEAD_LETTER_RETENTION_FACTOR)
+    drop_dead_letters_before = retention_point(state, topic.settings, log_time_ms, DEAD_LETTER_RETENTION_FACTOR)
     for name, subscribed in state.topic_subscriptions.items():
-        first = subscribed.outbox.first_offset(lost_before)
-        if first < lost_before:
+        first = subscribed.outbox.first_offset(default=drop_dead_letters_before)
+        if first < drop_dead_letters_before:
             _logger.warning(
                 "dead letters lost, nobody takes them", topic=topic.name, subscription=name, first=first
             )
             # A plain trim stops at pending dead letters. This one first drops those of every subscription.
-            commands[0] = retention.trim_dead_letters(steps[0], lost_before)
+            commands[0] = retention.trim_dead_letters(steps[0], drop_dead_letters_before)
             break
     return commands
 
@@ -121,6 +121,7 @@ def retention_point(state: PartitionState, settings: Settings, log_time_ms: int,
 def trim_steps(state: PartitionState, start_offset: int) -> Iterator[int]:
     """Yield intermediate offsets up to `start_offset`, so that no single trim blocks the event loop for long."""
     offset = state.start_offset
+    # A trim takes time for each run (consecutive records in one delivery state) of each shared subscription.
     runs_per_subscription = max(1, ENTRY_RANGES_MAX // max(1, len(state.shared)))
     for _ in range(TRIMS_MAX):
         if offset >= start_offset:

@@ -23,7 +23,7 @@ from replication.machine.interface import Entry
 
 SEQUENCE_BITS = 64
 SEQUENCE_MAX = (1 << SEQUENCE_BITS) - 1
-ID_MAX = (1 << 2 * SEQUENCE_BITS) - 1
+ID_MAX = (1 << (2 * SEQUENCE_BITS)) - 1
 
 NOT_ABOVE_TOP = -1
 """An append's outcome in place of an ID: the requested ID is not above the stream's last one."""
@@ -113,7 +113,7 @@ class Stamp(NamedTuple):
 
 
 def implicit_id(log_time_ms: int, offset: int) -> int:
-    return log_time_ms << SEQUENCE_BITS | offset
+    return (log_time_ms << SEQUENCE_BITS) | offset
 
 
 class BatchIds:
@@ -132,14 +132,14 @@ class BatchIds:
     def between(self, first: int, last: int) -> list[int]:
         """Return the IDs of the offsets first..last."""
         ids: list[int] = []
-        starts = self._starts  # the position in the batch at which each run of consecutive IDs starts
-        low = first - self._base_offset
+        run_starts = self._starts  # the position in the batch at which each run of consecutive IDs starts
+        start = first - self._base_offset
         stop = last + 1 - self._base_offset
-        first_run = max(0, bisect_right(starts, low) - 1)
-        end_run = min(bisect_left(starts, stop), len(self._first_ids))
+        first_run = max(0, bisect_right(run_starts, start) - 1)
+        end_run = min(bisect_left(run_starts, stop), len(self._first_ids))
         for run in range(first_run, end_run):
-            id_shift = self._first_ids[run] - starts[run]  # within a run, ID = position + id_shift
-            ids += range(id_shift + max(low, starts[run]), id_shift + min(stop, starts[run + 1]))
+            id_shift = self._first_ids[run] - run_starts[run]  # within a run, ID = position + id_shift
+            ids += range(id_shift + max(start, run_starts[run]), id_shift + min(stop, run_starts[run + 1]))
         return ids
 
     def seek(self, target: int) -> int:
