@@ -60,6 +60,7 @@ class BrokerProcess:
         """Fixed after the first start, so that clients can reconnect after a restart."""
         self._launched_s = 0.0
         self._has_ended = True
+        """True before the first launch, and after `stop` or `kill`. A crash alone does not set it."""
 
     @property
     def pid(self) -> int:
@@ -115,10 +116,10 @@ class BrokerProcess:
         self.launch()
         return self.wait_ready()
 
-    def stop(self, number: signal.Signals = signal.SIGTERM) -> None:
+    def stop(self, stop_signal: signal.Signals = signal.SIGTERM) -> None:
         """Signal the broker to stop, and wait. Raises BrokerFailed unless it exits cleanly."""
         if not self._has_ended:
-            self.process.send_signal(number)
+            self.process.send_signal(stop_signal)
             try:
                 code = self.process.wait(STOP_TIMEOUT_S)
             except subprocess.TimeoutExpired:
@@ -140,7 +141,8 @@ class BrokerProcess:
         log = self.log.read_text(errors="replace") if self.log.exists() else ""
         at = log.find("Traceback")
         if at >= 0:
-            raise BrokerFailed(f"the broker logged a traceback:\n{log[max(0, at - 500) : at + 8000]}")
+            excerpt = log[max(0, at - 500) : at + 8000]  # includes the lines that led up to it
+            raise BrokerFailed(f"the broker logged a traceback:\n{excerpt}")
 
     def log_tail(self) -> str:
         return self.log.read_text(errors="replace")[-4000:] if self.log.exists() else ""
@@ -167,15 +169,15 @@ def _deferring_interrupts() -> Iterator[None]:
     Blocking the signals would not do, because a child process inherits the signal mask.
     """
     received: list[int] = []
-    handlers = {}
+    original_handlers = {}
     if threading.current_thread() is threading.main_thread():  # only that thread may set handlers
         for deferred in (signal.SIGINT, signal.SIGTERM):
-            if callable(signal.getsignal(deferred)):
-                handlers[deferred] = signal.signal(deferred, lambda number, _: received.append(number))
+            if callable(signal.getsignal(deferred)):  # a Python handler, not SIG_DFL or SIG_IGN
+                original_handlers[deferred] = signal.signal(deferred, lambda number, _: received.append(number))
     try:
         yield
     finally:
-        for deferred, handler in handlers.items():
+        for deferred, handler in original_handlers.items():
             signal.signal(deferred, handler)
         for number in received:
             signal.raise_signal(number)

@@ -25,7 +25,8 @@ DECODED_BYTES_MAX = 1 << 20
 """Maximum size of a header that is decoded. A gateway writes no larger one."""
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
-_TIMES = (dead_letters.TIME, dead_letters.FIRST_DELIVERY, delivery.DELIVER_AT, delivery.EXPIRES_AT)
+_TIME_HEADERS = (dead_letters.TIME, dead_letters.FIRST_DELIVERY, delivery.DELIVER_AT, delivery.EXPIRES_AT)
+_TIME_DIGITS_MAX = 19  # as many as a signed 64-bit integer has
 _AMQP_NUMBERS = ("delivery_mode", "priority", "timestamp")
 _AMQP_TYPES = {
     bool: "boolean",
@@ -113,7 +114,7 @@ def format_time(time_ms: int) -> str:
 
 
 def _property(name: str, value: bytes | None) -> Field:
-    if name in _TIMES and value and value.isdigit() and len(value) < 20:
+    if name in _TIME_HEADERS and value and value.isdigit() and len(value) <= _TIME_DIGITS_MAX:
         return Field(name, value, time_ms=int(value))
     if name in (routing.CC, routing.BCC):
         return Field(name, msgspec.json.encode(routing.read_keys(value)), "array")
@@ -145,15 +146,15 @@ def _decode_amqp(fields: Fields, encoded: Field) -> None:
     except MALFORMED:
         return
     # The gateway also stores some properties as headers of their own. Those need not be shown twice.
-    copies = {
+    copied_headers = {
         header: properties[name] for name, header in protocols.AMQP_TEXT_PROPERTIES.items() if name in properties
     }
     if "priority" in properties:
-        priority = b"%d" % properties["priority"][0]
-        copies[AMQP_PRIORITY] = priority
-        copies[delivery.PRIORITY] = priority
+        priority = b"%d" % properties["priority"][0]  # from a single byte to decimal text
+        copied_headers[AMQP_PRIORITY] = priority
+        copied_headers[delivery.PRIORITY] = priority
     for field in (*fields.headers, *fields.properties):
-        if field.name in copies and copies[field.name] == field.value:
+        if field.name in copied_headers and copied_headers[field.name] == field.value:
             field.is_redundant = True
     _add_amqp_types(fields, table)
     decoded = []

@@ -44,7 +44,11 @@ class Match(Struct, frozen=True):
 
     message: Found
     records_before: int
-    """How many records, matching or not, precede it: in its window, or after `_accept` in the whole scan."""
+    """How many records, matching or not, precede it.
+
+    In `_Window.matches`, the count starts at the window's lowest offset. In `PartitionScan.matches`, it starts
+    where the scan began, and follows the scan's direction.
+    """
 
 
 class Cost(Struct):
@@ -65,7 +69,7 @@ class _Window(Struct):
     first_ms: int = UNREAD
     last_ms: int = UNREAD
     """The timestamps of the window's first and last records, or UNREAD if it has no record."""
-    records: int = 0
+    record_count: int = 0
     """The number of records in the window, matching or not."""
     decoded_records: int = 0
     decoded_bytes: int = 0
@@ -125,14 +129,17 @@ class PartitionScan:
     async def advance(self, source: Source, search: Search, limit: int, cost: Cost) -> None:
         """Scan the next window, keep at most `limit` of its matches, and add the work to `cost`."""
         while not self.is_done:
-            first = max(self._low, self._high - self._width) if self._is_backward else self._low
+            first = self._low
+            if self._is_backward:  # the window ends at `high`
+                first = max(self._low, self._high - self._width)
             count = min(self._width, self._high - first)
-            max_bytes = min(2 * count * self._bytes_per_offset, READ_BYTES)
+            expected_bytes = count * self._bytes_per_offset
+            max_bytes = min(2 * expected_bytes, READ_BYTES)  # twice, in case the estimate is low
             try:
                 chunk = await source.read(self.partition, first, min(count, PEEK_MESSAGES_MAX), max_bytes)
             except OffsetOutOfRange:
                 bounds = await source.locate(self.partition, "start")
-                if bounds.start <= first:
+                if bounds.start <= first:  # the offset was not deleted, so the error has another cause
                     raise
                 self._low = bounds.start  # retention has deleted the offsets that were next
                 continue
@@ -169,15 +176,16 @@ class PartitionScan:
 
     def _widen_if_cheap(self, window: _Window, chunk: Chunk) -> None:
         """Widen the next window if this one used at most half of a read's limits."""
-        if window.records <= PEEK_MESSAGES_MAX // 2 and chunk.size_bytes < READ_BYTES // 2:
-            factor = 2 if window.records else 16  # pass quickly over offsets whose messages are gone
-            self._width = min(self._width * factor, max(1, self._high))
+        if window.record_count <= PEEK_MESSAGES_MAX // 2 and chunk.size_bytes < READ_BYTES // 2:
+            factor = 2 if window.record_count else 16  # pass quickly over offsets whose messages are gone
+            width_max = max(1, self._high)  # covers every offset from 0 to `high`
+            self._width = min(self._width * factor, width_max)
 
     def _accept(self, window: _Window) -> None:
         """Queue a window's matches in scan order, and move the scan past the window."""
         if self._is_backward:
             for match in reversed(window.matches):
-                newer_records = window.records - 1 - match.records_before
+                newer_records = window.record_count - 1 - match.records_before
                 self.matches.append(Match(match.message, self._scanned + newer_records))
             self._high = window.first
             time_ms = window.first_ms
@@ -186,8 +194,8 @@ class PartitionScan:
                 self.matches.append(Match(match.message, self._scanned + match.records_before))
             self._low = window.end
             time_ms = window.last_ms
-        self._scanned += window.records
-        if window.records:
+        self._scanned += window.record_count
+        if window.record_count:
             self._time_ms = time_ms
 
     def _search(self, chunk: Chunk, first: int, search: Search, limit: int) -> _Window:
@@ -213,19 +221,19 @@ class PartitionScan:
                     return _without_dropped(window) if has_dropped else window
                 window.decoded_records += 1
                 window.decoded_bytes += size_bytes
-                if offset < self._low:
+                if offset < self._low:  # the batch begins before the offsets to scan
                     continue
-                if not window.records:
+                if window.record_count == 0:  # this is the window's first record
                     window.first = min(first, offset)  # a batch can begin before the requested offset
                     window.first_ms = record.timestamp_ms
                 if search.matches(record):
-                    matches.append(Match(Found(self.partition, record, delivery), window.records))
+                    matches.append(Match(Found(self.partition, record, delivery), window.record_count))
                     kept_bytes += size_bytes
                     while self._is_backward and _is_too_much(len(matches), kept_bytes, limit):
                         oldest = matches.popleft()
                         kept_bytes -= size_of(oldest.message.record)
                         has_dropped = True
-                window.records += 1
+                window.record_count += 1
                 window.last_ms = record.timestamp_ms
         return _without_dropped(window) if has_dropped else window
 
@@ -244,5 +252,5 @@ def _without_dropped(window: _Window) -> _Window:
     window.first = oldest.message.record.offset
     window.first_ms = oldest.message.record.timestamp_ms
     window.matches = deque(Match(match.message, match.records_before - skipped) for match in window.matches)
-    window.records -= skipped
+    window.record_count -= skipped
     return window

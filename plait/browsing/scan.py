@@ -94,7 +94,7 @@ async def scan(
     ordered = [scans[number] for number in opened]
     if opened and all(scanner.is_done for scanner in ordered):
         # There is nothing to read, but only a read checks the permission and that the subscription exists.
-        await source.read(opened[0], ends[opened[0]], 1, 0)
+        await source.read(opened[0], ends[opened[0]], count=1, max_bytes=0)
     messages = await _merge(source, ordered, query)
     unfinished = next((scanner for scanner in ordered if not scanner.is_done), None)
     if unfinished is None and query.order != "tail":
@@ -115,7 +115,7 @@ async def read_message(source: Source, partition: int, offset: int) -> Found | N
     """Return the message at an offset, or None if there is none."""
     single = PartitionScan(partition, offset, offset + 1, UNREAD, is_backward=False, width=1)
     with suppress(OffsetOutOfRange):
-        await single.advance(source, Search(), 1, Cost())
+        await single.advance(source, Search(), limit=1, cost=Cost())
     if not single.matches:
         return None
     return single.matches[0].message
@@ -135,14 +135,16 @@ def _resume(name: str, topic_id: int, partitions: int, query: Query) -> tuple[ra
     first, last = (0, partitions - 1) if query.partition is None else (query.partition, query.partition)
     resumed: dict[int, Position] = {}
     if query.after and query.order == "offset":
+        # This cursor is PARTITION:OFFSET. Earlier partitions are finished, and later ones are not begun.
         first, offset = parse_place(query.after)
         resumed = {} if offset is None else {first: (offset, UNREAD)}
     elif query.after:
-        resumed = dict(enumerate(parse_positions(query.order, topic_id, query.after), first))
+        positions = parse_positions(query.order, topic_id, query.after)  # one for each partition, in order
+        resumed = dict(enumerate(positions, start=first))
         # A partition that was added after the first page has only newer messages.
         for added in range(first + len(resumed), last + 1):
             resumed[added] = 0, UNREAD
-    last = max(first, last)  # a cursor can name any partition
+    last = max(first, last)  # so that the check below also covers the partition that a cursor names
     if first < 0 or last >= partitions:
         raise NotFound(f"{name} has the partitions 0 to {partitions - 1}, not {last}")
     return range(first, last + 1), resumed
@@ -177,7 +179,7 @@ async def _range(source: Source, partition: int, query: Query, resume_at: int | 
     elif offset is not None:
         low = max(low, offset)
     elif query.order == "tail" and since_ms is None:
-        low = high
+        low = high  # skip the existing messages
     return low, high, bounds.end
 
 
@@ -196,11 +198,11 @@ async def _merge(source: Source, scans: Sequence[PartitionScan], query: Query) -
         if query.order == "offset":
             return False, 0, scanner.partition
         _, time_ms = scanner.position
-        is_read = time_ms != UNREAD
+        has_read_record = time_ms != UNREAD
         time_rank = -time_ms if query.order == "newest" else time_ms
-        return is_read, time_rank, scanner.partition
+        return has_read_record, time_rank, scanner.partition
 
-    def is_late() -> bool:
+    def is_past_deadline() -> bool:
         return cost.reads > 0 and source.now_s() >= deadline_s  # a page makes at least one read
 
     async def advance(scanner: PartitionScan) -> None:
@@ -214,21 +216,22 @@ async def _merge(source: Source, scans: Sequence[PartitionScan], query: Query) -
     heap = sorted((rank(scanner), scanner) for scanner in scans if not scanner.is_done)
     while heap and len(messages) < query.limit and size_bytes < PAGE_BYTES:
         _, first = heapq.heappop(heap)
-        taken = [first]
+        popped = [first]
         if first.matches:
             message = first.matches.popleft().message
             messages.append(message)
             size_bytes += size_of(message.record)
-        elif first.is_throttled or _is_spent(cost, query) or is_late():
+        elif first.is_throttled or _is_over_budget(cost, query) or is_past_deadline():
             break
         else:
             if query.order != "offset":  # a merge needs every partition's first record, so read several at once
-                taken += _pop_unread(heap, concurrency - 1)
+                popped += _pop_unread(heap, concurrency - 1)
             bytes_before = cost.size_bytes
-            await _for_each(taken, advance)
-            is_light = cost.size_bytes - bytes_before < READ_BYTES  # large messages are read one at a time
-            concurrency = min(2 * concurrency, CONCURRENT_READS_MAX) if is_light else 1
-        for scanner in taken:
+            await _for_each(popped, advance)
+            # Read twice as many partitions at once while the reads are small, and otherwise one at a time.
+            were_reads_small = cost.size_bytes - bytes_before < READ_BYTES
+            concurrency = min(2 * concurrency, CONCURRENT_READS_MAX) if were_reads_small else 1
+        for scanner in popped:
             if not scanner.is_done:
                 heapq.heappush(heap, (rank(scanner), scanner))
     return messages
@@ -247,7 +250,7 @@ def _pop_unread(heap: list[tuple[_Rank, PartitionScan]], limit: int) -> list[Par
     return unread
 
 
-def _is_spent(cost: Cost, query: Query) -> bool:
+def _is_over_budget(cost: Cost, query: Query) -> bool:
     records_max = min(query.scan_max, SCAN_RECORDS_MAX)
     return cost.records >= records_max or cost.size_bytes >= SCAN_BYTES_MAX or cost.reads >= SCAN_READS_MAX
 

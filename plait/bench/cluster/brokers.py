@@ -93,7 +93,10 @@ class Brokers:
 
         def condition() -> bool:
             leaders[:] = self.leaders(name)
-            return 0 not in leaders and len(set(leaders)) == min(len(leaders), len(self.nodes))
+            if 0 in leaders:  # a partition has no known leader yet
+                return False
+            most_distinct_leaders = min(len(leaders), len(self.nodes))
+            return len(set(leaders)) == most_distinct_leaders
 
         self._wait_until(condition, lambda: f"the leaders of {name} are {leaders}")
         return leaders
@@ -141,18 +144,18 @@ class Brokers:
         before = self.cpu_s()
         started = time.perf_counter()
         time.sleep(seconds)
-        passed = time.perf_counter() - started
-        return [100 * (after - earlier) / passed for after, earlier in zip(self.cpu_s(), before, strict=True)]
+        elapsed_s = time.perf_counter() - started
+        return [100 * (after - earlier) / elapsed_s for after, earlier in zip(self.cpu_s(), before, strict=True)]
 
     def _create_node(self, peer: str, cluster_flags: list[str]) -> BrokerProcess:
         number = len(self.nodes) + 1
-        native, http = _free_ports(2)
-        flags = ["--peer", peer, "--http", f"127.0.0.1:{http}", *cluster_flags]
+        client_port, http_port = _free_ports(2)
+        flags = ["--peer", peer, "--http", f"127.0.0.1:{http_port}", *cluster_flags]
         variables = {}
         if self._profiles is not None:
             profile = self._profiles / f"{self._folder.name}-{number}.prof"
             variables["PLAIT_PROFILE"] = str(profile.resolve())
-        node = BrokerProcess(self._folder / str(number), flags, variables, native)
+        node = BrokerProcess(self._folder / str(number), flags, variables, port=client_port)
         self.nodes.append(node)
         return node
 

@@ -68,7 +68,7 @@ class ClusterSuite:
         workload = CLUSTER_WORKLOAD
         rates: dict[str, list[float]] = {"direct": [], "through": []}
         with brokers(self._folder / "through", workload.nodes, self._profiles) as cluster:
-            cluster.create_topic("through", 1)
+            cluster.create_topic("through", partitions=1)
             with Progress("direct and forwarded publishes", 2 * sizes.rounds, "rounds") as bar:
                 for _ in range(sizes.rounds):
                     (leader,) = cluster.wait_leaders_spread("through")
@@ -127,34 +127,37 @@ class ClusterSuite:
             Progress("a fourth node joins", None, "") as _,
         ):
             cluster.create_topic("join", workload.moved_partitions)
-            work = self._jobs(cluster, "stream", "join", 0, workload.small_bytes)
-            with clients(work, self._profiles) as streams:
-                for client in streams:
+            # The scenario "stream" publishes until it is stopped, so it needs no record count.
+            work = self._jobs(
+                cluster, scenario="stream", name="join", records=0, record_bytes=workload.small_bytes
+            )
+            with clients(work, self._profiles) as producers:
+                for client in producers:
                     client.start()
                 time.sleep(WARM_S)
                 started_s = time.perf_counter()
                 time.sleep(sizes.join_s)
-                joined_s = time.perf_counter()
+                join_started_s = time.perf_counter()
                 cluster.add().start()
-                share = _wait_rebalanced(cluster)
-                moved_s = time.perf_counter()
-                time.sleep(POLL_INTERVAL_S * 10)  # let the clients report a sample after `moved_s`
-                for client in streams:
+                replica_counts = _wait_rebalanced(cluster)
+                rebalanced_s = time.perf_counter()
+                time.sleep(POLL_INTERVAL_S * 10)  # let the clients report a sample after `rebalanced_s`
+                for client in producers:
                     client.stop()
-                for client in streams:
+                for client in producers:
                     client.wait_result()
-                before = sum(rate_between(client.samples, started_s, joined_s) for client in streams)
-                during = sum(rate_between(client.samples, joined_s, moved_s) for client in streams)
+                before = sum(rate_between(client.samples, started_s, join_started_s) for client in producers)
+                during = sum(rate_between(client.samples, join_started_s, rebalanced_s) for client in producers)
         yield Measurement(what="publish, before a node joins", measured=before, unit="records/s")
         yield Measurement(
             what="publish while it joins / before",
             measured=during / before,
             unit="",
             target=CLUSTER_TARGETS.join_ratio,
-            note=f"{during:,.0f} records/s; {share}",
+            note=f"{during:,.0f} records/s; {replica_counts}",
         )
         yield Measurement(
-            what="its share of replicas there, from its start", measured=moved_s - joined_s, unit="s"
+            what="its share of replicas there, from its start", measured=rebalanced_s - join_started_s, unit="s"
         )
 
     def queues(self) -> Iterator[Measurement]:
@@ -164,7 +167,7 @@ class ClusterSuite:
         targets = CLUSTER_TARGETS
         with brokers(self._folder / "queues", workload.nodes, self._profiles) as cluster:
             time.sleep(SETTLE_S)
-            empty = cluster.memory_bytes()
+            memory_before = cluster.memory_bytes()
             work = Job("create", cluster.addresses, "queue", count)
             with (
                 Progress(f"{count:,} queues", count, "queues") as bar,
@@ -178,7 +181,7 @@ class ClusterSuite:
             quiesced = cluster.wait_quiesced()
             time.sleep(SETTLE_S)
             memory = cluster.memory_bytes()
-            busy = cluster.cpu_percent(self._sizes.idle_s)
+            cpu_percents = cluster.cpu_percent(self._sizes.idle_s)
         yield Measurement(
             what=f"make {count:,} queues",
             measured=combined_rate([done]),
@@ -193,11 +196,11 @@ class ClusterSuite:
             unit="MB",
             target=targets.queues_mb,
             at_most=True,
-            note=f"of the largest node; without queues {max(empty) / MB:.0f} MB",
+            note=f"of the largest node; without queues {max(memory_before) / MB:.0f} MB",
         )
         yield Measurement(
             what=f"{count:,} queues, idle processor",
-            measured=max(busy),
+            measured=max(cpu_percents),
             unit="% of a core",
             target=targets.queues_idle_percent,
             at_most=True,
@@ -243,11 +246,12 @@ class ClusterSuite:
         leaders = cluster.wait_leaders_spread(name)
         victim = cluster.node_by_id(max(leaders, key=leaders.count))
         others = ",".join(node.address for node in cluster.nodes if node is not victim)
-        if not busy_s:
+        is_quiet = busy_s == 0
+        if is_quiet:
             cluster.wait_quiesced()
         work = Job("failover", others, name, partitions=len(leaders), kill_pid=victim.pid, busy_s=busy_s)
         with clients([work], self._profiles) as (client,):
-            if not busy_s:
+            if is_quiet:
                 cluster.wait_quiesced()  # the client's warm-up woke the replicas
             client.start()
             result = client.wait_result()

@@ -34,6 +34,8 @@ DIFFERENT_BATCHES = 16
 OPENS_PER_YIELD = 8
 """Groups opened between yields to the event loop."""
 READ_BYTES = 64 * 1024
+STDIN_FD = 0
+STDOUT_FD = 1
 
 
 class CountingMachine:
@@ -125,15 +127,16 @@ class RequestHandlers:
         """Create or reopen groups, spreading leaders across `nodes`. Return the elapsed seconds."""
         started = time.perf_counter()
         members = Membership({node: node for node in nodes})  # each replica takes the id of its node
-        known = set(self._store.groups())
+        stored_groups = set(self._store.groups())
         for group in range(first, first + count):
-            await self._open(group, group in known, members, nodes[group % len(nodes)])
+            preferred = nodes[group % len(nodes)]
+            await self._open(group, is_stored=group in stored_groups, members=members, preferred=preferred)
             if group % OPENS_PER_YIELD == 0:
                 await trio.lowlevel.checkpoint()
         return time.perf_counter() - started
 
-    async def _open(self, number: int, known: bool, members: Membership, preferred: int) -> None:
-        log = self._store.log(number) if known else self._store.create(number)
+    async def _open(self, number: int, is_stored: bool, members: Membership, preferred: int) -> None:
+        log = self._store.log(number) if is_stored else self._store.create(number)
         machine = self._machines[number] = CountingMachine(self._role_counts)
         environment = self._environment
         group = self._groups[number] = Group(
@@ -174,17 +177,17 @@ class RequestHandlers:
 
     async def batched(self, group: int, batches: int, in_flight: int) -> dict[str, float]:
         """Propose batches, keeping `in_flight` of them outstanding, until all are applied."""
-        payloads = [_batch() for _ in range(DIFFERENT_BATCHES)]
+        prepared_batches = [_batch() for _ in range(DIFFERENT_BATCHES)]
         driver = self._groups[group]
         machine = self._machines[group]
-        entries_per_batch = len(payloads[0])
+        entries_per_batch = len(prepared_batches[0])
         count_before = machine.count
         proposed = 0
         started = time.perf_counter()
         done = 0
         while done < batches:
             while proposed < min(done + in_flight, batches):
-                driver.propose(payloads[proposed % DIFFERENT_BATCHES], driver.term)
+                driver.propose(prepared_batches[proposed % DIFFERENT_BATCHES], driver.term)
                 proposed += 1
             await machine.wait_changed()
             done = (machine.count - count_before) // entries_per_batch
@@ -194,7 +197,7 @@ class RequestHandlers:
         """Propose entries one at a time and return the latency of each in seconds."""
         driver = self._groups[group]
         machine = self._machines[group]
-        proposal = [Proposal(KIND, 0, 0, bytes(RAFT_WORKLOAD.entry_bytes))]
+        proposal = [Proposal(KIND, base_offset=0, record_count=0, payload=bytes(RAFT_WORKLOAD.entry_bytes))]
         times = []
         for _ in range(count):
             wanted = machine.count + 1
@@ -208,7 +211,7 @@ class RequestHandlers:
     async def trickle(self, group: int) -> None:
         """Propose one entry every few milliseconds while this node is the leader."""
         driver = self._groups[group]
-        proposal = [Proposal(KIND, 0, 0, bytes(RAFT_WORKLOAD.entry_bytes))]
+        proposal = [Proposal(KIND, base_offset=0, record_count=0, payload=bytes(RAFT_WORKLOAD.entry_bytes))]
         while driver.ready:
             driver.propose(proposal, driver.term)
             await trio.sleep(RAFT_WORKLOAD.trickle_ms / 1_000)
@@ -226,7 +229,7 @@ class RequestHandlers:
     async def _wait_commit(self, group: int) -> int:
         driver = self._groups[group]
         machine = self._machines[group]
-        proposal = [Proposal(KIND, 0, 0, bytes(RAFT_WORKLOAD.entry_bytes))]
+        proposal = [Proposal(KIND, base_offset=0, record_count=0, payload=bytes(RAFT_WORKLOAD.entry_bytes))]
         while True:
             while not driver.ready:
                 await machine.wait_changed()
@@ -250,8 +253,12 @@ class RequestHandlers:
 def _batch() -> list[Proposal]:
     """Build a batch of proposals as views of one buffer, like a batch from a client."""
     size_bytes = RAFT_WORKLOAD.entry_bytes
-    data = memoryview(os.urandom(RAFT_WORKLOAD.batch_bytes // size_bytes * size_bytes))
-    return [Proposal(KIND, 0, 0, data[at : at + size_bytes]) for at in range(0, len(data), size_bytes)]
+    entry_count = RAFT_WORKLOAD.batch_bytes // size_bytes
+    data = memoryview(os.urandom(entry_count * size_bytes))
+    return [
+        Proposal(KIND, base_offset=0, record_count=0, payload=data[at : at + size_bytes])
+        for at in range(0, len(data), size_bytes)
+    ]
 
 
 async def serve(config: NodeConfig) -> None:
@@ -267,9 +274,9 @@ async def serve(config: NodeConfig) -> None:
         _, port = await peers.listen("127.0.0.1", config.port)
         handlers = RequestHandlers(config.node, environment, store, host, peers)
         nursery.start_soon(collect_large_heap, trio.sleep, peers.announce_busy)
-        _respond(Response(0, port))
+        _respond(Response(id=0, value=port))
         async with trio.open_nursery() as requests:
-            async for line in _lines(trio.lowlevel.FdStream(os.dup(0))):
+            async for line in _lines(trio.lowlevel.FdStream(os.dup(STDIN_FD))):
                 requests.start_soon(_handle, handlers, msgspec.json.decode(line, type=Request))
             requests.cancel_scope.cancel()
         await peers.close()
@@ -293,7 +300,7 @@ async def _handle(handlers: RequestHandlers, request: Request) -> None:
 
 
 def _respond(response: Response) -> None:
-    os.write(1, msgspec.json.encode(response) + b"\n")
+    os.write(STDOUT_FD, msgspec.json.encode(response) + b"\n")
 
 
 def _failed(actor: Actor, error: Exception) -> None:

@@ -23,6 +23,8 @@ STOP_TIMEOUT_S = 30.0
 """A node that is still running this long after its stdin closes is killed."""
 READ_BYTES = 64 * 1024
 LOG_TAIL_CHARACTERS = 4_000
+READY_RESPONSE_ID = 0
+"""The ID of the response in which a node sends its port, without a request, once it listens."""
 
 
 class NodeFailed(Exception):
@@ -45,7 +47,7 @@ class NodeProcess:
         self._request_ids = count(1)
         self._waiting: dict[int, Any] = {}  # by request ID, the event that wakes the caller
         self._responses: dict[int, Response] = {}
-        self._ended = trio.Event()
+        self._stdout_closed = trio.Event()
 
     @property
     def memory_bytes(self) -> int:
@@ -72,11 +74,10 @@ class NodeProcess:
                 env=environment({}),
                 start_new_session=True,  # only the parent should receive Ctrl-C
             )
-        self._ended = trio.Event()
-        # Once it listens, the node sends its port in a response with the ID 0.
-        ready = self._waiting[0] = trio.Event()
-        nursery.start_soon(self._listen, self._process)
-        self.port = await self._wait_response(0, ready, START_TIMEOUT_S)
+        self._stdout_closed = trio.Event()
+        ready = self._waiting[READY_RESPONSE_ID] = trio.Event()
+        nursery.start_soon(self._read_responses, self._process)
+        self.port = await self._wait_response(READY_RESPONSE_ID, ready, START_TIMEOUT_S)
 
     async def call(self, method: str, timeout_s: float = 60.0, **args: Any) -> Any:
         """Call a method on the node and return its result. Raises NodeFailed."""
@@ -98,7 +99,7 @@ class NodeProcess:
         assert self._process.stdin is not None, "the process was opened with pipes"
         await self._process.stdin.aclose()
         with trio.move_on_after(STOP_TIMEOUT_S):
-            await self._ended.wait()
+            await self._stdout_closed.wait()
             code = await self._process.wait()
             self._process = None
             if code != 0:
@@ -133,13 +134,13 @@ class NodeProcess:
         finally:
             del self._waiting[request_id]
         response = self._responses.pop(request_id, None)
-        if response is None:
+        if response is None:  # the event was set because the process exited
             raise self._failure("ended")
         if response.error:
             raise self._failure(f"returned an error: {response.error}")
         return response.value
 
-    async def _listen(self, process: trio.Process) -> None:
+    async def _read_responses(self, process: trio.Process) -> None:
         """Dispatch responses until the process exits, then wake all remaining callers."""
         assert process.stdout is not None, "the process was opened with pipes"
         rest = b""
@@ -150,7 +151,7 @@ class NodeProcess:
                 if response.id in self._waiting:
                     self._responses[response.id] = response
                     self._waiting[response.id].set()
-        self._ended.set()
+        self._stdout_closed.set()
         for event in self._waiting.values():
             event.set()
 

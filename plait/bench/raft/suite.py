@@ -52,9 +52,10 @@ class RaftSuite:
         with Progress("entries in batches", 2 * sizes.rounds, "rounds") as bar:
             async with self._pair("batched") as pair:
                 for number in range(sizes.rounds + 1):
+                    is_warm_up = number == 0
                     for size, (nodes, leader) in pair.items():
                         rate, used = await _batches(nodes, leader, sizes.batches)
-                        if number:  # the first round only warms up
+                        if not is_warm_up:
                             rates[size].append(rate)
                             cpu[size].append(used)
                             bar.advance(1)
@@ -74,17 +75,18 @@ class RaftSuite:
     async def single(self) -> list[Measurement]:
         """Measure the commit latency of single entries."""
         sizes = self._sizes
-        # Keyed by the number of nodes. Round 0 only warms up.
+        # Keyed by the number of nodes.
         times: dict[int, list[float]] = {1: [], 3: []}
         ratios = []
         with Progress("one entry at a time", 2 * sizes.rounds, "rounds") as bar:
             async with self._pair("single") as pair:
                 for number in range(sizes.rounds + 1):
+                    is_warm_up = number == 0
                     this_round: dict[int, list[float]] = {}
                     for size, (_, leader) in pair.items():
                         this_round[size] = await leader.call("single", group=GROUP, count=sizes.singles)
-                        bar.advance(1 if number else 0)
-                    if number:
+                        bar.advance(0 if is_warm_up else 1)
+                    if not is_warm_up:
                         ratios.append(median(this_round[3]) / median(this_round[1]))
                         for size, latencies in this_round.items():
                             times[size] += latencies
@@ -106,24 +108,25 @@ class RaftSuite:
         count = self._sizes.groups
         seconds = self._sizes.idle_s
         with Progress(f"{count:,} idle groups", None, "") as _:
-            async with cluster(self._folder / "idle", 3, self._profiles) as three:
+            async with cluster(self._folder / "idle", size=3, profiles=self._profiles) as three:
                 await trio.sleep(SETTLE_S)
                 before = {node.node: node.memory_bytes for node in three.nodes.values()}
-                bare = await _cpu_percent(three, seconds / 2)
+                cpu_without_groups = await _cpu_percent(three, seconds / 2)
                 await three.call("open", ELECTION_TIMEOUT_S, first=1, count=count, nodes=[1, 2, 3])
                 await _wait_leaders(three, count)
                 quiesced = await _wait_quiesced(three, count)
                 await trio.sleep(SETTLE_S)
-                busy = await _cpu_percent(three, seconds)
+                cpu_with_groups = await _cpu_percent(three, seconds)
                 grown = [node.memory_bytes - before[node.node] for node in three.nodes.values()]
         return [
             Measurement(
                 what=f"{count:,} idle groups, processor",
-                measured=max(busy),
+                measured=max(cpu_with_groups),
                 unit="% of a core",
                 target=RAFT_TARGETS.idle_percent,
                 at_most=True,
-                note=f"of the busiest node; without groups {max(bare):.2f} %; {quiesced:,} groups slept on all",
+                note=f"of the busiest node; without groups {max(cpu_without_groups):.2f} %; "
+                f"{quiesced:,} groups slept on all",
             ),
             Measurement(
                 what=f"{count:,} idle groups, memory",
@@ -140,16 +143,18 @@ class RaftSuite:
         count = self._sizes.start_groups
         measurements = []
         with Progress(f"start of {count:,} groups", 2, "starts") as bar:
-            async with cluster(self._folder / "start", 3, self._profiles) as three:
+            async with cluster(self._folder / "start", size=3, profiles=self._profiles) as three:
                 for mode in ("new", "after a restart"):
                     started = time.perf_counter()
-                    if mode != "new":
+                    if mode == "after a restart":  # the first round ended by stopping the nodes
                         await three.start()
-                    launched = time.perf_counter() - started
-                    opened = await three.call("open", ELECTION_TIMEOUT_S, first=1, count=count, nodes=[1, 2, 3])
+                    launch_s = time.perf_counter() - started
+                    open_s_by_node = await three.call(
+                        "open", ELECTION_TIMEOUT_S, first=1, count=count, nodes=[1, 2, 3]
+                    )
                     await _wait_leaders(three, count)
                     seconds = time.perf_counter() - started
-                    note = f"processes {launched:.1f} s, opening {max(opened.values()):.1f} s"
+                    note = f"processes {launch_s:.1f} s, opening {max(open_s_by_node.values()):.1f} s"
                     measurements.append(
                         Measurement(
                             what=f"{count:,} groups led, {mode}",
@@ -170,7 +175,7 @@ class RaftSuite:
         pauses = max(kills // 4, 1)
         times: dict[str, list[float]] = {"busy": [], "asleep": [], "paused": []}
         with Progress("killing leaders", kills + pauses, "leaders") as bar:
-            async with cluster(self._folder / "failover", 3, self._profiles) as three:
+            async with cluster(self._folder / "failover", size=3, profiles=self._profiles) as three:
                 await three.call("open", ELECTION_TIMEOUT_S, first=GROUP, count=1, nodes=[1, 2, 3])
                 for number in range(kills + pauses):
                     if number >= kills:
@@ -208,8 +213,8 @@ class RaftSuite:
         """Run a one-node and a three-node cluster. Yield each with its leader, keyed by size."""
         profiles = self._profiles
         async with (
-            cluster(self._folder / f"{name}-1", 1, profiles) as one,
-            cluster(self._folder / f"{name}-3", 3, profiles) as three,
+            cluster(self._folder / f"{name}-1", size=1, profiles=profiles) as one,
+            cluster(self._folder / f"{name}-3", size=3, profiles=profiles) as three,
         ):
             leaders = {}
             for nodes in (one, three):
@@ -240,7 +245,7 @@ async def _time_failover(three: Cluster, mode: str) -> float:
     others = [node for node in three.nodes.values() if node is not leader]
     async with trio.open_nursery() as nursery:
         if mode == "asleep":
-            await _wait_quiesced(three, 1)
+            await _wait_quiesced(three, count=1)
         else:
             nursery.start_soon(_trickle, leader)
             await trio.sleep(BUSY_S)

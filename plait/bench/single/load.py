@@ -38,6 +38,7 @@ class Job(msgspec.Struct, frozen=True):
     waiting: int = 0
     """The backlog that the scenario "hold" maintains."""
     broker_pid: int = 0
+    """With 0, the broker's CPU time is not measured."""
     probe_file: str = ""
     """The file in which the scenario "sync" times the disk."""
     seconds_max: float = 120.0
@@ -95,11 +96,11 @@ async def fill(client: Client, job: Job) -> Result:
     return await _produce(await client.queue(job.name), job)
 
 
-async def _produce(to: Any, job: Job) -> Result:
+async def _produce(destination: Any, job: Job) -> Result:
     payloads = values(job.record_bytes)
     watch = Stopwatch(job.broker_pid)
     sent = 0
-    async with to.producer() as producer:
+    async with destination.producer() as producer:
         while sent < job.records:
             for value in payloads:
                 await producer.send(value)
@@ -134,20 +135,20 @@ class Drain:
         self.acknowledged = 0
         self.done = anyio.Event()
         self._prefetch = prefetch
-        self._started: Stopwatch | None = None
-        self.on_progress: Callable[[], None] = lambda: None
+        self._stopwatch: Stopwatch | None = None
+        self.on_refill_due: Callable[[], None] = lambda: None
         """Called after every `WORKLOAD.refill` acknowledgements."""
 
     async def run(self) -> Result:
         """Consume until `job.records` messages are acknowledged. After a timeout, return an empty result."""
-        result = Result(0, 0.0)
+        result = Result(records=0, seconds=0.0)
         with anyio.move_on_after(self.job.seconds_max):
             async with anyio.create_task_group() as group:
                 for _ in range(WORKLOAD.consumers):
                     group.start_soon(self._consume)
                 await self.done.wait()
-                assert self._started is not None, "the first delivery starts the stopwatch"
-                result = self._started.end(self.acknowledged)
+                assert self._stopwatch is not None, "the first delivery starts the stopwatch"
+                result = self._stopwatch.end(self.acknowledged)
                 group.cancel_scope.cancel()
         return result
 
@@ -159,14 +160,14 @@ class Drain:
 
     async def _acknowledge(self, consumer: Consumer) -> None:
         async for message in consumer:
-            if self._started is None:
-                self._started = Stopwatch(self.job.broker_pid)
+            if self._stopwatch is None:
+                self._stopwatch = Stopwatch(self.job.broker_pid)
             message.ack_soon()
             self.acknowledged += 1
             if self.acknowledged % REPORT_EVERY == 0:
                 progress(self.acknowledged)
             if self.acknowledged % WORKLOAD.refill == 0:
-                self.on_progress()
+                self.on_refill_due()
             if self.acknowledged >= self.job.records:
                 await consumer.flush()
                 self.done.set()
@@ -202,7 +203,7 @@ async def hold(client: Client, job: Job) -> Result:
                 records_sent += len(payloads)
 
     consumers = Drain(job, WORKLOAD.hold_prefetch)
-    consumers.on_progress = request_refill
+    consumers.on_refill_due = request_refill
     async with anyio.create_task_group() as group:
         group.start_soon(refill)
         result = await consumers.run()
@@ -213,7 +214,8 @@ async def hold(client: Client, job: Job) -> Result:
 async def _top_up(queue: Queue, job: Job) -> None:
     missing = job.waiting - (await queue.backlog()).records
     if missing > 0:
-        await queue.publish_many(values(job.record_bytes)[:1] * missing)
+        payload = values(job.record_bytes)[0]
+        await queue.publish_many([payload] * missing)
 
 
 async def sync(client: Client, job: Job) -> Result:

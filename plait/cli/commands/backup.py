@@ -49,6 +49,8 @@ from plait.wire.plural import plural
 
 INTERVAL_MS = 60_000
 INTERVAL_MS_MIN = 100
+NO_INTERVAL = 0
+"""The interval without --follow, which asks for a single checkpoint."""
 KEEP_MS = 7 * 86_400_000
 NOT_GIVEN = -1
 """The default of --keep. None is taken: it means that the user passed "none"."""
@@ -101,7 +103,7 @@ def backup(
         Leave out the messages of partitions whose nodes are down, instead of failing.
     """
     mode_count = [follow, list_, forget, take_over, copy_to is not None].count(True)
-    if options.namespace and not (list_ or copy_to):
+    if options.namespace and not (list_ or copy_to):  # those two need no cluster
         return usage_error(NO_NAMESPACE)
     if mode_count > 1:
         return usage_error("pass only one of --follow, --list, --forget, --copy-to and --take-over")
@@ -109,9 +111,9 @@ def backup(
         return usage_error("--interval needs --follow")
     if not is_url(directory):
         path = Path(expand_home(directory))
-        if mode_count or key_file or keep != NOT_GIVEN:
+        if mode_count > 0 or key_file or keep != NOT_GIVEN:  # these flags need an archive
             return usage_error(f"only an archive has checkpoints and a key; pass a URL: {path.resolve().as_uri()}")
-        return _copy(options, path, skip_unavailable)
+        return _write_directory(options, path, skip_unavailable)
     try:
         interval_ms, keep_ms = _periods(follow, interval, keep)
         url = check_url(directory)
@@ -125,7 +127,7 @@ def backup(
             return run_offline(options, partial(_list, options, settings))
         if destination is not None:
             return run_offline(options, partial(_copy_archives, options, settings, destination))
-        return run_connected(options, partial(_forget if forget else _archive, options, settings))
+        return run_connected(options, partial(_forget if forget else _write_checkpoints, options, settings))
     except KeyboardInterrupt:
         return exit_codes.DONE if follow else interrupted(options, "the command was interrupted")
 
@@ -137,13 +139,13 @@ def _periods(follow: bool, interval_ms: int | None, keep_ms: int | None) -> tupl
     if keep_ms == NOT_GIVEN:
         keep_ms = KEEP_MS if follow else None
     if interval_ms is None:
-        interval_ms = INTERVAL_MS if follow else 0  # 0 asks for a single checkpoint
+        interval_ms = INTERVAL_MS if follow else NO_INTERVAL
     elif not INTERVAL_MS_MIN <= interval_ms <= DURATION_MS_MAX:
         raise BackupInvalid(f"--interval must be from {INTERVAL_MS_MIN}ms to 100 years")
     return interval_ms, keep_ms
 
 
-def _copy(options: Options, directory: Path, skip_unavailable: bool) -> int:
+def _write_directory(options: Options, directory: Path, skip_unavailable: bool) -> int:
     """Write one full backup to a directory, and return the exit code."""
     manifest = None
 
@@ -172,11 +174,11 @@ def _copy(options: Options, directory: Path, skip_unavailable: bool) -> int:
         return interrupted(options, "the backup was interrupted, and no files were kept")
 
 
-async def _archive(options: Options, settings: ArchiveSettings, client: Client) -> None:
+async def _write_checkpoints(options: Options, settings: ArchiveSettings, client: Client) -> None:
     archiver = Archiver(cluster_of(client), Store(settings.url), settings, Random())
     archiver.on_checkpoint = partial(print_checkpoint, options, "wrote")
     archiver.on_problem = warn
-    if settings.interval_ms:
+    if settings.interval_ms != NO_INTERVAL:
         await archiver.follow()
     else:
         await archiver.write_single()
@@ -238,6 +240,6 @@ async def _rows(archive: Archive, damage: list[str]) -> list[dict[str, Any]]:
     successors = [number + 1 for number in numbers[:-1]]  # reading these too reports any gap in the numbers
     await for_each({*numbers, *successors}, read, READS_IN_FLIGHT)
     # A checkpoint that has expired since the listing is missing, but not damaged.
-    first = await archive.first_number() if errors else 0
-    damage += [errors[number] for number in sorted(errors) if number >= first]
+    oldest_kept = await archive.first_number() if errors else 0
+    damage += [errors[number] for number in sorted(errors) if number >= oldest_kept]
     return [rows[number] for number in sorted(rows)]

@@ -75,7 +75,7 @@ def show_messages(
     open_target: OpenTarget, next_: bool, state: State | None, flags: PeekOptions, options: Options
 ) -> int:
     """Run `peek` on a queue or shared subscription and return the exit code."""
-    if not next_:
+    if not next_:  # only --next lists in delivery order, which the broker supplies
         return show_scan(open_target, state, flags, options)
     try:
         filters = flags.delivery_order_filters()
@@ -85,10 +85,10 @@ def show_messages(
     async def work(client: Client) -> None:
         target = await open_target(client)
 
-        async def page(limit: int, after: str | None) -> Page[PeekedMessage]:
+        async def fetch_page(limit: int, after: str | None) -> Page[PeekedMessage]:
             return await target.peek(limit, order="delivery", state=state, after=after, **filters)
 
-        messages, cursor = await _fetch_pages(page, flags.limit, flags.after)
+        messages, cursor = await _fetch_pages(fetch_page, flags.limit, flags.after)
         print_page(messages, cursor, flags, options)
 
     return with_client(options, work)
@@ -117,12 +117,12 @@ async def show_pending(client: Client, open_target: OpenTarget, flags: PendingOp
     idle_s = 0.0 if flags.idle is None or flags.idle == NOT_GIVEN else flags.idle / 1_000
     target = await open_target(client)
 
-    async def page(limit: int, after: str | None) -> Page[PendingRange]:
+    async def fetch_page(limit: int, after: str | None) -> Page[PendingRange]:
         return await target.pending(
             limit, consumer=flags.consumer, idle_s=idle_s, partition=flags.partition, after=after
         )
 
-    ranges, cursor = await _fetch_pages(page, flags.max_, flags.after)
+    ranges, cursor = await _fetch_pages(fetch_page, flags.max_, flags.after)
     ranges.sort(key=lambda leased: (leased.consumer, leased.partition, leased.first))
     rows = [_pending_row(leased) for leased in ranges]
     if options.json:
@@ -189,7 +189,7 @@ def _queue(name: str) -> OpenTarget:
 
 def history_gaps(history: Trace) -> list[str]:
     """Return notices about parts of the message's history that the broker no longer has."""
-    published_ms = history.published_ms or 0
+    published_ms = history.published_ms or 0  # an unknown time counts as the oldest possible
     if published_ms < history.known_since_ms:
         return [f"history before {optional_time(history.known_since_ms)} is no longer available"]
     if published_ms < history.acks_since_ms and history.state == "gone":
@@ -198,12 +198,12 @@ def history_gaps(history: Trace) -> list[str]:
 
 
 async def _fetch_pages(
-    page: Callable[[int, str | None], Awaitable[Page[T]]], limit: int, after: str | None
+    fetch_page: Callable[[int, str | None], Awaitable[Page[T]]], limit: int, after: str | None
 ) -> tuple[list[T], str | None]:
     """Fetch up to `limit` items page by page. Return the items and the next cursor."""
     items: list[T] = []
     while True:
-        result = await page(limit - len(items), after)
+        result = await fetch_page(limit - len(items), after)
         items += result.items
         after = result.after
         if after is None or len(items) >= limit:

@@ -63,7 +63,7 @@ async def status(client: Client, *, options: Options = DEFAULT_OPTIONS) -> None:
     _print_missing(report)
     _print_archives(report)
     for mirror in report.get("mirrors", ()):
-        names = plural(mirror["names"], "name")
+        names = plural(mirror["names"], "name")  # how many queues and topics it copies
         line = f"mirror {mirror['direction']} {mirror['url']}: {names}, lag {mirror['lag']:,}"
         print_line(f"{line}; {mirror['problem']}" if mirror["problem"] else line)
     if report.get("restoring") and not report["archives"]:
@@ -109,9 +109,9 @@ def set_(setting: str, /, *more: str, dry_run: DryRun = False, options: Options 
     async def work(client: Client) -> None:
         values, reset = parse_settings(texts, await client.cluster_settings())
         if dry_run:
-            await preview(client, options, ChangeClusterSettings(0, values, reset))
+            await preview(client, options, ChangeClusterSettings(correlation=0, values=values, reset=reset))
             return
-        _show_settings(await client.change_cluster_settings(values, reset=reset), options, texts)
+        _show_settings(await client.change_cluster_settings(values, reset=reset), options, only=texts)
 
     return with_client(options, work)
 
@@ -208,7 +208,9 @@ def _node_row(node: Mapping[str, Any]) -> dict[str, Any]:
 
 def _describe_shard(shard: Mapping[str, Any]) -> str:
     state = f"leads {shard['leads']:,}" if "leads" in shard else "unreachable"
-    return f"{shard['shard']} is id {shard['node']} ({'leaving, ' if shard.get('leaving') else ''}{state})"
+    if shard.get("leaving"):
+        state = f"leaving, {state}"
+    return f"{shard['shard']} is id {shard['node']} ({state})"  # each shard has its own node ID
 
 
 def _lag_row(node: Mapping[str, Any], replica: Mapping[str, Any]) -> dict[str, Any]:
@@ -236,7 +238,8 @@ def _format_uptime(seconds: int | None) -> str | None:
     parts: list[str] = []
     for unit, size in (("d", 86_400), ("h", 3_600), ("m", 60), ("s", 1)):
         count, seconds = divmod(seconds, size)
-        if count or parts or unit == "s":  # leaves out leading zeros
+        is_leading_zero = count == 0 and not parts
+        if not is_leading_zero or unit == "s":
             parts.append(f"{count}{unit}")
         if len(parts) == 2:
             break

@@ -25,7 +25,7 @@ from plait.password_file import read_password, read_password_file
 from plait.wire.addresses import join_address
 
 app = App(name="context", help="Save how to reach clusters, and choose one.")
-NAME = re.compile(r"\w[\w.@-]{0,99}")
+VALID_NAME = re.compile(r"\w[\w.@-]{0,99}")
 File = Annotated[str, Parameter(metavar="FILE", allow_leading_hyphen=True, show_default=False)]
 Text = Annotated[str, Parameter(metavar="NAME", show_default=False)]
 
@@ -73,13 +73,13 @@ def add(
     json
         Print JSON.
     """
-    if not NAME.fullmatch(name):
+    if not VALID_NAME.fullmatch(name):
         raise ContextError(f"a context name has up to 100 letters, digits and . _ @ -, got {name!r}")
     if name in load_contexts().contexts and not replace_:
         raise ContextError(f"context {name} exists; pass --replace to replace it")
-    files = [_absolute(path) for path in (tls_ca, tls_cert, tls_key)]
+    ca, cert, key = [_absolute(path) for path in (tls_ca, tls_cert, tls_key)]
     try:
-        context = _build(server, namespace, user, password_file, *files)
+        context = _build(server, namespace, user, password_file, ca, cert, key)
     except BadRequest as error:
         raise ContextError(error.message) from None
     if token_file and context.user:
@@ -111,7 +111,7 @@ def use(name: ContextName = "", /, *, none: Flag = False, json: Flag = False) ->
         raise ContextError("pass either the name of a context or --none")
     saved = load_contexts()
     line = f"using context {name} ({saved.find(name).server})" if name else "using no context"
-    saved.current = name
+    saved.current = name  # empty with --none
     save_contexts(saved)
     emit(Options(json=json), {"current": name or None}, line)
     for variable in ("PLAIT_SERVER", "PLAIT_CONTEXT", *LOGIN_VARIABLES):
@@ -196,7 +196,7 @@ def _build(server: str, namespace: str, user: str, password_file: str, ca: str, 
     target = parse_target(server)
     scheme = target.scheme
     if ca or cert or key:
-        tls_context(scheme, ca or None, cert or None, key or None, None)  # only to check the files
+        tls_context(scheme, ca or None, cert or None, key or None, context=None)  # only to check the files
         scheme = TLS_SCHEME
     addresses = ",".join(scheme + join_address(*address) for address in target.addresses)
     context = Context(addresses, namespace, user, tls_ca=ca, tls_cert=cert, tls_key=key)

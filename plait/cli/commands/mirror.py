@@ -43,7 +43,7 @@ from plait.wire.plural import plural
 
 app = App(name="mirror", help="Move live queues and topics from another broker, or back.")
 
-WITHDRAW_S = 5.0
+CLEAN_UP_TIMEOUT_S = 5.0
 """Time limit for cleaning up after an interrupt."""
 THREAD_SWITCH_S = 0.001
 """Python's thread switch interval, lowered from its default of 5 ms.
@@ -71,7 +71,7 @@ File = Annotated[str | None, Parameter(metavar="FILE")]
 
 @Parameter(name="*", group=Group("Other broker"))
 @dataclass(frozen=True)
-class Other:
+class OtherBroker:
     only: Annotated[Patterns, Parameter(help="Take only this name or pattern. Repeatable.")] = None
     exclude: Annotated[Patterns, Parameter(help="Leave out this name or pattern. Repeatable.")] = None
     password_file: Annotated[File, Parameter(help="Holds the password of the URL's user.")] = None
@@ -100,13 +100,18 @@ class Mode:
     force: Annotated[Flag, Parameter(help="Continue after an error that says so, such as a gap.")] = False
 
 
-DEFAULT_OTHER = Other()
+DEFAULT_OTHER = OtherBroker()
 DEFAULT_MODE = Mode()
 
 
 @app.command(name="from")
 def from_(
-    url: Url, /, *, mode: Mode = DEFAULT_MODE, other: Other = DEFAULT_OTHER, options: Options = DEFAULT_OPTIONS
+    url: Url,
+    /,
+    *,
+    mode: Mode = DEFAULT_MODE,
+    other: OtherBroker = DEFAULT_OTHER,
+    options: Options = DEFAULT_OPTIONS,
 ) -> int:
     """Copy from another broker, and follow it until `plait mirror finish`.
 
@@ -117,14 +122,19 @@ def from_(
 
 @app.command
 def to(
-    url: Url, /, *, mode: Mode = DEFAULT_MODE, other: Other = DEFAULT_OTHER, options: Options = DEFAULT_OPTIONS
+    url: Url,
+    /,
+    *,
+    mode: Mode = DEFAULT_MODE,
+    other: OtherBroker = DEFAULT_OTHER,
+    options: Options = DEFAULT_OPTIONS,
 ) -> int:
     """Copy what was published to Plait back to another broker."""
     return _with_job("to", url, mode, other, options, _preview if mode.dry_run else _copy)
 
 
 @app.command
-def verify(url: Url, /, *, other: Other = DEFAULT_OTHER, options: Options = DEFAULT_OPTIONS) -> int:
+def verify(url: Url, /, *, other: OtherBroker = DEFAULT_OTHER, options: Options = DEFAULT_OPTIONS) -> int:
     """Compare both brokers, and exit with 1 if they differ."""
     return _with_job("from", url, DEFAULT_MODE, other, options, _verify)
 
@@ -196,22 +206,22 @@ def status(*names: str, options: Options = DEFAULT_OPTIONS) -> int:
     return _in_thread(options, work)
 
 
-def _status_row(name: Mirrored, listing: Listing) -> dict[str, object]:
-    state: str = name.stage
-    if name.problem:
+def _status_row(mirrored: Mirrored, listing: Listing) -> dict[str, object]:
+    state: str = mirrored.stage
+    if mirrored.problem:
         state = "failed"
-    elif name.stage == "following" and name.run in listing.stopped_runs:
+    elif mirrored.stage == "following" and mirrored.run in listing.stopped_runs:
         state = "stopped"
-    elif name.stage == "following" and name.run in listing.outages:
+    elif mirrored.stage == "following" and mirrored.run in listing.outages:
         state = "reconnecting"
-    route = name.route
+    route = mirrored.route
     return {
-        "name": name.name,
+        "name": mirrored.name,
         "direction": route.direction,
         "url": route.url,
         "state": state,
-        "lag": name.lag if state == "following" else None,
-        "problem": name.problem,
+        "lag": mirrored.lag if state == "following" else None,
+        "problem": mirrored.problem,
     }
 
 
@@ -219,7 +229,7 @@ def _with_job(
     direction: Direction,
     url: str,
     mode: Mode,
-    other: Other,
+    other: OtherBroker,
     options: Options,
     work: Callable[[Job, PlaitCluster, Options], None],
 ) -> int:
@@ -250,7 +260,7 @@ def _parse_option(flag: str, url: str | None) -> Endpoint | None:
         raise BadRequest(f"{flag}: {error.message}") from None
 
 
-def _other_endpoint(url: str, other: Other) -> Endpoint:
+def _other_endpoint(url: str, other: OtherBroker) -> Endpoint:
     endpoint = parse_endpoint(url)
     if other.command_config:
         if endpoint.protocol != "kafka":
@@ -279,24 +289,24 @@ def _in_thread(options: Options, work: Callable[[PlaitCluster], None]) -> int:
         try:
             await trio.to_thread.run_sync(work, plait, abandon_on_cancel=True)
         except trio.Cancelled:
-            is_late = trio.current_time() >= deadline_s
-            with trio.move_on_after(WITHDRAW_S, shield=True), suppress(PlaitError):
+            has_timed_out = trio.current_time() >= deadline_s
+            with trio.move_on_after(CLEAN_UP_TIMEOUT_S, shield=True), suppress(PlaitError):
                 await _clean_up(plait, server)
             exit_codes.print_error(
-                f"{'timed out' if is_late else 'interrupted'}; `plait mirror status` shows what is left"
+                f"{'timed out' if has_timed_out else 'interrupted'}; `plait mirror status` shows what is left"
             )
             sys.stderr.flush()
-            os._exit(exit_codes.TIMED_OUT if is_late else exit_codes.INTERRUPTED)
+            os._exit(exit_codes.TIMED_OUT if has_timed_out else exit_codes.INTERRUPTED)
 
-    return with_client(options, connected, (signal.SIGINT, signal.SIGTERM))
+    return with_client(options, connected, stop_signals=(signal.SIGINT, signal.SIGTERM))
 
 
 async def _clean_up(plait: PlaitCluster, server: Server) -> None:
     """Run the `on_interrupt` hook, on a new connection, because the command's own has been cancelled."""
     if plait.on_interrupt is not None:
         async with open_client(server) as client:
-            again = PlaitCluster(client, server.address, server.login_and_tls())
-            await trio.to_thread.run_sync(plait.on_interrupt, again, abandon_on_cancel=True)
+            reconnected = PlaitCluster(client, server.address, server.login_and_tls())
+            await trio.to_thread.run_sync(plait.on_interrupt, reconnected, abandon_on_cancel=True)
 
 
 def _copy(job: Job, plait: PlaitCluster, options: Options) -> None:

@@ -62,10 +62,10 @@ def grant(
 
     async def work(client: Client) -> None:
         effects = await _effects_of_groups(client, name, group, remove=False)
-        held = await client.grant(
+        permissions = await client.grant(
             name, read=read, write=write, configure=configure, view=view, group=group, create=create
         )
-        _report(options, name, held, effects)
+        _report(options, name, permissions, effects)
 
     return with_client(options, work)
 
@@ -105,15 +105,23 @@ async def revoke(
     """
     if read or write or configure or view or group or create:
         effects = await _effects_of_groups(client, name, group, remove=True)
-        held = await client.revoke(
+        permissions = await client.revoke(
             name, read=read, write=write, configure=configure, view=view, group=group, create=create
         )
     else:
-        # This request is only for the dry run. Its empty lists are the read, write and configure patterns.
-        request = RevokePermissions(0, name, client._connection.namespace, [], [], [], everything=True)
+        # This request is only for the dry run.
+        request = RevokePermissions(
+            correlation=0,
+            user=name,
+            namespace=client._connection.namespace,
+            read=[],
+            write=[],
+            configure=[],
+            everything=True,
+        )
         effects = await _effects_on_others(client, request)
-        held = await client.revoke(name)
-    _report(options, name, held, effects)
+        permissions = await client.revoke(name)
+    _report(options, name, permissions, effects)
 
 
 @connected
@@ -138,11 +146,11 @@ def print_users(users: Sequence[Mapping[str, Any]]) -> None:
     """Print one row for each user and namespace."""
     rows = []
     for user in users:
-        shared = {**user, "login": user.get("login"), "tags": ", ".join(user.get("tags", ())) or None}
+        user_cells = {**user, "login": user.get("login"), "tags": ", ".join(user.get("tags", ())) or None}
         if not user["permissions"]:
-            rows.append(shared)
+            rows.append(user_cells)
         for row in _rows(user["permissions"]):
-            rows.append(shared | row)
+            rows.append(user_cells | row)
     print_table(rows, ("name", "administrator", "namespace", *_columns(rows), "login", "tags"))
     if any(user.get("login") == "imported" for user in users):
         print(
@@ -159,7 +167,16 @@ async def _effects_of_groups(client: Client, user: str, patterns: Sequence[str],
     if not patterns:
         return []
     request = ChangeRights(
-        0, user, client._connection.namespace, [], [], [], view=[], group=list(patterns), create=[], remove=remove
+        correlation=0,
+        user=user,
+        namespace=client._connection.namespace,
+        read=[],
+        write=[],
+        configure=[],
+        view=[],
+        group=list(patterns),
+        create=[],
+        remove=remove,
     )
     return await _effects_on_others(client, request)
 
@@ -168,7 +185,7 @@ async def _effects_on_others(client: Client, request: Request) -> list[str]:
     """Send a request as a dry run, and return the broker's warnings about its effect on other users."""
     try:
         return list((await try_request(client, request))["effects"])
-    except (BadRequest, UnsupportedVersion):  # the broker is older
+    except (BadRequest, UnsupportedVersion):  # the broker is too old for this dry run
         return []
 
 

@@ -84,7 +84,7 @@ def publish(
         Batch size in bytes with --from. Default 256KiB.
     """
     has_headers = bool(header or flags_given(delivery))
-    problem = _usage_error(message, key, from_, tombstone=tombstone, ndjson=ndjson, headers=has_headers)
+    problem = _usage_error(message, key, from_, tombstone=tombstone, ndjson=ndjson, has_headers=has_headers)
     if problem:
         return usage_error(problem)
     try:
@@ -96,6 +96,7 @@ def publish(
         return usage_error(error.message)
     key_bytes = None if key is None else os.fsencode(key)
     value = None if tombstone else os.fsencode(message or "")
+    # Without --from, this is the one message to publish. With it, each line replaces the value.
     template = None if ndjson else Message(value, key=key_bytes, headers=headers)
     file = InputFile(descriptor, template, partition, BATCH_BYTES if batch in (None, NOT_GIVEN) else batch)
 
@@ -117,7 +118,7 @@ def publish(
 
 
 def _usage_error(
-    message: str | None, key: str | None, from_: str | None, *, tombstone: bool, ndjson: bool, headers: bool
+    message: str | None, key: str | None, from_: str | None, *, tombstone: bool, ndjson: bool, has_headers: bool
 ) -> str:
     """Return the usage error for conflicting arguments, or "" if there is no conflict."""
     if tombstone and (key is None or message is not None or from_ is not None):
@@ -125,7 +126,7 @@ def _usage_error(
     has_one_source = (message is None) != (from_ is None)
     if not tombstone and not has_one_source:
         return "pass either MESSAGE or --from FILE (- for standard input)"
-    if ndjson and (from_ is None or key is not None or headers):
+    if ndjson and (from_ is None or key is not None or has_headers):
         return (
             "--ndjson requires --from, and takes keys, headers and delivery options only from each line: "
             '{"value": ..., "headers": {"plait.delay": "60000"}}'
@@ -157,7 +158,7 @@ async def _publish_one(
 
 async def _publish_file(destination: Queue | Topic, file: InputFile, options: Options) -> None:
     started = time.perf_counter()
-    welcome = destination._connection.welcome
+    welcome = destination._connection.welcome  # the broker's handshake response
     rules = RecordRules.from_settings(
         destination.settings, welcome.limits if welcome else {}, destination.group_by_priority
     )
@@ -182,12 +183,12 @@ class FilePublisher:
         self._rules = rules
         self._file = file
         self._warned: set[str] = set()
-        self._count = 0
+        self._sent_messages = 0
         self._sent_line = 0
         """The number of the last line that was passed to the producer."""
         self._stored_line = 0
         """The broker has confirmed every line up to this number."""
-        self._longest_valid_bytes = -1
+        self._longest_valid_bytes = -1  # below 0, so that even an empty first line is checked
 
     async def run(self) -> int:
         """Publish every line and return the message count."""
@@ -201,11 +202,17 @@ class FilePublisher:
         except LineInvalid as error:
             # Keep the class of the underlying error, such as RecordTooLarge.
             kind = type(error.__cause__) if isinstance(error.__cause__, PlaitError) else BadRequest
-            stored = "the lines before it were published, and no later ones" if self._count else "nothing was sent"
+            stored = (
+                "the lines before it were published, and no later ones"
+                if self._sent_messages
+                else "nothing was sent"
+            )
             raise kind(f"{error}; {stored}") from None
         except PlaitError as error:
-            raise type(error)(f"{self._progress()}. A batch failed: {error.message}", **error.details) from None
-        return self._count
+            raise type(error)(
+                f"{self._resume_advice()}. A batch failed: {error.message}", **error.details
+            ) from None
+        return self._sent_messages
 
     async def _stream(self) -> None:
         lines = LineReader(self._file.descriptor)
@@ -230,14 +237,14 @@ class FilePublisher:
                 if len(line) > self._longest_valid_bytes:
                     self._check(line, template, number)
                     self._longest_valid_bytes = len(line)
-                await send(line, template.key, template.headers or None, None, partition)
-                self._count += 1
-            elif line.strip():
+                await send(line, template.key, template.headers or None, None, partition)  # no timestamp
+                self._sent_messages += 1
+            elif line.strip():  # NDJSON, in which blank lines are skipped
                 message, unknown = parse_line(line, number)
                 self._check(message.value, message, number)
                 _warn_unknown(unknown, number, self._warned)
                 await send(message.value, message.key, message.headers, message.timestamp_ms, partition)
-                self._count += 1
+                self._sent_messages += 1
             self._sent_line = number
 
     def _check(self, value: Value | None, message: Message, number: int) -> None:
@@ -251,7 +258,7 @@ class FilePublisher:
         await self._producer.flush()
         self._stored_line = self._sent_line
 
-    def _progress(self) -> str:
+    def _resume_advice(self) -> str:
         first = self._stored_line + 1
         parts = []
         if self._stored_line:

@@ -96,14 +96,14 @@ async def run_claim(
     async with await open_consumer(client) as consumer:  # closing requeues unacknowledged messages
         # `counts=False` keeps the claim from counting as a delivery.
         claimed = await consumer.claim(idle_s=(flags.idle or 0) / 1_000, limit=flags.max_, counts=False)
-        printer = Printer(None, options.json)
+        printer = Printer(max_records=None, as_json=options.json)
         if ack:
-            for _ in claimed:
+            for _ in claimed:  # the consumer receives each claimed message
                 message = await anext(consumer)
                 printer.write(message)
                 message.ack_soon()
         await consumer.flush()
-    if ack:
+    if ack:  # the printed messages are the whole output
         return
     emit(
         options,
@@ -171,16 +171,16 @@ def redrive(
 
 
 async def _wait_for_redrive(queue: Queue, status: RedriveStatus) -> RedriveStatus:
-    problem = ""
+    previous_problem = ""
     with Progress(f"redrive {queue.name}", None) as progress:
         while status.state == "running":
-            if status.problem != problem and status.problem:
+            if status.problem != previous_problem and status.problem:
                 exit_codes.print_error(f"blocked: {status.problem}")
-            problem = status.problem
-            moved = status.moved
+            previous_problem = status.problem
+            moved_before = status.moved
             await anyio.sleep(REDRIVE_POLL_S)
             status = await queue.redrive_status()
-            progress.advance(status.moved - moved)
+            progress.advance(status.moved - moved_before)
     return status
 
 

@@ -70,12 +70,12 @@ def create(
     """Create a queue or topic with the settings in `flags` and the NAME=VALUE strings in `assignments`."""
     settings = {key: value for key, value in flags.items() if value != NOT_GIVEN}
     try:
-        others = dict(parse_setting(text) for text in assignments or ())
+        assigned = dict(parse_setting(text) for text in assignments or ())
     except ValueError as error:
         return usage_error(str(error))
-    if duplicates := settings.keys() & others.keys():
+    if duplicates := settings.keys() & assigned.keys():
         return usage_error(f"{min(duplicates)} is given twice; remove one")
-    settings |= others
+    settings |= assigned
 
     async def work(client: Client) -> None:
         created = await (client.queue(name, **settings) if kind == "queue" else client.topic(name, **settings))
@@ -101,7 +101,7 @@ async def list_all(client: Client, options: Options, kind: Kind) -> None:
         print_table([_row(description) for description in descriptions], LIST_COLUMNS[kind])
     else:
         print(f"no {kind}s; create one with: plait {kind} create NAME")
-    warnings.warn_failures(partition for description in descriptions for partition in _partitions(description))
+    warnings.warn_failures(partition for description in descriptions for partition in _partition_rows(description))
 
 
 @connected
@@ -127,7 +127,7 @@ async def describe(client: Client, options: Options, kind: Kind, name: str) -> N
         ]
         print_table(rows, ("argument", "declared"), "AMQP declaration")
         print()
-    partitions = _partitions(description)
+    partitions = _partition_rows(description)
     print_table(partitions, _partition_columns(kind, description))
     tiered = [partition for partition in partitions if "archived_bytes" in partition]
     if tiered:
@@ -142,11 +142,12 @@ async def describe(client: Client, options: Options, kind: Kind, name: str) -> N
     if subscriptions:
         print()
         print_table(
-            [_subscription(subscription) for subscription in subscriptions],
+            [_subscription_row(subscription) for subscription in subscriptions],
             ("subscription", "kind", "lag", "discarded"),
         )
     print_stuck(description.stuck, f"{kind} {name}")
     for subscription in subscriptions:
+        # Leave out the reasons that were just printed for the topic.
         own = [reason for reason in subscription.get("stuck", ()) if reason not in description.stuck]
         print_stuck(own, f"subscription {subscription['subscription']}")
 
@@ -154,10 +155,11 @@ async def describe(client: Client, options: Options, kind: Kind, name: str) -> N
 def _print_settings(description: Description, kind: Kind, name: str) -> None:
     """Print the settings. For one that a policy overrides, also print its source and the declared value."""
     sources = description.setting_sources
-    as_declared = inexact_settings(description.settings)  # AMQP arguments that the settings only approximate
+    amqp_values = inexact_settings(description.settings)  # AMQP arguments that the settings only approximate
     rows = []
     for key, value in description.settings.items():
-        shown = value if key in sources else as_declared.get(key, value)
+        is_overridden = key in sources
+        shown = value if is_overridden else amqp_values.get(key, value)
         row = {"setting": key, "value": format_setting(key, shown), "source": kind}
         if sources.get(key):
             declared = format_setting(key, description.details["declared_settings"][key])
@@ -178,8 +180,8 @@ def resize(options: Options, kind: Kind, name: str, partitions: int, replicas: i
         if options.json:
             print_json(description.details)
         else:
-            moving = f", and {plural(replicas, 'replica')} of each as far as nodes allow" if replicas else ""
-            print_line(f"{kind} {name} has {plural(description.partitions, 'partition')}{moving}")
+            replica_note = f", and {plural(replicas, 'replica')} of each as far as nodes allow" if replicas else ""
+            print_line(f"{kind} {name} has {plural(description.partitions, 'partition')}{replica_note}")
 
     return with_client(options, work)
 
@@ -232,7 +234,7 @@ async def _add_consumers(client: Client, queues: Sequence[Description]) -> None:
 
 
 def _row(description: Description) -> dict[str, Any]:
-    details = _partitions(description)
+    details = _partition_rows(description)
     row = {"name": description.name, "partitions": description.partitions}
     if any(partition["failure"] for partition in details):
         return row | {"records": warnings.DAMAGED, "backlog": warnings.DAMAGED}
@@ -257,7 +259,7 @@ def _partition_columns(kind: Kind, description: Description) -> list[str]:
     return columns
 
 
-def _partitions(description: Description) -> list[dict[str, Any]]:
+def _partition_rows(description: Description) -> list[dict[str, Any]]:
     """Return a table row for each partition, without the figures of damaged and unavailable ones."""
     homes = dict(enumerate(description.details.get("homes", ())))
     rows = []
@@ -293,7 +295,7 @@ def _nodes(nodes: Sequence[int] | None) -> str | None:
     return ",".join(str(node) for node in nodes) if nodes else None
 
 
-def _subscription(subscription: Mapping[str, Any]) -> dict[str, Any]:
+def _subscription_row(subscription: Mapping[str, Any]) -> dict[str, Any]:
     lag = warnings.backlog_of(subscription)
     return {**subscription, "lag": lag, "discarded": format_discards(subscription.get("discarded", {}))}
 
@@ -345,7 +347,7 @@ def _parse_value(key: str, text: str) -> Any:
 
 
 def format_setting(key: str, value: Any) -> str:
-    """Format a setting's value in the syntax that `set` accepts, unless it stands for a default."""
+    """Format a setting's value in the syntax that `set` accepts. The texts of `_UNSET` are only for display."""
     if value is None:
         return _UNSET.get(key, "none")
     if isinstance(value, bool):
@@ -450,7 +452,7 @@ def change(options: Options, kind: Kind, name: str, texts: Sequence[str], dry_ru
     async def work(client: Client) -> None:
         await open_existing(client, kind, name)
         if dry_run:
-            await preview(client, options, Change(0, name, settings))
+            await preview(client, options, Change(correlation=0, name=name, settings=settings))
             return
         description = await client.change(name, **settings)
         if options.json:

@@ -88,11 +88,11 @@ class Choices:
 
     def conflict(self, location: str) -> str:
         """Return why the flags cannot be combined, or ""."""
-        names_checkpoint = self.at is not None or self.checkpoint is not None
+        selects_checkpoint = self.at is not None or self.checkpoint is not None
         is_standby = self.follow or self.promote
         modes = [self.check, self.follow, self.promote, self.resume_expiry]
         needs_location = not self.resume_expiry
-        if bool(location) != needs_location:
+        if (needs_location and not location) or (location and not needs_location):
             return "pass a backup's directory or an archive's URL, or only --resume-expiry"
         if modes.count(True) > 1:
             return "pass only one of --check, --follow and --promote"
@@ -106,7 +106,7 @@ class Choices:
             return "--into adds messages to a live queue; combine it only with --only, and --at or --checkpoint"
         if is_standby and (self.only or self.at is not None):
             return "a standby loads whole checkpoints; omit --at and --only, or name one with --checkpoint"
-        if (names_checkpoint or is_standby) and not is_url(location):
+        if (selects_checkpoint or is_standby) and not is_url(location):
             return "only an archive has checkpoints; pass its URL, such as file:///DIRECTORY"
         return ""
 
@@ -192,11 +192,11 @@ async def _check(options: Options, source: _Archived | DirectoryBackup, only: Se
         backup: Backup = await ArchivedBackup.open(archive, checkpoint)
     else:
         backup = source
-    # None stands for the whole backup.
-    names = select(backup, only, None) or None
+    # Without --only, nothing is selected, and `names` is None: the whole backup is checked.
+    names = select(backup, only, new_name=None) or None
     await backup.verify(names)
     # The backup may need a higher record size limit than a new cluster has by default.
-    unmet = first_unmet(await needed_limits(backup, names))
+    unmet_limit = first_unmet(await needed_limits(backup, names))
 
     manifest = backup.manifest
     counts = {}
@@ -206,14 +206,19 @@ async def _check(options: Options, source: _Archived | DirectoryBackup, only: Se
         for section in manifest.partitions:
             counts[section.name] += section.messages
     print_summary(
-        options, "verified", manifest, needs=unmet.flag if unmet else None, only=counts, warnings=warnings
+        options,
+        "verified",
+        manifest,
+        needs=unmet_limit.flag if unmet_limit else None,
+        only=counts,
+        warnings=warnings,
     )
     for warning in warnings:
         warn(warning)
     if counts and not options.json:
         print_table([{"name": name, "messages": count} for name, count in counts.items()], ("name", "messages"))
-    if unmet and not options.json:
-        print_line(f"the new cluster needs {unmet.flag} or more, because {unmet.cause}")
+    if unmet_limit and not options.json:
+        print_line(f"the new cluster needs {unmet_limit.flag} or more, because {unmet_limit.cause}")
 
 
 async def _restore(
@@ -221,10 +226,10 @@ async def _restore(
 ) -> None:
     cluster = cluster_of(client)
     target = await describe_target(cluster)
-    pauses = choices.pause_expiry
-    if pauses is None:
-        pauses = isinstance(source, _Archived) or bool(choices.only)
-    run = Restore(cluster, target, client.user, allow_anonymous=choices.allow_anonymous, pause_expiry=pauses)
+    pause_expiry = choices.pause_expiry
+    if pause_expiry is None:
+        pause_expiry = isinstance(source, _Archived) or bool(choices.only)
+    run = Restore(cluster, target, client.user, allow_anonymous=choices.allow_anonymous, pause_expiry=pause_expiry)
     selection = Selection(choices.only, choices.new_name, choices.into)
     with explaining_failure(run):
         if isinstance(source, DirectoryBackup):
@@ -246,25 +251,25 @@ async def _restore(
             _print_outcome(options, run, manifest)
 
 
-def _print_outcome(options: Options, done: Restore, manifest: Manifest) -> None:
-    verb = "resumed and restored" if done.resumed else "restored"
+def _print_outcome(options: Options, run: Restore, manifest: Manifest) -> None:
+    verb = "resumed and restored" if run.resumed else "restored"
     print_summary(
         options,
         verb,
         manifest,
-        resumed=done.resumed,
-        kept=done.kept,
-        expiry_paused=done.paused,
-        warnings=done.warnings,
+        resumed=run.resumed,
+        kept=run.kept,
+        expiry_paused=run.paused,
+        warnings=run.warnings,
     )
-    for warning in done.warnings:
+    for warning in run.warnings:
         warn(warning)
     if options.json:
         return
-    if done.kept:
-        print_line(f"kept the cluster's own {', '.join(done.kept)}")
-    if done.paused:
-        print_line(f"nothing expires in {abridged(done.paused)} until you run: plait restore --resume-expiry")
+    if run.kept:
+        print_line(f"kept the cluster's own {', '.join(run.kept)}")
+    if run.paused:
+        print_line(f"nothing expires in {abridged(run.paused)} until you run: plait restore --resume-expiry")
     elif manifest.counts.get("message"):
         print_line("messages keep their original times, so any that are past their TTL or retention expire now")
 

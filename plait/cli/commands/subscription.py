@@ -277,7 +277,7 @@ def _row(subscription: dict[str, Any]) -> dict[str, Any]:
     return {
         **subscription,
         "backlog": backlog_of(subscription),
-        "positions": " ".join(f"{number}:{offset}" for number, offset in subscription.get("positions", ())),
+        "positions": " ".join(f"{partition}:{offset}" for partition, offset in subscription.get("positions", ())),
         "trimmed": subscription.get("trimmed_records"),
         "discarded": format_discards(subscription.get("discarded", {})),
     }
@@ -303,7 +303,7 @@ def peek(
     name
         Subscription name.
     """
-    return show_messages(_shared(topic, name), next_, state, flags, options)
+    return show_messages(_shared_opener(topic, name), next_, state, flags, options)
 
 
 @app.command
@@ -324,7 +324,7 @@ def pending(
     name
         Subscription name.
     """
-    return show_pending(_shared(topic, name), flags, options)
+    return show_pending(_shared_opener(topic, name), flags, options)
 
 
 @app.command
@@ -350,7 +350,7 @@ def trace(
     partition
         Partition of the message.
     """
-    return show_trace(_shared(topic, name), topic, partition, offset, options)
+    return show_trace(_shared_opener(topic, name), topic, partition, offset, options)
 
 
 @app.command
@@ -369,13 +369,14 @@ def claim(
 
     async def consumer(client: Client) -> Consumer:
         opened = await client.topic(topic, create=False)
-        await opened.shared_subscription(name).pending(1)  # fails if missing; subscribing would create it
+        # Subscribing would create a missing subscription. This request fails instead, and its result is unused.
+        await opened.shared_subscription(name).pending(limit=1)
         return opened.subscribe(name, shared=True, prefetch=0)
 
     return run_claim(consumer, f"subscription {name}", flags, options)
 
 
-def _shared(topic: str, name: str) -> OpenTarget:
+def _shared_opener(topic: str, name: str) -> OpenTarget:
     async def find(client: Client) -> Browsable:
         return (await client.topic(topic, create=False)).shared_subscription(name)
 

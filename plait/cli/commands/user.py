@@ -64,7 +64,7 @@ def create(
     if no_password and password_file is not None:
         return usage_error("pass either --no-password or --password-file")
     if no_password:
-        return with_client(options, lambda client: work(client, None))
+        return with_client(options, lambda client: work(client, password=None))
     return _with_new_password(options, password_file, work)
 
 
@@ -175,6 +175,7 @@ def _with_new_password(options: Options, path: str | None, work: Callable[[Clien
 
 
 def _new_password(path: str | None) -> str:
+    """Read the password from a file or, if `path` is None or "-", from piped stdin or a prompt."""
     if path is not None and path != "-":
         password = read_password_file(expand_home(path))
         if warning := space_warning(password, path):

@@ -128,8 +128,8 @@ class PeekOptions:
 
     def delivery_order_filters(self) -> dict[str, Any]:
         """Return the keyword arguments with which --next calls `Queue.peek`. Raises ValueError."""
-        others = {"--order", "--follow", "--scan", "--key", "--text"}
-        if unsupported := [flag for flag in flags_given(self) if flag in others]:
+        scan_only_flags = {"--order", "--follow", "--scan", "--key", "--text"}
+        if unsupported := [flag for flag in flags_given(self) if flag in scan_only_flags]:
             raise ValueError(f"--next lists messages in delivery order; omit {', '.join(unsupported)}")
         header, value = self._header()
         return {
@@ -199,10 +199,9 @@ async def _search(source: MessageSource, query: Query, flags: PeekOptions, optio
     is_search = query.search.reads_content
     with Progress("scanning", None, quiet=not is_search) as progress:
         while True:
+            scan_budget = scan_max - scanned if is_search else sys.maxsize
             page = await _next_page(
-                source,
-                replace(query, scan_max=scan_max - scanned if is_search else sys.maxsize),
-                query.limit - len(messages),
+                source, replace(query, scan_max=scan_budget), limit=query.limit - len(messages)
             )
             messages += _messages(page)
             scanned += page.scanned
@@ -266,13 +265,13 @@ def _print_whole(message: Received) -> None:
 def _print_rows(rows: list[dict[str, Any]]) -> None:
     """Print a table or, if the terminal is too narrow for it, a few lines per message."""
     is_terminal = sys.stdout.isatty()
-    optional = COLUMNS if is_terminal else OPTIONAL_COLUMNS
+    omitted_if_empty = COLUMNS if is_terminal else OPTIONAL_COLUMNS
     columns = []
     width = 0
     for column in COLUMNS:
-        if column not in rows[0]:
+        if column not in rows[0]:  # a topic's rows have no delivery state
             continue
-        if column in optional and all(row[column] is None for row in rows):
+        if column in omitted_if_empty and all(row[column] is None for row in rows):
             continue
         columns.append(column)
         widest_cell = max(len(format_cell(row[column])) for row in rows)
@@ -285,9 +284,9 @@ def _print_rows(rows: list[dict[str, Any]]) -> None:
 
 
 def _print_briefly(row: dict[str, Any]) -> None:
-    state = [f"{name}: {row[name]}" for name in ("deliveries", "consumer", "until") if row.get(name)]
-    place = [f"{row['partition']}:{row['offset']}", row["published"], row.get("state"), *state]
-    print_line("  ".join(filter(None, place)))
+    details = [f"{name}: {row[name]}" for name in ("deliveries", "consumer", "until") if row.get(name)]
+    heading = [f"{row['partition']}:{row['offset']}", row["published"], row.get("state"), *details]
+    print_line("  ".join(filter(None, heading)))
     for name in ("key", "headers", "value", "error"):
         if row[name]:
             print_line(f"  {name}: {row[name]}")
