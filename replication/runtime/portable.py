@@ -21,6 +21,7 @@ UNSUPPORTED = frozenset({errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.EN
 ZEROS_BYTES = 1 << 20
 """Size of each write that fills a file on a system without posix_fallocate."""
 RWF_NOWAIT = 8
+"""Linux's flag for a read that does not wait for the disk."""
 PS_INTERVAL_S = 1.0
 PS_TIMEOUT_S = 10.0
 
@@ -86,8 +87,8 @@ def set_direct(descriptor: int, *, direct: bool) -> bool:
 
 def keepalive_options(idle_s: int, interval_s: int, probes: int) -> list[tuple[int, int]]:
     """Return the (option, value) pairs that tune TCP keepalive, for the options that this system has."""
-    idle = "TCP_KEEPIDLE" if hasattr(socket, "TCP_KEEPIDLE") else "TCP_KEEPALIVE"
-    wanted = {idle: idle_s, "TCP_KEEPINTVL": interval_s, "TCP_KEEPCNT": probes}
+    idle_option = "TCP_KEEPIDLE" if hasattr(socket, "TCP_KEEPIDLE") else "TCP_KEEPALIVE"
+    wanted = {idle_option: idle_s, "TCP_KEEPINTVL": interval_s, "TCP_KEEPCNT": probes}
     return [(getattr(socket, name), value) for name, value in wanted.items() if hasattr(socket, name)]
 
 
@@ -126,7 +127,7 @@ class PsSampler:
             self.resident_bytes = int(output) * 1024
 
 
-_ps_sampler = cache(PsSampler)
+_ps_sampler = cache(PsSampler)  # the first call starts the sampler, and later calls return the same one
 
 
 @cache

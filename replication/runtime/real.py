@@ -60,7 +60,7 @@ class RealFile:
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
-        self._direct_buffer: mmap.mmap | None = None
+        self._direct_buffer: mmap.mmap | None = None  # None unless direct I/O is on
 
     def pread(self, size_bytes: int, position: int) -> bytes:
         first = os.pread(self._descriptor, size_bytes, position)
@@ -93,10 +93,10 @@ class RealFile:
             if is_written:
                 return
         for start in range(0, len(parts), PWRITEV_PARTS_MAX):
-            position = self._pwrite_some(parts[start : start + PWRITEV_PARTS_MAX], position)
+            position = self._pwrite_batch(parts[start : start + PWRITEV_PARTS_MAX], position)
 
     def _write_direct(self, buffer: mmap.mmap, parts: Sequence[Buffer], position: int) -> bool:
-        """Write past the page cache. If the disk takes only a part, use the cache again and return False."""
+        """Write with direct I/O. If the write is short or misaligned, turn direct I/O off and return False."""
         total = sum(map(len, parts))
         if total > len(buffer):
             buffer = mmap.mmap(-1, total)
@@ -113,7 +113,8 @@ class RealFile:
         self._direct_buffer = None
         return False
 
-    def _pwrite_some(self, parts: Sequence[Buffer], position: int) -> int:
+    def _pwrite_batch(self, parts: Sequence[Buffer], position: int) -> int:
+        """Write all of up to PWRITEV_PARTS_MAX parts, and return the position after them."""
         total = sum(len(part) for part in parts)
         written = portable.pwritev(self._descriptor, parts, position)
         if written < total:  # rare short write: finish with one joined buffer

@@ -55,7 +55,7 @@ class TlsNetwork:
         self.failures = 0
         self._inner = inner
         self._dial = dial
-        self._logged_s: dict[str, float] = {}
+        self._last_logged_s: dict[str, float] = {}
 
     async def listen(self, host: str, port: int) -> Sequence[trio.abc.Listener[Stream]]:
         return [_Listener(listener, self) for listener in await self._inner.listen(host, port)]
@@ -72,11 +72,13 @@ class TlsNetwork:
     def on_failure(self, remote: str, why: str) -> None:
         self.failures += 1
         now_s = trio.current_time()
-        if now_s - self._logged_s.get(why, -math.inf) < LOG_INTERVAL_S:
+        if now_s - self._last_logged_s.get(why, -math.inf) < LOG_INTERVAL_S:
             return
-        self._logged_s = {cause: at_s for cause, at_s in self._logged_s.items() if now_s - at_s < LOG_INTERVAL_S}
-        if len(self._logged_s) < LOG_CAUSES_MAX:
-            self._logged_s[why] = now_s
+        self._last_logged_s = {
+            cause: at_s for cause, at_s in self._last_logged_s.items() if now_s - at_s < LOG_INTERVAL_S
+        }
+        if len(self._last_logged_s) < LOG_CAUSES_MAX:
+            self._last_logged_s[why] = now_s
             _logger.warning("tls failed", port=self.port_name, remote=remote, why=why, failures=self.failures)
 
 
@@ -109,7 +111,7 @@ class TlsStream(Stream):
         self._codec = codec
         self._started = False
         self._failure = ""
-        self._unread = b""
+        self._unread = b""  # plaintext that the reader has not taken yet
 
     def peer_host(self) -> str:
         return self._inner.peer_host()
@@ -138,6 +140,7 @@ class TlsStream(Stream):
         return data
 
     async def receive_each(self, on_data: Callable[[bytes], bool]) -> bool:
+        """Pass plaintext to `on_data`, which returns False to pause. Return True on a pause, False at the end."""
         await self._start()
         unread = self._unread
         self._unread = b""
@@ -233,15 +236,15 @@ class TlsStream(Stream):
             if not data:
                 self._fail("the other side disconnected during the handshake")
 
-    def _accept(self, first: bytes) -> TlsCodec | None:
+    def _accept(self, first_bytes: bytes) -> TlsCodec | None:
         """Return a codec if the first bytes start a TLS handshake, and otherwise keep them for the reader."""
         network = self._network
-        if first and first[0] == HANDSHAKE_BYTE:
+        if first_bytes and first_bytes[0] == HANDSHAKE_BYTE:
             if network.accept_context is not None:
                 return TlsCodec(network.accept_context())
             self._report("the other side uses TLS, but this port has no certificate")
-        self._unread = first
-        if first and network.requires_tls:
+        self._unread = first_bytes
+        if first_bytes and network.requires_tls:
             raise TlsRequired(partial(self._report, "the other side sent plaintext, but this port requires TLS"))
         return None
 

@@ -79,6 +79,7 @@ def encode_entries(entries: Iterable[Entry]) -> list[Buffer]:
     for entry in entries:
         payload = entry.payload
         fields = entry.index, entry.term, entry.kind, entry.record_count, entry.base_offset, len(payload)
+        # The checksum covers the header, with 0 in its CRC field, and then the payload.
         crc = crc32c(payload, crc32c(_ROW.pack(*fields, 0)))
         parts.append(_ROW.pack(*fields, crc))
         if len(payload):
@@ -107,7 +108,7 @@ def decode_entries(data: memoryview) -> list[Entry] | None:
 
 
 class TransferSlots:
-    """Limits concurrent transfers. Waiters are admitted in arrival order.
+    """Limits concurrent transfers. Waiters are admitted in arrival order. A key is (node id, Raft group id).
 
     A transfer loses its slot or its place in the queue when its requests stop, because its receiver may have
     restarted or given up. Otherwise it could hold up a transfer that a Raft group needs to regain its quorum.
@@ -126,15 +127,16 @@ class TransferSlots:
         if key in self.active:
             self.active[key] = None
             return True
-        for times in (self._waiting, self.active):
-            for other, at_ns in list(times.items()):
+        for last_seen_ns in (self._waiting, self.active):
+            for other, at_ns in list(last_seen_ns.items()):
                 if at_ns is not None and now_ns - at_ns > self._idle_timeout_ns:
-                    del times[other]
+                    del last_seen_ns[other]
         if key not in self._waiting and len(self._waiting) >= self._waiting_max:
             raise Overloaded(f"too many snapshot transfers are queued (limit {self._waiting_max}); try again")
         self._waiting[key] = now_ns
-        free = self._active_max - len(self.active)
-        if list(self._waiting).index(key) >= free:
+        free_slots = self._active_max - len(self.active)
+        waiters_ahead = list(self._waiting).index(key)
+        if waiters_ahead >= free_slots:
             return False
         del self._waiting[key]
         self.active[key] = None

@@ -45,6 +45,7 @@ from replication.storage.step_size import next_boost
 from replication.storage.throttle import HURRY_NS, Throttle
 
 FIRST_OFFSET = -(1 << 63)
+"""Lower than any message offset, so a request from here starts with the first live entry."""
 SKIPS_MAX = 64
 """Maximum ranges of log entries that a receiver can list as already stored. Any others are sent again."""
 RESTARTS_MAX = 8
@@ -116,7 +117,7 @@ class SnapshotTransfers:
         self._throttle.hurry()
         now_ns = self._clock.monotonic_ns()
         last_ns = self._hurried_ns.get(node_id)
-        if last_ns is None or now_ns - last_ns >= HURRY_NS // 4:
+        if last_ns is None or now_ns - last_ns >= HURRY_NS // 4:  # renew it well before it expires
             self._hurried_ns[node_id] = now_ns
             self._peers.call(node_id, CHANNEL, Hurry().to_head(), (), self._settings.timeout_ms)
 
@@ -136,7 +137,8 @@ class SnapshotTransfers:
         On failure, raises PlaitError and leaves the log unchanged. A retry resumes the download, even from another
         node.
         """
-        slots = self._slots if log.last_index else self._new_replica_slots
+        is_new_replica = log.last_index == 0
+        slots = self._new_replica_slots if is_new_replica else self._slots
         if slots.statistics().tasks_waiting >= self._settings.waiting_max:
             raise Overloaded("too many snapshots are being fetched; nothing was done; try again")
         missing_entries = offer.index - agreed_index
@@ -162,8 +164,8 @@ class SnapshotTransfers:
         It grows if the replica is about as far behind as before its last transfer. At the same speed, the replica
         would never catch up.
         """
-        expired_ns = self._clock.monotonic_ns() - ROUND_MEMORY_NS
-        expired = list(takewhile(lambda group: self._rounds[group].ended_ns < expired_ns, self._rounds))
+        cutoff_ns = self._clock.monotonic_ns() - ROUND_MEMORY_NS
+        expired = list(takewhile(lambda group: self._rounds[group].ended_ns < cutoff_ns, self._rounds))
         for group in expired:
             del self._rounds[group]
         last = self._rounds.get(log.group)
@@ -220,14 +222,14 @@ class _Download:
 
     async def _fetch_state(self, index: int) -> PartialState:
         """Download the sender's snapshot state at or after `index`, resuming any partial download."""
-        head, chunk = await self._call(self._state_request(index, 0))
-        first = parse_state_header(head)
+        head, chunk = await self._call(self._state_request(index, position=0))
+        offered = parse_state_header(head)
         state = self._partials.get(self._log)
-        if state is None or not state.same_as(first):
-            state = first
+        if state is None or not state.same_as(offered):
+            state = offered
             self._remember(state)
-        state.term = first.term
-        state.last_offset = first.last_offset
+        state.term = offered.term
+        state.last_offset = offered.last_offset
         if not state.data:
             self._add_chunk(state, chunk)
         in_flight: deque[Promise[ReceivedResponse]] = deque()
@@ -285,8 +287,8 @@ class _Download:
 
     async def _fetch_entries(self, install: SnapshotInstall) -> int | None:
         """Download the missing entries. Return the sender's new snapshot index if it changed, otherwise None."""
-        longest = sorted(install.present, key=_range_length, reverse=True)[:SKIPS_MAX]
-        skip = [[first, last] for first, last in sorted(longest)]
+        longest_present = sorted(install.present, key=_range_length, reverse=True)[:SKIPS_MAX]
+        skip = [[first, last] for first, last in sorted(longest_present)]
         offset: int | None = FIRST_OFFSET if install.next_offset is None else install.next_offset
         pending: Promise[ReceivedResponse] | None = None
         while offset is not None:

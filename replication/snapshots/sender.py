@@ -49,7 +49,7 @@ class _Upload(Struct):
     log: GroupLog
     until_ns: int
     """When the transfer ends, unless another request arrives."""
-    hold_until_ns: int
+    unpin_at_ns: int
     """When the log is unpinned, even if the transfer goes on."""
     pinned: bool = True
     ended: bool = False
@@ -82,6 +82,7 @@ class SnapshotSender:
         self._log_of = log_of
         self._settings = settings
         self._counters = counters
+        # A waiting receiver asks again every `wait_ms`, so one that misses four times has probably gone.
         idle_timeout_ns = 4 * settings.wait_ms * NS_PER_MS
         self._slots = TransferSlots(settings.transfers_max, settings.waiting_max, idle_timeout_ns)
         # Throttled transfers get separate slots so that they do not delay active replicas.
@@ -163,11 +164,11 @@ class SnapshotSender:
         upload = self._uploads.get(key)
         if upload is None or upload.log is not log:
             if upload is not None:  # the group has a new log: end the old transfer, but keep its slot
-                active = [slots for slots in (self._slots, self._throttled_slots) if key in slots.active]
+                pools_with_slot = [slots for slots in (self._slots, self._throttled_slots) if key in slots.active]
                 self._end(upload)
-                for slots in active:
-                    slots.active[key] = None
-            upload = _Upload(key, log, 0, now_ns + self._settings.hold_ms * NS_PER_MS)
+                for slots in pools_with_slot:
+                    slots.active[key] = None  # None means that a request is being served
+            upload = _Upload(key, log, until_ns=0, unpin_at_ns=now_ns + self._settings.hold_ms * NS_PER_MS)
             self._uploads[key] = upload
             log.pins += 1
             self._tasks.spawn("snapshot/hold", self._expire, upload)
@@ -177,7 +178,7 @@ class SnapshotSender:
     async def _expire(self, upload: _Upload) -> None:
         while not upload.ended:
             now_ns = self._clock.monotonic_ns()
-            if now_ns >= upload.hold_until_ns:
+            if now_ns >= upload.unpin_at_ns:
                 upload.unpin()
             if now_ns >= upload.until_ns:
                 self._end(upload)
@@ -202,7 +203,7 @@ class SnapshotSender:
             raise Unavailable(f"group {log.group} has no snapshot available; try again")
         row, chunk = snapshot
         response = StateChunk(row.index, row.term, row.state_bytes, row.state_crc, row.last_offset)
-        if row.index != index and position:
+        if row.index != index and position > 0:
             chunk = b""  # the snapshot has changed since the previous chunk
         self._counters.state_bytes_sent += len(chunk)
         return response.to_response(chunk)
@@ -219,22 +220,22 @@ class SnapshotSender:
             return SnapshotMoved(log.snapshot_index).to_response()
         next_offset: int | None = offset
         entries: list[Entry] = []
-        since_ns = self._clock.monotonic_ns()
+        request_began_ns = self._clock.monotonic_ns()
         budget_ns = self._settings.timeout_ms * NS_PER_MS // 4
         job = Job(self._throttle, TRANSFER_LOAD_PERCENT, self._throttle.is_hurried)
         while next_offset is not None:
             step_bytes = min(size_bytes, job.read_bytes)
-            began_ns = self._clock.monotonic_ns()
+            step_began_ns = self._clock.monotonic_ns()
             step_entries, next_offset = await log.read_live_chunk(next_offset, step_bytes, skip)
             if log.snapshot_index != index:  # a flush that began before the pin has replaced the snapshot
                 return SnapshotMoved(log.snapshot_index).to_response()
-            job.record_read(step_entries, began_ns)
+            job.record_read(step_entries, step_began_ns)
             entries += step_entries
-            is_last_step = step_bytes == size_bytes
+            asked_for_rest = step_bytes == size_bytes
             size_bytes -= payload_bytes_of(step_entries)
-            if entries and (is_last_step or size_bytes <= 0):
+            if entries and (asked_for_rest or size_bytes <= 0):
                 break
-            if self._clock.monotonic_ns() - since_ns > budget_ns:
+            if self._clock.monotonic_ns() - request_began_ns > budget_ns:
                 break
         if next_offset is None:  # all is sent: free the slot, and keep the log pinned only for `linger_ms`
             upload.until_ns = self._clock.monotonic_ns() + self._settings.linger_ms * NS_PER_MS

@@ -172,7 +172,7 @@ class Flusher:
         written: list[int] = []  # collects the new segments' numbers, so that a failed flush can delete them
         try:
             await self._write_segments(captured, through, written)
-            rows, old = await self._write_snapshots(captured, through)
+            rows, obsolete_files = await self._write_snapshots(captured, through)
         except OSError as error:
             if error.errno in DISK_FULL:
                 for number in written:
@@ -181,9 +181,9 @@ class Flusher:
                 await self._environment.tasks.offload(THREAD_QUEUE, partial(self._remove_segments, written))
                 self._installs.flush_failed()
             raise
-        assert through not in old, "a flush never deletes its own snapshot file"
+        assert through not in obsolete_files, "a flush never deletes its own snapshot file"
         try:
-            await self._switch_to_new_files(captured, rows, old, through)
+            await self._switch_to_new_files(captured, rows, obsolete_files, through)
             await self._remove_wal_files(through)
         except OSError as error:
             # A committed flush must not run again, even if the disk is only full. A restart completes it.
@@ -233,20 +233,20 @@ class Flusher:
         entries = log.tail.entries_through(through)
         # While any snapshot file is unreadable, write a new row. Recovery could not trust the old one, because the
         # unreadable file might hold a newer row.
-        can_keep = self.schedule.can_keep_row(log) and not self._snapshot_files.unreadable
-        is_due = new_snapshot and (not can_keep or self.schedule.is_due(log, entries))
-        checkpoint = _checkpoint(log) if is_due else None
-        if is_due and log.pins:  # a transfer to a follower is reading the log, so the snapshot is taken later
+        can_keep_row = self.schedule.can_keep_row(log) and not self._snapshot_files.unreadable
+        is_snapshot_due = new_snapshot and (not can_keep_row or self.schedule.is_due(log, entries))
+        checkpoint = _checkpoint(log) if is_snapshot_due else None
+        if is_snapshot_due and log.pins:  # a transfer to a follower is reading the log, so take it later
             self.schedule.after_transfers(log)
         log.snapshot_requested = False
         if checkpoint is not None and checkpoint.index <= log.snapshot_index:
             checkpoint = None
-        old = log.snapshot_row
+        old_row = log.snapshot_row
         last_index, last_term = log.last_before(through)
         row = SnapshotRow(
             log.group,
             log.hard_state,
-            has_state=checkpoint is not None or (old is not None and old.has_state),
+            has_state=checkpoint is not None or (old_row is not None and old_row.has_state),
             index=checkpoint.index if checkpoint is not None else log.snapshot_index,
             term=checkpoint.term if checkpoint is not None else log.snapshot_term,
             last_offset=log.last_offset,
@@ -257,10 +257,10 @@ class Flusher:
             repaired=log.repaired,
         )
         state = checkpoint.state if checkpoint is not None else None
-        if old is None and state is None:
-            state = b""
+        if old_row is None and state is None:
+            state = b""  # None would keep the previous state, but there is none
         live = checkpoint.live if checkpoint is not None else log.live
-        keeps_row = can_keep and state is None
+        keeps_row = can_keep_row and state is None
         return GroupCapture(
             log, row, state, entries, row.index, live, live_version=log.live_version, keeps_row=keeps_row
         )
@@ -270,9 +270,9 @@ class Flusher:
     async def _write_segments(self, captured: list[GroupCapture], through: int, written: list[int]) -> None:
         dedicated_bytes = self._settings.segment_own_bytes
         shared: list[GroupCapture] = []
-        kept = await self._keep_wal_file(captured, through, written)
+        groups_in_kept_wal = await self._keep_wal_file(captured, through, written)
         for item in captured:
-            if item.log.group in kept:
+            if item.log.group in groups_in_kept_wal:
                 continue
             if item.install is not None:
                 await self._write_staged(item, item.install, through, written)
@@ -354,20 +354,25 @@ class Flusher:
         self, captured: list[GroupCapture], through: int
     ) -> tuple[list[SnapshotRow], list[int]]:
         """Write this flush's snapshot file. Return its per-group metadata and the obsolete files' numbers."""
-        carried, old = self._snapshot_files.plan_carry_over(self._segment_files.groups)
+        carried, obsolete_files = self._snapshot_files.plan_carry_over(self._segment_files.groups)
         moving = {row.group for row in carried}
         for item in captured:
             if item.log.group in moving:  # the file with its row is about to be deleted
                 item.keeps_row = False
-        groups = {item.log.group for item in captured}
-        carried = [row for row in carried if row.group not in groups]
+        captured_groups = {item.log.group for item in captured}
+        carried = [row for row in carried if row.group not in captured_groups]
         # For each group whose row stays in an older file, the new file records only where its log ends.
         ends = [item.row for item in captured if item.keeps_row]
-        ends += [row for row in self._snapshot_files.newest.values() if row.extended and row.group not in groups]
+        ends += [
+            row
+            for row in self._snapshot_files.newest.values()
+            if row.extended and row.group not in captured_groups
+        ]
         rewritten = [item for item in captured if not item.keeps_row]
         salt = self._environment.random.getrandbits(64)
         return await self._environment.tasks.offload(
-            THREAD_QUEUE, partial(self._write_snapshot_file, rewritten, carried, ends, old, through, salt)
+            THREAD_QUEUE,
+            partial(self._write_snapshot_file, rewritten, carried, ends, obsolete_files, through, salt),
         )
 
     def _write_snapshot_file(
@@ -430,7 +435,9 @@ class Flusher:
             outdated = item.live_version != log.live_version  # the live offsets changed during the flush
             if item.install is not None or (item.live is not None and not outdated):
                 log.live = item.live
-            log.truncated_ranges = [cut for cut in log.truncated_ranges if self._hides(log, cut, through)]
+            log.truncated_ranges = [
+                cut for cut in log.truncated_ranges if self._is_truncation_needed(log, cut, through)
+            ]
             log.tail.release(through)
             if item.install is not None:
                 item.install.complete()
@@ -444,7 +451,7 @@ class Flusher:
         await self._environment.tasks.offload(THREAD_QUEUE, partial(self._snapshot_files.unlink, old))
         self._snapshot_files.unregister(old)
 
-    def _hides(self, log: GroupLog, cut: TruncatedRange, through: int) -> bool:
+    def _is_truncation_needed(self, log: GroupLog, cut: TruncatedRange, through: int) -> bool:
         """Return whether a segment may still hold entries that the log truncation `cut` removed.
 
         It removed the log indexes after `cut.index` up to `cut.last`, from the WAL files up to `cut.through`.
@@ -496,23 +503,23 @@ def _large_payloads(captured: list[GroupCapture], min_bytes: int) -> dict[EntryI
     return sizes
 
 
-def _chunks(items: list[GroupCapture], kept: Collection[EntryId]) -> Iterator[WriteChunk]:
+def _chunks(items: list[GroupCapture], left_in_wal: Collection[EntryId]) -> Iterator[WriteChunk]:
     """Split the captured entries into chunks of up to CHUNK_ENTRIES, and CHUNK_BYTES to copy."""
     chunk: WriteChunk = []
-    entries = 0
+    entry_count = 0
     size_bytes = 0
     for item in items:
         start = 0
         for at, entry in enumerate(item.entries):
-            entries += 1
-            if not kept or (item.log.group, entry.index, entry.term) not in kept:
+            entry_count += 1
+            if not left_in_wal or (item.log.group, entry.index, entry.term) not in left_in_wal:
                 size_bytes += len(entry.payload)
-            if entries >= CHUNK_ENTRIES or size_bytes >= CHUNK_BYTES:
+            if entry_count >= CHUNK_ENTRIES or size_bytes >= CHUNK_BYTES:
                 chunk.append((item, start, at + 1))
                 yield chunk
                 chunk = []
                 start = at + 1
-                entries = 0
+                entry_count = 0
                 size_bytes = 0
         if start < len(item.entries):
             chunk.append((item, start, len(item.entries)))
@@ -522,13 +529,13 @@ def _chunks(items: list[GroupCapture], kept: Collection[EntryId]) -> Iterator[Wr
 
 def _write_chunk(new: NewSegment, chunk: WriteChunk, origin: int) -> None:
     for item, start, end in chunk:
-        kept = [entry for entry in item.entries[start:end] if is_needed(entry, item.keep_above, item.live)]
+        needed = [entry for entry in item.entries[start:end] if is_needed(entry, item.keep_above, item.live)]
         if item.install is None:
-            new.add(item.log.group, origin, kept)
+            new.add(item.log.group, origin, needed)
             continue
         # Local entries that survive an install form separate parts between those received from the leader.
-        for number, run in groupby(kept, key=item.install.sequence_of):
-            new.add(item.log.group, origin, list(run), number)
+        for sequence, run in groupby(needed, key=item.install.sequence_of):
+            new.add(item.log.group, origin, list(run), sequence)
 
 
 def _checkpoint(log: GroupLog) -> Checkpoint | None:

@@ -1,10 +1,12 @@
 """Finds the large payloads in a full WAL file, so that a flush can keep the file as a segment.
 
-    header │ WAL blocks, unchanged │ parts │ index points │ directory, twice │ header
+    before: WAL header     │ WAL header copy │ WAL blocks
+    after:  segment header │ WAL header copy │ WAL blocks │ parts │ index │ directory, twice │ segment header
 
 The flush gives the file a second name in `segments/`, and appends parts whose entries point to their payloads in
-the blocks. Until the flush commits, the file is still a valid WAL file: recovery ignores what follows the blocks,
-and uses the second copy of the WAL header. WAL files from before a restart are never kept this way.
+the blocks. It also overwrites the first WAL header with a segment header. Until the flush commits, the file is
+still a valid WAL file: recovery reads the WAL header's copy, and ignores what follows the blocks. WAL files from
+before a restart are never kept this way.
 
 WAL is the write-ahead log. A *part* is one Raft group's section of a segment (segments.py).
 """
@@ -39,6 +41,7 @@ class Payload(Struct, gc=False):
 class Block(Struct, gc=False):
     header: BlockHeader
     table: bytes
+    """The encoded headers of the block's records. In the file, their payloads follow in the same order."""
 
 
 class WalLayout(Struct):

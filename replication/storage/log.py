@@ -48,6 +48,8 @@ __all__ = ["CheckpointSource", "GroupLog", "HardState", "LogStatistics"]
 
 REPLAY_BYTES = 256 * 1024
 """Payload bytes per read when scanning the log."""
+_SNAPSHOT_STATE = 0
+"""The index that stands for the snapshot's state in a `Damage`."""
 
 
 class CheckpointSource(Protocol):
@@ -195,7 +197,7 @@ class GroupLog:
             return self.last_term
         for damage in self.damages:
             if damage.first_index <= index <= damage.last_index:
-                if damage.term:
+                if damage.term:  # known only if the entry's header is intact
                     return damage.term
                 if damage.hidden:
                     return None  # an entry that is stored at this index may have been truncated since
@@ -259,7 +261,7 @@ class GroupLog:
         assert self.install is None or not self.install.committing, "the log is being replaced"
         self._wal.clip(self, index)
         self.discard_after(index, through=self._wal.number - 1)  # the current WAL file has no segments yet
-        self._wal.append(Append(self, [encode_control_record(TRUNCATE, self.group, index)], 1, done=done))
+        self._wal.append(Append(self, [encode_control_record(TRUNCATE, self.group, index)], records=1, done=done))
 
     def assign_file(self, number: int, last_index: int) -> None:
         """Record that entries up to `last_index` (0 for none) go to WAL file `number`."""
@@ -303,7 +305,7 @@ class GroupLog:
             entries = self.cached(first_index, max_bytes)
             if entries is not None:
                 return entries
-            self._check_index(first_index)
+            self._raise_if_damaged(first_index)
             extent = self.extents.find_index(first_index)
             if extent is None or extent.first > first_index:
                 return self._empty_or_raise(first_index)
@@ -378,10 +380,10 @@ class GroupLog:
         the sorted ranges `skip` are omitted. Raises StorageDamaged.
         """
         while True:
-            extent = self.extents.find_offset(offset, 0)
+            extent = self.extents.find_offset(offset, after_index=0)
             if extent is None:
                 self._check_hidden_damage()
-                return self._select_live(self.tail.from_offset(offset, max_bytes), None, skip)
+                return self._select_live(self.tail.from_offset(offset, max_bytes), next_offset=None, skip=skip)
             if extent.first > self.snapshot_index:
                 return [], None
             if _inside(skip, extent):
@@ -411,7 +413,7 @@ class GroupLog:
 
     async def load_snapshot(self) -> tuple[int, int, bytes] | None:
         """Return the snapshot's (index, term, state), or None if there is none. Raises StorageDamaged."""
-        self._check_index(0)  # raises if the snapshot is known to be damaged
+        self._raise_if_damaged(_SNAPSHOT_STATE)
         row = self.snapshot_row
         if row is None or not row.has_state:
             return None
@@ -420,14 +422,14 @@ class GroupLog:
             return row.index, row.term, state
         if row is not self.snapshot_row:  # a flush replaced it meanwhile
             return await self.load_snapshot()
-        raise self._persist_damage(self.snapshot_damage(), 0).error(self.group)
+        raise self._persist_damage(self.snapshot_damage(), segment=0).error(self.group)
 
     async def read_snapshot(self, position: int, max_bytes: int) -> tuple[SnapshotRow, bytes] | None:
         """Return the snapshot's metadata and a chunk of its state, without verifying the checksum.
 
         Returns None if there is no snapshot or it was replaced during the read. Raises StorageDamaged.
         """
-        self._check_index(0)  # raises if the snapshot is known to be damaged
+        self._raise_if_damaged(_SNAPSHOT_STATE)
         row = self.snapshot_row
         if row is None or not row.has_state:
             return None
@@ -465,11 +467,13 @@ class GroupLog:
         row = self.snapshot_row
         assert row is not None, "the log has no snapshot"
         place = snapshot_name(row.number), row.state_position
-        return Damage(*place, "the snapshot is corrupt", 0, 0, lost=False, hidden=False)
+        return Damage(
+            *place, "the snapshot is corrupt", _SNAPSHOT_STATE, _SNAPSHOT_STATE, lost=False, hidden=False
+        )
 
     def last_before(self, through: int) -> tuple[int, int]:
         """Return the (index, term) of the last entry written to WAL files numbered up to `through`."""
-        first_later = self.tail.first_index_after(through)
+        first_later = self.tail.first_index_after(through)  # None if no entry comes later
         index = first_later - 1 if first_later else self.last_index
         return index, self.term_at(index) or 0
 
@@ -620,14 +624,18 @@ class GroupLog:
         return self._persist_damage(damage, number)
 
     def _persist_damage(self, damage: Damage, segment: int) -> Damage:
-        """Record damage found at run time, and write it to the WAL so that it is known after a restart."""
+        """Record damage found at run time, and write it to the WAL so that it is known after a restart.
+
+        `segment` is the number of the damaged segment file, or 0 if there is none.
+        """
         known = self.record_damage(damage)
-        if known is damage and not self.deleted:
+        is_new = known is damage
+        if is_new and not self.deleted:
             record = encode_control_record(DAMAGE, self.group, damage.first_index, damage.last_index, segment)
-            self._wal.append(Append(self, [record], 1))
+            self._wal.append(Append(self, [record], records=1))
         return known
 
-    def _check_index(self, index: int) -> None:
+    def _raise_if_damaged(self, index: int) -> None:
         """Raise StorageDamaged if an entry is known to be damaged. Index 0 stands for the snapshot."""
         for damage in self.damages:
             if damage.first_index <= index <= damage.last_index:
@@ -657,7 +665,7 @@ class GroupLog:
 
     def _record_missing(self, index: int) -> Damage:
         damage = Damage("segments", 0, f"entry {index} is missing", index, index, lost=False)
-        return self._persist_damage(damage, 0)
+        return self._persist_damage(damage, segment=0)
 
 
 def _inside(skip: Sequence[Range], extent: Extent) -> bool:

@@ -67,7 +67,7 @@ class RecoveredFiles(Struct):
     )
     """The header for the next WAL file."""
     lost: list[tuple[int, Damage]] = field(default_factory=list)
-    """Damage that may affect any group, each with the number of the WAL file that it follows."""
+    """Damage that may affect any group, each with the number of the WAL file that it follows (0 for a segment)."""
     lost_segments: list[tuple[int, Damage]] = field(default_factory=list)
     """Segment files whose table of contents is unreadable, as (file number, damage)."""
     last_block: Block | None = None
@@ -200,18 +200,18 @@ def file_numbers(disk: Disk, folder: str, suffix: str) -> list[int]:
 
 def _read_log(disk: Disk, snapshot_files: SnapshotFiles) -> RecoveredFiles:
     """Remove the WAL files that a snapshot file covers, and scan the others."""
-    covered = snapshot_files.flushed_through
+    flushed_through = snapshot_files.flushed_through
     numbers = file_numbers(disk, wal.FOLDER, ".wal")
     for number in numbers:
-        if number <= covered:
+        if number <= flushed_through:
             remove_wal_file(disk, number, keep=bool(snapshot_files.unreadable))
-    numbers = [number for number in numbers if number > covered]
+    numbers = [number for number in numbers if number > flushed_through]
     result = RecoveredFiles(
         next_header=FileHeader(
-            max([covered, *numbers]) + 1, salt=0, previous_number=0, previous_seq=0, previous_end=0
+            max([flushed_through, *numbers]) + 1, salt=0, previous_number=0, previous_seq=0, previous_end=0
         )
     )
-    chain = _chain([_LogContent(disk, number) for number in numbers], covered, result)
+    chain = _chain([_LogContent(disk, number) for number in numbers], flushed_through, result)
     if chain and chain[-1].header is None:
         raise DirectoryIncomplete(chain[-1].name, "has no readable header")
     for at, content in enumerate(chain):
@@ -220,7 +220,7 @@ def _read_log(disk: Disk, snapshot_files: SnapshotFiles) -> RecoveredFiles:
     return result
 
 
-def _chain(contents: list[_LogContent], covered: int, result: RecoveredFiles) -> list[_LogContent]:
+def _chain(contents: list[_LogContent], flushed_through: int, result: RecoveredFiles) -> list[_LogContent]:
     """Follow the headers' back links and return the files that form the WAL, oldest first.
 
     A file that the links skip was empty when its successor was created and has not been deleted yet.
@@ -235,7 +235,8 @@ def _chain(contents: list[_LogContent], covered: int, result: RecoveredFiles) ->
             _report_missing(chain[-1], result)
         chain.append(content)
         expected = content.header.previous_number if content.header is not None else None
-    if expected is not None and expected > covered and expected != chain[-1].number:
+    # The oldest file must not link back to another file that has yet to be flushed.
+    if expected is not None and expected > flushed_through and expected != chain[-1].number:
         _report_missing(chain[-1], result)
     return chain[::-1]
 
@@ -265,11 +266,13 @@ def _scan_wal_file(content: _LogContent, successor: _LogContent | None, result: 
             assert rescanned.end == scan.end, "the rescan must end at the same position"
             rescanned.torn = scan.torn
             scan = rescanned
+        # A crash can tear only the newest file. An older one was synced, so it has lost data.
         if scan.torn and successor is not None:
             result.lost.append((content.number, Damage(content.name, scan.end, LOST)))
         elif scan.torn:
             result.torn_file = content.name
-    last = scan.items[-1] if scan.items and successor is None else None
+    is_newest_file = successor is None
+    last = scan.items[-1] if scan.items and is_newest_file else None
     if isinstance(last, Block):  # the WAL's final block may not be durable, so it moves to the next file
         scan.items.pop()
         scan.end = last.position
@@ -280,7 +283,7 @@ def _scan_wal_file(content: _LogContent, successor: _LogContent | None, result: 
         # The next file will link past this empty one, to its predecessor.
         result.next_header = replace(header, number=result.next_header.number, salt=0)
     else:
-        damaged = header is None or (scan.torn and successor is not None)
+        damaged = header is None or (scan.torn and not is_newest_file)
         result.files.append(LogFile(content.number, scan, damaged))
         result.next_header = FileHeader(
             result.next_header.number,
@@ -289,7 +292,7 @@ def _scan_wal_file(content: _LogContent, successor: _LogContent | None, result: 
             previous_seq=scan.last_seq,
             previous_end=scan.end,
         )
-        if successor is None and scan.end < content.size_bytes:
+        if is_newest_file and scan.end < content.size_bytes:
             result.to_truncate.append((content.number, scan.end))
 
 
@@ -347,10 +350,11 @@ def _mark_missing_segments(disk: Disk, manifest: Manifest) -> None:
             disk.sync_folder(SEGMENT_FOLDER)
 
 
-def _read_segments(disk: Disk, segment_files: SegmentFiles, covered: int, result: RecoveredFiles) -> None:
+def _read_segments(disk: Disk, segment_files: SegmentFiles, flushed_through: int, result: RecoveredFiles) -> None:
     """Load the segment files, and delete those of a flush that never committed.
 
-    `covered` is the last WAL file whose flush did commit. A part's `origin` is the last WAL file of its flush.
+    `flushed_through` is the last WAL file of a committed flush.
+    A part's `origin` is the last WAL file of its flush.
     """
     unflushed = {file.number for file in result.files}
     segment_files.last_number = max(file_numbers(disk, SEGMENT_FOLDER, ".seg" + DAMAGED_SUFFIX), default=0)
@@ -363,7 +367,7 @@ def _read_segments(disk: Disk, segment_files: SegmentFiles, covered: int, result
             result.lost_segments.append((number, damage))
             continue
         origin = max((part.origin for part in file.parts), default=0)
-        if origin <= covered:
+        if origin <= flushed_through:
             continue
         if origin in unflushed:  # left by an interrupted flush; the WAL still has the data
             orphans.append(number)

@@ -75,7 +75,14 @@ class SalvagedStore:
         settings = StorageSettings()
         recovered = self._read(environment)
         # GroupLog needs a WAL writer. This one is never started.
-        writer = Wal(environment, settings, recovered.next_header, lambda _: None, lambda: False, self.close)
+        writer = Wal(
+            environment,
+            settings,
+            recovered.next_header,
+            on_full=lambda _: None,
+            free_space=lambda: False,
+            save_manifest=self.close,
+        )
         installs = InstallCoordinator(environment, settings, self._segments, writer, Throttle(environment.clock))
         new_log = partial(
             GroupLog,
@@ -104,11 +111,14 @@ class SalvagedStore:
         manifest = read_manifest(self._disk)
         if manifest is not None:
             snapshot_numbers += manifest.snapshots
-        last_flushed = wal.file_name(max(snapshot_numbers, default=0))  # these names sort by their number
-        # `number` is the WAL file that a damage follows. It is 0 for damage to a segment.
-        deleted = {damage.file for number, damage in recovered.lost if number and damage.file <= last_flushed}
+        last_flushed_name = wal.file_name(max(snapshot_numbers, default=0))  # these names sort by their number
+        deleted_by_flush: set[str] = set()
+        for wal_number, damage in recovered.lost:
+            is_wal_damage = wal_number != 0  # damage to a segment has no WAL file number
+            if is_wal_damage and damage.file <= last_flushed_name:
+                deleted_by_flush.add(damage.file)
         for damage in damages:
-            if damage.file not in deleted:
+            if damage.file not in deleted_by_flush:
                 self.problems[f"{damage.file}: {damage.reason}"] = None
 
     def _read(self, environment: Environment) -> RecoveredFiles:

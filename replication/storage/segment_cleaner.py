@@ -100,8 +100,8 @@ class SegmentCleaner:
         self._fail = fail
         self._save_manifest = save_manifest
         self._damaged: dict[int, None] = {}  # corrupt files, kept unchanged for inspection
-        self._needed_bytes: dict[int, int] = {}  # by file: output size at which compaction ran out of space
-        self._split_ns: dict[int, int] = {}  # by file that was a WAL file: when to split it
+        self._failed_at_bytes: dict[int, int] = {}  # by file: output size at which compaction ran out of space
+        self._split_due_ns: dict[int, int] = {}  # by file that was a WAL file: when to split it
         self._used_bytes: dict[int, int] = {}  # by file: the whole size of the parts that are not dead
         self._is_low_on_space = False  # at the last pass
         self.compaction = CompactionStats()
@@ -149,29 +149,29 @@ class SegmentCleaner:
         live_bytes: dict[int, int] = {}
         dense_bytes: dict[int, int] = {}  # by file: the `wal_bytes` of the parts that are not worth rewriting
         self._used_bytes = {}
-        percent = self._settings.compact_below_percent
+        dense_percent = self._settings.compact_below_percent
         time_slice = TimeSlice(self._environment.clock)
         # Ignore files from a concurrent flush, whose parts are not attached to their logs yet.
-        seen = self._files.files.keys() - self._files.fresh.keys()
+        surveyed_files = self._files.files.keys() - self._files.fresh.keys()
         logs = self._logs()
-        parts = len(logs) // 4  # measures this pass's work, in which a log costs about a quarter of a part
+        work_in_parts = len(logs) // 4  # surveying a log costs about a quarter of a part
         for log in [log for log in logs if log.parts]:
-            parts += len(log.parts)
+            work_in_parts += len(log.parts)
             dead = [part for part in log.parts if is_dead(log, part)]
             if dead:
                 log.replace_parts(dead, ())
             for part, size_bytes in await self._estimates(log):
                 live_bytes[part.number] = live_bytes.get(part.number, 0) + size_bytes
                 self._used_bytes[part.number] = self._used_bytes.get(part.number, 0) + part.stored_bytes
-                if part.wal_bytes and size_bytes * 100 >= part.stored_bytes * percent:
+                if part.wal_bytes and size_bytes * 100 >= part.stored_bytes * dense_percent:
                     dense_bytes[part.number] = dense_bytes.get(part.number, 0) + part.wal_bytes
             await time_slice.maybe_yield()
-        for number in sorted(seen):
+        for number in sorted(surveyed_files):
             if number in self._files.files and number not in live_bytes:
                 self._files.retire(number)
-        self._plan_splits(seen, dense_bytes)
+        self._plan_splits(surveyed_files, dense_bytes)
         # The store already waits `janitor_interval_ms` between two passes.
-        pause_ms = parts * SURVEY_PAUSE_US // 1_000 - self._settings.janitor_interval_ms
+        pause_ms = work_in_parts * SURVEY_PAUSE_US // 1_000 - self._settings.janitor_interval_ms
         self._next_pass_ns = self._environment.clock.monotonic_ns() + pause_ms * 1_000_000
         self.compaction.live_bytes = sum(live_bytes.values())
         self.compaction.segment_bytes = sum(file.size_bytes for file in self._files.files.values())
@@ -181,8 +181,8 @@ class SegmentCleaner:
         """Schedule the split of each former WAL file whose dead or mostly dead parts hold much space."""
         now_ns = self._environment.clock.monotonic_ns()
         settings = self._settings
-        planned = self._split_ns
-        self._split_ns = {}
+        planned = self._split_due_ns
+        self._split_due_ns = {}
         for number in numbers:
             file = self._files.files.get(number)
             if file is None or not file.was_wal:
@@ -190,7 +190,7 @@ class SegmentCleaner:
             sparse_bytes = sum(part.wal_bytes for part in file.parts) - dense_bytes.get(number, 0)
             if sparse_bytes >= settings.segment_own_bytes:
                 due_ns = planned.get(number, now_ns + settings.split_after_ms * 1_000_000)
-                self._split_ns[number] = due_ns if self._space.pressure == "none" else now_ns
+                self._split_due_ns[number] = due_ns if self._space.pressure == "none" else now_ns
                 if due_ns > now_ns:
                     self._files.changed = True  # look again later
 
@@ -210,10 +210,10 @@ class SegmentCleaner:
         for number, file in self._files.files.items():
             if number not in live_bytes or number in self._damaged or number in self._files.fresh:
                 continue
-            if self._needed_bytes.get(number, 0) > budget_bytes:
+            if self._failed_at_bytes.get(number, 0) > budget_bytes:
                 continue
-            if number in self._split_ns:
-                if self._split_ns[number] <= now_ns:
+            if number in self._split_due_ns:
+                if self._split_due_ns[number] <= now_ns:
                     candidates.append(number)
             elif file.size_bytes < SMALL_FILE_BYTES:
                 small.append(number)
@@ -275,7 +275,7 @@ class SegmentCleaner:
                 return
         for number in numbers:
             self._files.retire(number)
-            self._needed_bytes.pop(number, None)
+            self._failed_at_bytes.pop(number, None)
         self.compaction.rewritten += len(numbers)
         self._files.changed = True
 
@@ -284,15 +284,15 @@ class SegmentCleaner:
         job = self._new_job()
         new = NewSegment(self._environment, self._settings, self._files, THREAD_QUEUE, job)
         try:
-            for log, of_log in parts.items():
-                for part in of_log:
+            for log, log_parts in parts.items():
+                for part in log_parts:
                     await self._copy(log, part, new, job)
-            number = await new.commit([])
+            number = await new.commit(written=[])
         except CorruptEntries:
             await new.abandon()
             return False
         except OutOfSpace:
-            self._needed_bytes.update(dict.fromkeys(numbers, new.size_bytes))
+            self._failed_at_bytes.update(dict.fromkeys(numbers, new.size_bytes))
             await new.abandon()
             return False
         except OSError:
@@ -426,7 +426,7 @@ class Scrubber:
 
     async def run(self) -> None:
         """Scrub all groups periodically until cancelled."""
-        while self._bytes_per_s:
+        while self._bytes_per_s:  # a rate of 0 turns scrubbing off
             await self._clock.sleep_ms(SCRUB_PAUSE_MS)
             for group in list(self._logs):
                 await self.scrub(group)
@@ -435,7 +435,7 @@ class Scrubber:
     async def scrub(self, group: int) -> None:
         """Verify all of a group's segment data and record any corruption as damage."""
         log = self._logs.get(group)
-        index = 0
+        index = 0  # between reads: the last index that was checked
         while log is not None:
             extent = log.extents.find_index(index + 1)
             if extent is None:

@@ -1,6 +1,7 @@
 """Registry of a node's segment files, with cached file handles and sparse indexes.
 
-The caches need no locks: one thread queue changes them, and the event loop reads them only while it is idle.
+The caches need no locks: one thread queue changes them, and the event loop reads them only while that
+queue is idle.
 
 A *part* is one Raft group's section of a file. A file is *retired* once no log uses it. It is deleted only after
 that, when no read is in progress.
@@ -77,8 +78,8 @@ class SegmentFiles:
         self.last_number = 0
         self._open: OrderedDict[int, File] = OrderedDict()
         self._indexes: OrderedDict[tuple[int, ...], SparseIndex] = OrderedDict()  # by (file number, *part key)
-        self._points = 0  # in all cached indexes
-        self._jobs = 0  # queued or running in the thread
+        self._cached_points = 0  # in all cached indexes
+        self._thread_jobs = 0  # queued or running in the thread
 
     def load(self, number: int) -> SegmentFile | None:
         """Load a segment file's table of contents (blocking). Return None if it is damaged."""
@@ -132,7 +133,7 @@ class SegmentFiles:
         file = self.files.get(part.number)
         handle = self._open.get(part.number)
         points = self._indexes.get((part.number, *part.key))
-        if self._jobs:  # the thread may be changing the caches
+        if self._thread_jobs:  # the thread may be changing the caches
             return []
         if file is None or handle is None or points is None:
             return []
@@ -152,11 +153,11 @@ class SegmentFiles:
         return []
 
     async def _in_thread(self, work: Callable[[], T]) -> T:
-        self._jobs += 1
+        self._thread_jobs += 1
         try:
             return await self._tasks.offload(THREAD_QUEUE, work)
         finally:
-            self._jobs -= 1
+            self._thread_jobs -= 1
 
     def is_readable(self, part: Part, first_index: int, last_index: int) -> bool:
         """Return whether all entries in the index range are readable (blocking; for recovery only)."""
@@ -167,7 +168,7 @@ class SegmentFiles:
                 read = partial(PartReader.from_index, first_index=index, max_bytes=CHECK_BYTES)
                 entries = self._read_part(file, part, read)
             except CorruptEntries as error:
-                return error.first_index > last_index
+                return error.first_index > last_index  # corruption after the range does not count
             if not entries:
                 break
             index = entries[-1].index + 1
@@ -228,11 +229,11 @@ class SegmentFiles:
             except OSError:
                 data = b""  # without an index, the part can still be scanned from its start
             points = decode_points(data, part, file.salt_seed)
-            self._points += len(points)
+            self._cached_points += len(points)
         self._indexes[key] = points
-        while self._points > INDEX_POINTS_MAX and len(self._indexes) > 1:
+        while self._cached_points > INDEX_POINTS_MAX and len(self._indexes) > 1:
             _, least_recent = self._indexes.popitem(last=False)
-            self._points -= len(least_recent)
+            self._cached_points -= len(least_recent)
         return points
 
     def _remove(self, numbers: list[int]) -> None:
@@ -240,7 +241,7 @@ class SegmentFiles:
         for key in list(self._indexes):
             file_number = key[0]
             if file_number in removed:
-                self._points -= len(self._indexes.pop(key))
+                self._cached_points -= len(self._indexes.pop(key))
         for number in numbers:
             handle = self._open.pop(number, None)
             if handle is not None:

@@ -43,7 +43,7 @@ class PartReader:
         self, pread: Read, seed: int, part: Part, points: SparseIndex, pread_cached: Read | None = None
     ) -> None:
         self._pread_cached = pread_cached
-        self._requested_end = 0  # the payloads of the entries before this position were requested from the disk
+        self._prefetched_end = 0  # the payloads of the entries before this position were requested from the disk
         self._pread = pread
         self._seed = seed
         self._part = part
@@ -83,7 +83,7 @@ class PartReader:
                 reaches_offset = offset is None or (record_count > 0 and base_offset + record_count > offset)
                 if index >= first_index and reaches_offset:
                     if entries and offset is not None and length > max_bytes:
-                        break
+                        break  # in a read by offset, only the first entry may exceed the limit
                     payload = self._bytes(position + RECORD_BYTES, body_bytes, index - 1)
                     payload_position = position
                     if record_type == POINTER:
@@ -93,7 +93,7 @@ class PartReader:
                         payload_position = min(pointer, self._part.position)
                         cached = self._cached_payload(payload_position, length)
                         if cached is None:
-                            self._request_payloads(position, min(max_bytes, READ_BYTES_MAX))
+                            self._prefetch_payloads(position, min(max_bytes, READ_BYTES_MAX))
                         payload = cached or self._wal_payload(payload_position, length, index)
                     if crc32c(payload) != payload_crc:
                         raise CorruptEntries(
@@ -123,26 +123,26 @@ class PartReader:
                 return memoryview(self._pread_cached(size_bytes, position))
         return None
 
-    def _request_payloads(self, position: int, max_bytes: int) -> None:
+    def _prefetch_payloads(self, position: int, max_bytes: int) -> None:
         """Make the disk fetch the payloads of the entries from `position` in parallel.
 
         They lie between those of other groups, so each would otherwise cost a round trip to the disk. On Linux, a
         read that must not wait still starts to fill the page cache.
         """
-        if self._pread_cached is None or position < self._requested_end:
+        if self._pread_cached is None or position < self._prefetched_end:
             return
         with suppress(CorruptEntries):  # reported when the read gets there
             while position < self._part.end and max_bytes > 0:
                 record_type, *_, length, _ = self._row(position, 0)
                 position += RECORD_BYTES
                 if record_type == POINTER:
-                    (at,) = UINT64.unpack(self._bytes(position, UINT64.size, 0))
-                    self._cached_payload(min(at, self._part.position), length)  # only to start the fetch
+                    (pointer,) = UINT64.unpack(self._bytes(position, UINT64.size, 0))
+                    self._cached_payload(min(pointer, self._part.position), length)  # only to start the fetch
                     position += UINT64.size
                 else:
                     position += length
                 max_bytes -= length
-        self._requested_end = position
+        self._prefetched_end = position
 
     def _wal_payload(self, position: int, size_bytes: int, index: int) -> memoryview:
         """Read a payload from the file's WAL blocks, which lie before all parts."""
@@ -152,28 +152,31 @@ class PartReader:
             raise CorruptEntries(position, f"the disk refuses to read ({error})", index, index)
 
     def _bytes(self, position: int, size_bytes: int, previous_index: int) -> memoryview:
-        """Return bytes of the file through the read-ahead buffer."""
+        """Return bytes of the file through the read-ahead buffer.
+
+        If they are unreadable, raises CorruptEntries for the entries after `previous_index`.
+        """
         at = position - self._window_start
         if not 0 <= at <= len(self._window) - size_bytes:
             self._fill(position, size_bytes, previous_index)
             at = 0
         return self._window[at : at + size_bytes]
 
-    def _fill(self, position: int, size_bytes: int, previous_index: int) -> None:
-        """Refill the read-ahead buffer from `position`, with at least `size_bytes`. Raises CorruptEntries."""
-        size = max(min(self._read_ahead_bytes, self._part.end - position), size_bytes)
+    def _fill(self, position: int, min_bytes: int, previous_index: int) -> None:
+        """Refill the read-ahead buffer from `position`, with at least `min_bytes`. Raises CorruptEntries."""
+        attempt_bytes = max(min(self._read_ahead_bytes, self._part.end - position), min_bytes)
         while True:
             try:
-                self._window = memoryview(self._pread(size, position))
+                self._window = memoryview(self._pread(attempt_bytes, position))
                 break
             except OSError as error:
-                if size == size_bytes:
+                if attempt_bytes == min_bytes:
                     raise self._corruption(position, f"the disk refuses to read ({error})", previous_index)
             # A bad sector lies ahead. Use small reads so that the entries before it can be served.
             self._read_ahead_bytes = SECTOR_BYTES
-            size = size_bytes if size <= SECTOR_BYTES else max(SECTOR_BYTES, size_bytes)
+            attempt_bytes = min_bytes if attempt_bytes <= SECTOR_BYTES else max(SECTOR_BYTES, min_bytes)
         self._window_start = position
-        if len(self._window) < size_bytes:
+        if len(self._window) < min_bytes:
             raise self._corruption(position, "the file is cut short", previous_index)
 
     def _corruption(self, position: int, reason: str, previous_index: int) -> CorruptEntries:

@@ -45,7 +45,7 @@ class NewSegment:
         self._thread_queue = thread_queue
         self._file: File | None = None
         self._writer: SegmentWriter | None = None
-        self._part: tuple[int, int, int] | None = None  # (group, origin, sequence) of the current section
+        self._part_key: tuple[int, int, int] | None = None  # (group, origin, sequence) of the current part
 
     @property
     def size_bytes(self) -> int:
@@ -58,10 +58,10 @@ class NewSegment:
         """
         disk = self._environment.disk
         try:
-            disk.link(kept.name, self._name)
+            disk.link(kept.name, self._temporary_name)
         except OSError:
             return False
-        self._file = disk.open(self._name)
+        self._file = disk.open(self._temporary_name)
         self._file.truncate(kept.end)  # a file that was closed early has unused space
         self._writer = SegmentWriter(self._file, self.number, self.salt, self._settings.segment_index_bytes, kept)
         self.kept_payloads = kept.payloads
@@ -72,15 +72,15 @@ class NewSegment:
     ) -> None:
         """Append a Raft group's entries to the segment (blocking). Raises OSError.
 
-        `group`, `origin` and `sequence` identify a section of the file. Calls for one section must be consecutive.
+        `group`, `origin` and `sequence` identify a part of the file. Calls for one part must be consecutive.
         """
         if not entries:
             return
         if self._writer is None:
-            self._file = self._environment.disk.create(self._name)
+            self._file = self._environment.disk.create(self._temporary_name)
             self._writer = SegmentWriter(self._file, self.number, self.salt, self._settings.segment_index_bytes)
-        if self._part != (group, origin, sequence):
-            self._part = group, origin, sequence
+        if self._part_key != (group, origin, sequence):
+            self._part_key = group, origin, sequence
             self._writer.begin(group, origin, sequence)
         self._writer.holds_writes = self._is_paced
         self._writer.add(entries, dead_records)
@@ -93,12 +93,12 @@ class NewSegment:
             return
         while self._file is not None:  # until the segment is abandoned
             self._is_paced = job.is_paced
-            size_bytes = job.write_bytes
-            if not self._is_paced or writer.buffered_bytes < size_bytes:
+            step_bytes = job.write_bytes
+            if not self._is_paced or writer.buffered_bytes < step_bytes:
                 return
-            work = partial(self._sync_some, writer, size_bytes)
+            work = partial(self._sync_some, writer, step_bytes)
             work_in_thread = partial(self._environment.tasks.offload, self._thread_queue, work)
-            await job.write(work_in_thread, size_bytes)
+            await job.write(work_in_thread, step_bytes)
 
     def _sync_some(self, writer: SegmentWriter, size_bytes: int) -> None:
         if self._file is not None:  # not abandoned while the step waited
@@ -125,7 +125,7 @@ class NewSegment:
         await self._environment.tasks.offload(self._thread_queue, self._discard)
 
     @property
-    def _name(self) -> str:
+    def _temporary_name(self) -> str:
         return f"{segments.FOLDER}/{self.number:012d}.tmp"
 
     def _finish(self, written: list[int], origin: int | None) -> None:
@@ -135,7 +135,7 @@ class NewSegment:
         self.parts = self._writer.finish(origin)
         self._file.close()
         self._file = None
-        disk.rename(self._name, segments.file_name(self.number))
+        disk.rename(self._temporary_name, segments.file_name(self.number))
         written.append(self.number)
         disk.sync_folder(segments.FOLDER)
 
@@ -144,4 +144,4 @@ class NewSegment:
             return
         self._file.close()
         self._file = None
-        self._environment.disk.unlink(self._name)
+        self._environment.disk.unlink(self._temporary_name)

@@ -153,19 +153,27 @@ class SegmentWriter:
         self._seed = seed_of(salt, number)
         self._index_bytes = index_bytes
         self._position = CONTENT_START if kept is None else kept.end
-        self._written = self._position
+        self._written_end = self._position
         self._buffers: list[Buffer] = []
         self.holds_writes = False
         """Whether `add` only buffers, and leaves the writing to `sync_some`."""
         self._parts: list[Part] = []
         self._points: list[SparseIndex] = []
         self._unindexed_entries = 0
-        self._pending_points = 0  # trailing index points whose offset is not known yet
+        self._points_without_offset = 0  # trailing index points whose offset is not known yet
 
     def begin(self, group: int, origin: int, sequence: int = 0) -> None:
         self._end_part()
         self._parts.append(
-            Part(group, origin, 0, 0, sequence=sequence, position=self._position, number=self._number)
+            Part(
+                group,
+                origin,
+                first_index=0,
+                last_index=0,
+                sequence=sequence,
+                position=self._position,
+                number=self._number,
+            )
         )
         self._points.append(SparseIndex())
 
@@ -190,13 +198,13 @@ class SegmentWriter:
                 or self._unindexed_entries >= INDEX_ENTRIES
             ):
                 self._unindexed_entries = 0
-                points.add(entry.index, 0, self._position)
-                self._pending_points += 1
+                points.add(entry.index, 0, self._position)  # `_set_point_offsets` replaces the 0
+                self._points_without_offset += 1
             self._unindexed_entries += 1
             if entry.record_count:
-                if self._pending_points:
+                if self._points_without_offset:
                     self._set_point_offsets(entry.base_offset)
-                if not part.record_count:
+                if not part.record_count:  # these are the part's first messages
                     part.first_offset = entry.base_offset
                 part.last_offset = entry.base_offset + entry.record_count - 1
                 part.record_count += entry.record_count
@@ -217,7 +225,7 @@ class SegmentWriter:
             self._buffers.append(encode_entry(record_type, part.group, entry, crc, seed))
             self._buffers.append(body)
             self._position += RECORD_BYTES + len(body)
-            if self._position - self._written >= WRITE_BYTES and not self.holds_writes:
+            if self._position - self._written_end >= WRITE_BYTES and not self.holds_writes:
                 self._flush()
         if entries:
             part.first_index = part.first_index or entries[0].index
@@ -231,15 +239,15 @@ class SegmentWriter:
 
     @property
     def buffered_bytes(self) -> int:
-        return self._position - self._written
+        return self._position - self._written_end
 
     def sync_some(self, size_bytes: int) -> None:
         """Write and sync the first `size_bytes` of the buffer."""
         buffers = self._buffers
         data = memoryview(buffers[0] if len(buffers) == 1 else b"".join(buffers))
-        self._file.pwrite([data[:size_bytes]], self._written)
+        self._file.pwrite([data[:size_bytes]], self._written_end)
         self._buffers = [data[size_bytes:]]
-        self._written += size_bytes
+        self._written_end += size_bytes
         self._file.sync()
 
     def sync(self) -> None:
@@ -261,7 +269,7 @@ class SegmentWriter:
         if was_wal:
             directory += b"".join(UINT64.pack(part.wal_bytes) for part in parts)
         write_directory(
-            self._file, MAGIC, self._number, self._salt, self._written, len(parts), directory, was_wal=was_wal
+            self._file, MAGIC, self._number, self._salt, self._written_end, len(parts), directory, was_wal=was_wal
         )
         self._file.sync()
         return self._parts
@@ -276,9 +284,9 @@ class SegmentWriter:
     def _set_point_offsets(self, offset: int) -> None:
         """Set `offset`, which is that of the next message, on the index points that have none yet."""
         points = self._points[-1]
-        for at in range(len(points) - self._pending_points, len(points)):
+        for at in range(len(points) - self._points_without_offset, len(points)):
             points.offsets[at] = offset
-        self._pending_points = 0
+        self._points_without_offset = 0
 
     def _write_points(self) -> None:
         for part, points in zip(self._parts, self._points, strict=True):
@@ -294,10 +302,10 @@ class SegmentWriter:
         buffers = self._buffers
         self._buffers = []
         if buffers:
-            if self._position - self._written < JOIN_BELOW_BYTES * len(buffers):
+            if self._position - self._written_end < JOIN_BELOW_BYTES * len(buffers):
                 buffers = [b"".join(buffers)]
-            self._file.pwrite(buffers, self._written)
-            self._written = self._position
+            self._file.pwrite(buffers, self._written_end)
+            self._written_end = self._position
 
 
 def encode_part(part: Part) -> bytes:

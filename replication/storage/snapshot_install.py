@@ -77,7 +77,7 @@ class SnapshotInstall:
         """Index ranges whose live entries are intact locally and need not be fetched."""
         self._part_starts: list[int] = []  # first index of each staged part
         self._last_offset = 0
-        self._number: int | None = None  # the WAL file whose flush commits this install
+        self._wal_number: int | None = None  # the WAL file whose flush commits this install
         self._ended = trio.Event()
         self._error: Exception | None = None
         self._on_installed: Callable[[], None] = lambda: None
@@ -131,32 +131,32 @@ class SnapshotInstall:
 
     async def _stage(self, entries: list[Entry], size_bytes: int) -> None:
         self._check()  # `abandon` would not delete files created after it ran
-        full: NewSegment | None = None
+        full_file: NewSegment | None = None
         if self.files and self.files[-1].size_bytes >= STAGE_FILE_BYTES:
-            full = self.files[-1]
-        if not self.files or full is not None:
+            full_file = self.files[-1]
+        if not self.files or full_file is not None:
             self.files.append(self._coordinator.new_file(self.job))
-        runs = self._runs(entries, begin=full is not None)
-        await self._offload(partial(_write, full, self.files[-1], self._log.group, runs))
+        runs = self._runs(entries, starts_part=full_file is not None)
+        await self._offload(partial(_write, full_file, self.files[-1], self._log.group, runs))
         self.last_staged = entries[-1].index
         self.next_offset = max(entry.base_offset + entry.record_count for entry in entries)
         self.staged_bytes += size_bytes
 
-    def _runs(self, entries: list[Entry], *, begin: bool) -> list[tuple[int, list[Entry]]]:
+    def _runs(self, entries: list[Entry], *, starts_part: bool) -> list[tuple[int, list[Entry]]]:
         """Split received entries into parts wherever local entries lie between. Return (sequence, entries) pairs.
 
-        With `begin`, the first entry starts a new part in any case.
+        With `starts_part`, the first entry starts a new part in any case.
         """
         runs: dict[int, list[Entry]] = {}
-        last = self.last_staged
+        previous_index = self.last_staged
         for entry in entries:
-            if begin or not self._part_starts or overlaps(self.present, last + 1, entry.index - 1):
+            if starts_part or not self._part_starts or overlaps(self.present, previous_index + 1, entry.index - 1):
                 self._part_starts.append(entry.index)
-                begin = False
+                starts_part = False
             # Received parts have odd numbers, so that the local ones between them get even ones.
-            number = 2 * len(self._part_starts) - 1
-            runs.setdefault(number, []).append(entry)
-            last = entry.index
+            sequence = 2 * len(self._part_starts) - 1
+            runs.setdefault(sequence, []).append(entry)
+            previous_index = entry.index
         return list(runs.items())
 
     async def _offload(self, work: Callable[[], None]) -> None:
@@ -233,14 +233,14 @@ class SnapshotInstall:
 
     def on_written(self, number: int) -> None:
         """Record the WAL file whose flush will commit this install."""
-        self._number = number
+        self._wal_number = number
 
     def due(self, through: int) -> bool:
         """Return whether flushing WAL files up to `through` installs this snapshot.
 
         If the log has a newer snapshot by now, this also ends the install with InstallRefused.
         """
-        if self._ended.is_set() or self._number is None or self._number > through:
+        if self._ended.is_set() or self._wal_number is None or self._wal_number > through:
             return False
         if self.index < self._log.snapshot_index:
             self._coordinator.remove(self)
@@ -309,6 +309,7 @@ class SnapshotInstall:
         """
         cuts = list(self._log.truncated_ranges)
         if not self.keeps_suffix:
+            # Drop the ranges that the new one covers.
             cuts = [cut for cut in cuts if cut.through > through or cut.index < self._matches_through]
             cuts.append(TruncatedRange(through, self._matches_through))
         damaged = [(damage.first_index, damage.last_index) for damage in self._known_damage]
@@ -363,7 +364,7 @@ class InstallCoordinator:
         self._segment_files = segment_files
         self._wal = wal
         self._waiting: list[SnapshotInstall] = []
-        self._flushes: list[tuple[int, trio.Event]] = []  # (WAL file number, set when it is flushed)
+        self._flush_waiters: list[tuple[int, trio.Event]] = []  # (WAL file number, set when it is flushed)
         self._stopped = False
         wal.on_disk_full = self.on_disk_full
 
@@ -402,10 +403,12 @@ class InstallCoordinator:
 
     def request_snapshot(self, log: GroupLog) -> trio.Event:
         """Force a flush that snapshots `log`. The event is set when the flush has ended or cannot run."""
-        synced = trio.Event()
+        flush_ended = trio.Event()
         log.snapshot_requested = True
-        self._close_file(log, lambda number: self._flushes.append((number, synced)), synced.set)
-        return synced
+        self._sync_and_rotate(
+            log, lambda number: self._flush_waiters.append((number, flush_ended)), flush_ended.set
+        )
+        return flush_ended
 
     async def snapshot_now(self, log: GroupLog) -> None:
         """Force a flush that includes `log` and wait for it. Raises StorageFull or StorageFailed."""
@@ -418,14 +421,14 @@ class InstallCoordinator:
     def submit(self, log: GroupLog, install: SnapshotInstall) -> None:
         """Queue an install and trigger the flush that commits it."""
         self._waiting.append(install)
-        self._close_file(
+        self._sync_and_rotate(
             log, install.on_written, lambda: self._reject(self._wal.failed or _disk_full_error(), [install])
         )
 
     def remove(self, install: SnapshotInstall) -> None:
         self._waiting.remove(install)
 
-    def _close_file(self, log: GroupLog, written: Callable[[int], None], reject: Callable[[], None]) -> None:
+    def _sync_and_rotate(self, log: GroupLog, written: Callable[[int], None], reject: Callable[[], None]) -> None:
         """Sync the log's pending appends, pass the WAL file's number to `written`, then rotate the file."""
 
         def done(error: Exception | None) -> None:
@@ -440,7 +443,7 @@ class InstallCoordinator:
             reject()
             return
         # A TOUCH record changes nothing, but makes the file's flush include this group.
-        self._wal.append(Append(log, [encode_control_record(TOUCH, log.group)], 1, done=done))
+        self._wal.append(Append(log, [encode_control_record(TOUCH, log.group)], records=1, done=done))
 
     def on_flushed(self, through: int) -> None:
         """Wake the callers waiting for the flush of WAL files up to `through`."""
@@ -448,10 +451,10 @@ class InstallCoordinator:
         for install in [install for install in self._waiting if install.due(through)]:
             self.remove(install)
             install.end(InstallRefused("the group was deleted"))
-        for number, synced in list(self._flushes):
+        for number, flush_ended in list(self._flush_waiters):
             if number <= through:
-                self._flushes.remove((number, synced))
-                synced.set()
+                self._flush_waiters.remove((number, flush_ended))
+                flush_ended.set()
 
     def on_disk_full(self) -> None:
         """Reject the queued installs that are not being flushed, because the disk is full."""
@@ -471,10 +474,10 @@ class InstallCoordinator:
         for install in [install for install in installs if install in self._waiting]:
             self.remove(install)
             install.end(error)
-        flushes = self._flushes
-        self._flushes = []
-        for _, synced in flushes:
-            synced.set()
+        flushes = self._flush_waiters
+        self._flush_waiters = []
+        for _, flush_ended in flushes:
+            flush_ended.set()
 
     def new_file(self, job: Job) -> NewSegment:
         return NewSegment(self._environment, self._settings, self._segment_files, THREAD_QUEUE, job)

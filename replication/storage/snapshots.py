@@ -109,9 +109,10 @@ class SnapshotRow(msgspec.Struct):
     @property
     def size_bytes(self) -> int:
         """Approximate size on disk, including the state."""
-        more = len(self.truncated_ranges) * _CUT.size + len(self.damages) * 2 * _DAMAGE.size
-        more += len(self.repaired) * _NUMBER.size
-        return self.state_bytes + 2 * (_ROW.size + _EXTENSION.size + more)  # the directory is stored twice
+        # A damage record's size is doubled to allow for its file name and reason.
+        lists_bytes = len(self.truncated_ranges) * _CUT.size + len(self.damages) * 2 * _DAMAGE.size
+        lists_bytes += len(self.repaired) * _NUMBER.size
+        return self.state_bytes + 2 * (_ROW.size + _EXTENSION.size + lists_bytes)  # the directory is stored twice
 
 
 class SnapshotFiles:
@@ -142,7 +143,7 @@ class SnapshotFiles:
             header, directory = read_directory(file, MAGIC)
             size_bytes = file.size()
         except UnreadableDirectory:
-            self._add_rows(number, [], 0)  # the file's number still records how much of the WAL was flushed
+            self._add_rows(number, rows=[], size_bytes=0)  # its number still records how much WAL was flushed
             self.unreadable[number] = None
             return
         finally:
@@ -211,18 +212,18 @@ class SnapshotFiles:
             return bool(self.unreadable) or row.group in groups_with_data()
 
         # Copy nothing while a file is unreadable. It may have a newer row, which the copy would seem to replace.
-        remaining = 0 if self.unreadable else CARRY_BYTES_MAX
+        budget_bytes = 0 if self.unreadable else CARRY_BYTES_MAX
         for number, file_rows in self.files.items():
             if number in self.unreadable:
                 continue
             current = [row for row in file_rows.values() if self.newest[row.group] is row]
-            below_bytes = max(CARRY_BELOW_BYTES, self.sizes[number] * CARRY_BELOW_PERCENT / 100)
-            if sum(row.size_bytes for row in current if not row.deleted) >= below_bytes:
+            carry_below_bytes = max(CARRY_BELOW_BYTES, self.sizes[number] * CARRY_BELOW_PERCENT / 100)
+            if sum(row.size_bytes for row in current if not row.deleted) >= carry_below_bytes:
                 continue
             current = [row for row in current if must_keep(row)]
             size_bytes = sum(row.size_bytes for row in current)
-            if size_bytes <= remaining and size_bytes < below_bytes:
-                remaining -= size_bytes
+            if size_bytes <= budget_bytes and size_bytes < carry_below_bytes:
+                budget_bytes -= size_bytes
                 rows += current
                 files.append(number)
         return rows, files
@@ -351,19 +352,19 @@ def encode_row(row: SnapshotRow) -> bytes:
         0,  # the size of the old format's damage text
     )
     counts = len(row.truncated_ranges), len(row.damages), len(row.repaired)
-    more = _EXTENSION.pack(row.last_index, row.last_term, *counts)
+    extension = _EXTENSION.pack(row.last_index, row.last_term, *counts)
     cuts = (_CUT.pack(cut.through, cut.index, cut.last) for cut in row.truncated_ranges)
     repaired = map(_NUMBER.pack, row.repaired)
-    return b"".join((fixed, more, *cuts, *map(_encode_damage, row.damages), *repaired))
+    return b"".join((fixed, extension, *cuts, *map(_encode_damage, row.damages), *repaired))
 
 
 def _encode_damage(damage: Damage) -> bytes:
     flags = (DAMAGE_LOST if damage.lost else 0) | (DAMAGE_HIDDEN if damage.hidden else 0)
     file = damage.file.encode()
     reason = damage.reason.encode()
-    ends = damage.first_index, damage.last_index
+    index_range = damage.first_index, damage.last_index
     return (
-        _DAMAGE.pack(*ends, damage.position, damage.term, damage.segment, flags, len(file), len(reason))
+        _DAMAGE.pack(*index_range, damage.position, damage.term, damage.segment, flags, len(file), len(reason))
         + file
         + reason
     )
@@ -413,14 +414,14 @@ def _decode_row(directory: memoryview, at: int, number: int) -> tuple[SnapshotRo
 
 def _decode_extension(row: SnapshotRow, directory: memoryview, at: int) -> int:
     """Decode a row's extension fields and return the position of the next row."""
-    row.last_index, row.last_term, cuts, damages, repaired = _EXTENSION.unpack_from(directory, at)
+    row.last_index, row.last_term, cut_count, damage_count, repaired_count = _EXTENSION.unpack_from(directory, at)
     at += _EXTENSION.size
     row.truncated_ranges = tuple(
-        TruncatedRange(*_CUT.unpack_from(directory, at + n * _CUT.size)) for n in range(cuts)
+        TruncatedRange(*_CUT.unpack_from(directory, at + n * _CUT.size)) for n in range(cut_count)
     )
-    at += cuts * _CUT.size
+    at += cut_count * _CUT.size
     decoded: list[Damage] = []
-    for _ in range(damages):
+    for _ in range(damage_count):
         first, last, position, term, segment, flags, file_bytes, reason_bytes = _DAMAGE.unpack_from(directory, at)
         at += _DAMAGE.size
         texts = bytes(directory[at : at + file_bytes + reason_bytes])
@@ -432,7 +433,7 @@ def _decode_extension(row: SnapshotRow, directory: memoryview, at: int) -> int:
         decoded.append(Damage(file, position, reason, first, last, lost, hidden, term, segment))
     row.damages = tuple(decoded)
     segment_numbers = []
-    for _ in range(repaired):
+    for _ in range(repaired_count):
         (segment,) = _NUMBER.unpack_from(directory, at)
         at += _NUMBER.size
         segment_numbers.append(segment)

@@ -154,13 +154,13 @@ class Store:
         return read_disk(self._environment.disk, self._snapshot_files, self._segment_files, manifest)
 
     def _current_manifest(self) -> Manifest:
-        unreadable = {file.segment for file in self._quarantine.files if file.segment}
+        unreadable_segments = {file.segment for file in self._quarantine.files if file.segment}
         return Manifest(
             self._wal.number,
             self._wal.allocated_bytes,
             self._wal.synced_seq,
             sorted(self._snapshot_files.files.keys() - self._snapshot_files.retired),
-            sorted((self._segment_files.files.keys() - self._segment_files.fresh.keys()) | unreadable),
+            sorted((self._segment_files.files.keys() - self._segment_files.fresh.keys()) | unreadable_segments),
         )
 
     def _build(self, recovered: RecoveredFiles) -> None:
@@ -197,7 +197,7 @@ class Store:
             settings,
             files,
             self._space,
-            self._with_data,
+            self._logs_with_data,
             self._wal.fail,
             self._manifest.save,
             self.throttle,
@@ -256,7 +256,7 @@ class Store:
         assert group not in self._deleted, "the id of a deleted group is never used again"
         log = self._new_log(group)
         self._logs[group] = log
-        self._wal.defer(Append(log, [encode_control_record(CREATE, group)], 1))
+        self._wal.defer(Append(log, [encode_control_record(CREATE, group)], records=1))
         return log
 
     def delete(self, group: int, done: Done) -> None:
@@ -283,7 +283,9 @@ class Store:
                 self._segment_files.changed = True
             done(error)
 
-        self._wal.append(Append(log, [encode_control_record(DELETE, group)], 1, done=deleted, deletes=True))
+        self._wal.append(
+            Append(log, [encode_control_record(DELETE, group)], records=1, done=deleted, deletes=True)
+        )
 
     # ---- status
 
@@ -303,7 +305,8 @@ class Store:
     def _is_backlogged(self) -> bool:
         if self._wal.queued_bytes >= self.settings.wal_backlog_bytes:
             return True
-        return len(self._flusher.full) > 2 * self.settings.wal_files_waiting_max and self.pressure == "busy"
+        is_flush_far_behind = len(self._flusher.full) > 2 * self.settings.wal_files_waiting_max
+        return is_flush_far_behind and self.pressure == "busy"
 
     @property
     def low_space_bytes(self) -> int:
@@ -379,8 +382,8 @@ class Store:
                     nursery.start_soon(self._guarded, work)
                 await self._wal.run()
                 nursery.cancel_scope.cancel()
-        except BaseExceptionGroup as group:
-            failed, others = group.split(StorageFailed)
+        except BaseExceptionGroup as errors:
+            failed, others = errors.split(StorageFailed)
             if others is not None:
                 raise
             assert failed is not None, "an exception group cannot be empty"
@@ -429,7 +432,7 @@ class Store:
         clock = self._environment.clock
         for log in self._logs.values():
             self._flusher.schedule.update(log)
-        if self._many_recovered():
+        if self._needs_early_flush():
             await clock.sleep_ms(RECOVERY_FLUSH_DELAY_MS)
             self._flusher.trigger()
         while True:
@@ -449,7 +452,7 @@ class Store:
         """Rename the unreadable files that no log depends on any more."""
         if not self._quarantine.files:
             return
-        unneeded = self._quarantine.unneeded({log.group: log for log in self._with_data()})
+        unneeded = self._quarantine.unneeded({log.group: log for log in self._logs_with_data()})
         if unneeded:
             work = partial(self._quarantine.set_aside, self._environment.disk, unneeded)
             try:
@@ -458,14 +461,14 @@ class Store:
                 raise self._wal.fail(error)
             self._quarantine.forget(unneeded)
 
-    def _many_recovered(self) -> bool:
+    def _needs_early_flush(self) -> bool:
         """Return whether the previous process left enough unflushed data to be worth an early flush."""
         entries = sum(log.tail.entries for log in self._logs.values())
         return (
             len(self._recovered) > self.settings.wal_files_waiting_max or entries > self.settings.wal_file_entries
         )
 
-    def _with_data(self) -> list[GroupLog]:
+    def _logs_with_data(self) -> list[GroupLog]:
         """Return the logs whose files must be kept, including those whose deletion is not durable yet."""
         return [*self._logs.values(), *self._deleting.values()]
 
@@ -479,8 +482,8 @@ class Store:
         self._flusher.add(number)
 
 
-def _first(group: BaseExceptionGroup[StorageFailed]) -> StorageFailed:
-    error: BaseException = group
+def _first(errors: BaseExceptionGroup[StorageFailed]) -> StorageFailed:
+    error: BaseException = errors
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]
     assert isinstance(error, StorageFailed), "the exception group must contain only StorageFailed"

@@ -39,7 +39,7 @@ class RateLimiter:
     def __init__(self, bytes_per_s: Callable[[], int | None]) -> None:
         """Create the limiter. `bytes_per_s` returns the current limit, or None for unlimited."""
         self._bytes_per_s = bytes_per_s
-        self._free_ns = 0
+        self._next_send_ns = 0
         """The earliest time at which the rate limit allows another chunk to be sent."""
 
     def chunk_bytes(self, max_bytes: int) -> int:
@@ -49,23 +49,23 @@ class RateLimiter:
 
     def wait_ns(self, now_ns: int) -> int:
         """Return how long a new chunk would have to wait."""
-        return max(0, self._free_ns - now_ns) if self._bytes_per_s() is not None else 0
+        return max(0, self._next_send_ns - now_ns) if self._bytes_per_s() is not None else 0
 
     def reserve(self, size_bytes: int, now_ns: int) -> int:
         """Reserve bandwidth for a chunk and return its send time. The reservation counts even if unused."""
         rate = self._bytes_per_s()
         if rate is None:
-            self._free_ns = now_ns
+            self._next_send_ns = now_ns
             return now_ns
-        at_ns = max(self._free_ns, now_ns)
-        self._free_ns = at_ns + size_bytes * NS_PER_S // rate
+        at_ns = max(self._next_send_ns, now_ns)
+        self._next_send_ns = at_ns + size_bytes * NS_PER_S // rate
         return at_ns
 
     def refund(self, size_bytes: int) -> None:
         """Release the unused bytes of a reservation."""
         rate = self._bytes_per_s()
         if rate is not None:
-            self._free_ns -= size_bytes * NS_PER_S // rate
+            self._next_send_ns -= size_bytes * NS_PER_S // rate
 
 
 class Throttle:
@@ -154,8 +154,9 @@ class Window:
     @asynccontextmanager
     async def turn(self, size_bytes: int) -> AsyncIterator[None]:
         """Wait until `size_bytes` fit into the window. The `with` block must last until they are synced."""
-        planned_bytes = self.size_bytes
+        window_bytes_before = self.size_bytes
         async with self._queue:
+            # A write that is larger than the window goes ahead once nothing else is in flight.
             while self._in_flight_bytes and self._in_flight_bytes + size_bytes > self.size_bytes:
                 self._freed = trio.Event()
                 await self._freed.wait()
@@ -163,7 +164,7 @@ class Window:
         began_ns = self._throttle.clock.monotonic_ns()
         try:
             yield
-            if self.size_bytes == planned_bytes:  # otherwise the step says nothing about the current size
+            if self.size_bytes == window_bytes_before:  # otherwise the step says nothing about the current size
                 self._throttle.record(self._size, self._in_flight_bytes, began_ns)
         finally:
             self._in_flight_bytes -= size_bytes
@@ -205,7 +206,7 @@ class Job:
     def write_bytes(self) -> int:
         """The size of the next write, if the job is paced."""
         size_bytes = self.boost * self._throttle.writes.size_bytes
-        return min(max(size_bytes, self._share_since(self._wal_bytes_at_write)), STEP_BYTES_MAX)
+        return min(max(size_bytes, self._keep_up_bytes(self._wal_bytes_at_write)), STEP_BYTES_MAX)
 
     async def read(self, read: Callable[[int], Awaitable[list[Entry]]], max_bytes: int) -> list[Entry]:
         """Call `read` with the size of a step."""
@@ -215,7 +216,7 @@ class Job:
         return entries
 
     def record_read(self, entries: Sequence[Entry], began_ns: int) -> None:
-        self._read_floor_bytes = self._share_since(self._wal_bytes_at_read)
+        self._read_floor_bytes = self._keep_up_bytes(self._wal_bytes_at_read)
         self._wal_bytes_at_read = self._throttle.wal_bytes()
         self._throttle.record(self._throttle.reads, payload_bytes_of(entries), began_ns)
 
@@ -224,6 +225,6 @@ class Job:
         async with self._throttle.writes.turn(size_bytes):
             await write_and_sync()
 
-    def _share_since(self, wal_bytes: int) -> int:
+    def _keep_up_bytes(self, wal_bytes: int) -> int:
         """Return `load_percent` of the bytes that the WAL has written since its total was `wal_bytes`."""
         return (self._throttle.wal_bytes() - wal_bytes) * self._load_percent // 100

@@ -152,7 +152,7 @@ class Wal:
         """Whether a small block may be synced on the event loop, although a hung disk would then block it."""
         self._started = False
         self._idle = False  # whether `run` is waiting, so that a turn may start a write
-        self._writing = False  # whether a write is in flight or deferred to the end of the turn
+        self._writing = False  # whether a write is in flight or scheduled for the end of the turn
         self._written_ns = 0
         self._delay = CommitDelay()  # on a slow disk, briefly holds a write back so that more appends share it
         self._zeros_from = 0  # only a block that ends after this position is followed by zeros
@@ -167,7 +167,7 @@ class Wal:
         self._spare: tuple[File, str] | None = None
         self._spares = 0  # counts the spare files, to give each a new name
         self._spare_taken = trio.Event()
-        self._rotate_from = 0  # the highest file number for which `rotate` was called
+        self._rotate_through = 0  # the highest file number for which `rotate` was called
         self._large_blocks: list[Block] = []  # this file's blocks whose payloads a flush may leave in place
         self.layouts: dict[int, WalLayout] = {}
         """Where each closed file's large payloads are, by file number, until its flush (kept_wal.py)."""
@@ -253,14 +253,14 @@ class Wal:
     async def barrier(self) -> None:
         """Return when everything appended so far is synced. Raises StorageFailed."""
         synced = trio.Event()
-        self.append(Append(None, [], 0, done=lambda _: synced.set()))
+        self.append(Append(log=None, table=[], records=0, done=lambda _: synced.set()))
         await synced.wait()
         if self.failed is not None:
             raise self.failed
 
     def rotate(self, number: int) -> None:
         """Request early rotation of the non-empty file `number`, as soon as a spare file is ready."""
-        self._rotate_from = max(self._rotate_from, number)
+        self._rotate_through = max(self._rotate_through, number)
         self._wake.set()
 
     def stagger(self, node_id: int) -> None:
@@ -330,6 +330,7 @@ class Wal:
         seal_after_ns = self._settings.seal_after_ms * 1_000_000
         while True:
             seal_in_ns = seal_after_ns
+            # `until_ns` is 0 unless the commit delay is holding a write back.
             delay_ns = self._delay.until_ns - clock.monotonic_ns() if self._delay.until_ns else 0
             if delay_ns <= 0 and not self._writing:
                 if self.failed is not None:
@@ -337,7 +338,7 @@ class Wal:
                 if self._pending or self._rotation_due():
                     return True
                 if self._closing:
-                    return not self._sealed
+                    return not self._sealed  # only the final seal may be left
                 idle_ns = clock.monotonic_ns() - self._written_ns
                 seal_in_ns = seal_after_ns - idle_ns
                 if seal_in_ns <= 0 and not self._sealed:
@@ -354,31 +355,33 @@ class Wal:
                 self._idle = False
 
     def _write_soon(self) -> None:
-        """Write the pending appends at the end of this turn, or else let the task do it."""
+        """Write the pending appends at the end of this turn, or else let `run` do it."""
         self._writing = False
         if self._idle:
-            self._writing = self._environment.turn.defer(Stage.WAL, self._write_deferred)
+            self._writing = self._environment.turn.defer(Stage.WAL, self._write_at_turn_end)
         if not self._writing:
             self._wake.set()
 
-    def _write_deferred(self) -> None:
+    def _write_at_turn_end(self) -> None:
         self._writing = False
         has_started = False
         if self.failed is None and not self._delay.until_ns:
             has_started = self._start_write()
         if not has_started:
-            self._wake.set()  # the task handles a failure, a delay or a rotation
+            self._wake.set()  # `run` handles a failure, a delay or a rotation
 
     def _rotation_due(self) -> bool:
         """Return whether a rotation was requested and a spare file is ready for it."""
         return (
-            self._rotate_from >= self._header.number and self._position > FIRST_BLOCK and self._spare is not None
+            self._rotate_through >= self._header.number
+            and self._position > FIRST_BLOCK
+            and self._spare is not None
         )
 
     def _next_batch(self) -> list[Append] | None:
         """Dequeue at least one append for the next block, or return None if the file is full."""
-        empty = self._position == FIRST_BLOCK
-        if self._entries >= self._settings.wal_file_entries and not empty:
+        is_file_empty = self._position == FIRST_BLOCK
+        if self._entries >= self._settings.wal_file_entries and not is_file_empty:
             return None
         free_bytes = self._size_bytes - self._position - BLOCK_HEADER_BYTES - self._echo_bytes()
         pending = self._pending
@@ -391,7 +394,7 @@ class Wal:
             if batch:
                 if size_bytes > min(free_bytes, self._settings.wal_write_bytes) or records > WAL_BLOCK_RECORDS:
                     break
-            elif size_bytes > free_bytes and not empty:
+            elif size_bytes > free_bytes and not is_file_empty:
                 return None
             batch.append(pending.popleft())
         return batch
@@ -431,7 +434,7 @@ class Wal:
             self.fail(error)
             return
         if self._sealed:
-            self._wake.set()  # the task starts its seal timer
+            self._wake.set()  # `run` starts its seal timer
         self._record_sync(header)
         self._advance(header, groups)
         self.synced_seq = self._seq
@@ -511,11 +514,11 @@ class Wal:
 
     async def _write_seal(self) -> None:
         """Append an empty block, so that recovery does not take corruption before it for a torn write."""
-        header, write = self._prepare_block([], [], FLAG_SEAL)
+        header, write = self._prepare_block(batch=[], table=[], flags=FLAG_SEAL)
         try:
             await self._environment.tasks.offload("wal", write)
             self._record_sync(header)
-            self._advance(header, ())
+            self._advance(header, groups=())
         except OSError as error:
             if error.errno not in DISK_FULL:
                 raise
@@ -539,25 +542,33 @@ class Wal:
 
     async def _rotate(self) -> int:
         """Switch to the next WAL file and return the number of the closed one."""
-        full = self._header.number
-        old = self._file
-        self._next = FileHeader(full + 1, 0, full, self._seq, self._position)
-        self.layouts[full] = WalLayout(file_name(full), self._position, self._large_blocks)
+        closed_number = self._header.number
+        old_file = self._file
+        self._next = FileHeader(
+            closed_number + 1,
+            salt=0,
+            previous_number=closed_number,
+            previous_seq=self._seq,
+            previous_end=self._position,
+        )
+        self.layouts[closed_number] = WalLayout(file_name(closed_number), self._position, self._large_blocks)
         self._large_blocks = []
         size_bytes = BLOCK_HEADER_BYTES
         if not self._rotation_due():  # the file is full, so the next one must fit the first pending append
             size_bytes += self._echo_bytes() + self._pending[0].size_bytes
-        await self._open_next(FIRST_BLOCK + align(size_bytes), None)
+        await self._open_next(FIRST_BLOCK + align(size_bytes), first=None)
         await self._save_manifest()  # before anything in the new file is acknowledged
-        if old is not None:
-            await self._environment.tasks.offload("wal", old.close)
-        return full
+        if old_file is not None:
+            await self._environment.tasks.offload("wal", old_file.close)
+        return closed_number
 
     async def _open_next(self, min_bytes: int, first: FirstBlock | None) -> None:
         """Start the next WAL file with a size of at least `min_bytes`."""
         salt = self._environment.random.getrandbits(64)
-        after = self._next
-        header = FileHeader(after.number, salt, after.previous_number, after.previous_seq, after.previous_end)
+        unsalted = self._next
+        header = FileHeader(
+            unsalted.number, salt, unsalted.previous_number, unsalted.previous_seq, unsalted.previous_end
+        )
         spare = self._spare if min_bytes <= self._settings.wal_file_bytes else None
         if spare is not None:
             self._spare = None
