@@ -534,7 +534,8 @@ class Client:
         for topic in result.description["topics"]:
             for partition in topic["partitions"]:
                 located = await locate(self._connection, topic["name"], partition["partition"], "end")
-                partition["lag"] = max(0, located.end - max(partition["position"], located.start))
+                first_unread = max(partition["position"], located.start)
+                partition["lag"] = max(0, located.end - first_unread)
         return result.description
 
     async def delete_group(self, name: str) -> None:
@@ -649,7 +650,7 @@ class Client:
             if not create:
                 raise
         created = await self._connection.request(lambda: Create(0, kind, name, settings), Described)
-        self._connection.declarations.add(name, "", settings)
+        self._connection.declarations.add(name, subscription="", settings=settings)
         warn_if_missing(created.description, name, settings)
         log_warnings(created.description)
         return _description(created.description)
@@ -751,7 +752,7 @@ class connect:  # noqa: N801 - used like a function: `async with plait.connect(.
     async def __aenter__(self) -> Client:
         client = Client(self._new_connection())
         if on_asyncio():
-            client._tasks.detach()
+            client._tasks.detach()  # runs the connection in an asyncio task of its own
         else:
             await client._tasks.enter()
         self._client = await self._connected(client)
@@ -771,8 +772,8 @@ class connect:  # noqa: N801 - used like a function: `async with plait.connect(.
             # Flush unless the block ended by cancellation or Ctrl-C, which must not wait.
             if is_orderly(error):
                 await client._shut_down()
-        except BaseException as closing:
-            await client._tasks.exit(closing)
+        except BaseException as shutdown_error:
+            await client._tasks.exit(shutdown_error)
             raise
         await client._tasks.exit(error)
 

@@ -148,20 +148,19 @@ class Destination:
             await accumulator.refresh_partitions()
         if accumulator.is_full:
             await accumulator.wait_for_space()
-        batch, number = accumulator.add(data, key, pairs, timestamp_ms, partition)
+        batch, insertion_index = accumulator.add(data, key, pairs, timestamp_ms, partition)
         batch.awaited = True
         accumulator.send_soon(batch)
-        await batch.future.wait_done()
-        if number in batch.rejected:
-            raise batch.rejected[number]
+        await batch.future.wait_done()  # does not raise, so the record's own error comes before the batch's
+        if insertion_index in batch.rejected:
+            raise batch.rejected[insertion_index]
         try:
             stored = await batch.future.wait()
         except NotFound:
             await self._refresh_partitions()
             raise
-        # `number` is the order of insertion. Sorting by priority or removing invalid records may have moved the
-        # record.
-        offset = stored.base_offset + batch.encoded_index(number)
+        # Sorting by priority or removing invalid records may have moved the record within its batch.
+        offset = stored.base_offset + batch.encoded_index(insertion_index)
         return Receipt(stored.partition, offset, stored.timestamp_ms, stored.duplicate)
 
     async def publish_many(self, messages: Iterable[Publishable]) -> int:
@@ -188,20 +187,22 @@ class Destination:
             for value, key, headers, timestamp_ms in records:
                 if accumulator.is_full:
                     await accumulator.wait_for_space()
-                batch, number = accumulator.add(value, key, headers, timestamp_ms, None)
+                batch, insertion_index = accumulator.add(
+                    value, key, headers, timestamp_ms, None
+                )  # no fixed partition
                 count += 1
                 if batch in batches:
-                    batches[batch].append(number)
+                    batches[batch].append(insertion_index)
                 else:
                     batch.awaited = True
-                    batches[batch] = [number]
+                    batches[batch] = [insertion_index]
                     await checkpoint()  # yield once per batch so that other tasks can run
         finally:
             for batch in batches:
                 accumulator.send_soon(batch)
         for batch in batches:
             await batch.future.wait_done()
-        errors = [error for batch, numbers in batches.items() for error in batch.errors_of(numbers)]
+        errors = [error for batch, own_indexes in batches.items() for error in batch.errors_of(own_indexes)]
         if errors:
             error = errors[0]
             if isinstance(error, PlaitError):

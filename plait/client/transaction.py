@@ -136,7 +136,8 @@ class Transaction:
         accumulator.add(data, key, pairs, timestamp_ms, partition)
         if partition not in accumulator.joined:
             self._to_join[to.name, partition] = None
-            if accumulator.buffered_bytes:  # a full batch can be sent before the commit
+            has_full_batch = accumulator.buffered_bytes > 0  # open batches are not counted
+            if has_full_batch:  # it can be sent before the commit
                 await self._join()
         if accumulator.is_full:
             await accumulator.wait_for_space()
@@ -244,7 +245,8 @@ class Transaction:
         timeout_ms = max(0, round(self._timeout_s * 1_000))
         if not connection.supports(FEATURE_ATTEMPT):
             return BeginTransaction(0, self.name, timeout_ms)
-        if not connection.begin_attempt:
+        is_first_attempt = not connection.begin_attempt
+        if is_first_attempt:
             # The random high bits identify this client, and the low bits count its attempts.
             connection.begin_attempt = connection.environment.random.randrange(1 << 30) << ATTEMPT_BITS
         connection.begin_attempt += 1
@@ -257,7 +259,7 @@ class Transaction:
         self._close()
         self._mark_requeued()
         with anyio.move_on_after(ABORT_S), suppress(PlaitError):  # otherwise the broker aborts on timeout
-            response = await self._connection.request(lambda: EndTransaction(0, *key, False), Described)
+            response = await self._connection.request(lambda: EndTransaction(0, *key, committed=False), Described)
             return response.description
         return {}
 
@@ -266,7 +268,7 @@ class Transaction:
         self._close()
         self._mark_requeued()
         if self._key is not None and self._connection.up:
-            self._connection.post(EndTransaction(0, *self._key, False), _ignore)
+            self._connection.post(EndTransaction(0, *self._key, committed=False), _ignore)
 
     async def _prepare(self) -> None:
         """Send all publishes, acks and offsets, and wait until they are stored. Raises PlaitError."""
@@ -313,11 +315,11 @@ class Transaction:
                 deadline_s=deadline_s, transaction=(producer_id, epoch), group_by_priority=to.group_by_priority
             )
             accumulator = TransactionAccumulator(self._connection, self._leaders, to.name, to.partitions, options)
-            accumulator.on_unawaited_error = self._failed
+            accumulator.on_unawaited_error = self._record_failure
             self._accumulators[to.name] = accumulator
         return accumulator
 
-    def _failed(self, error: PlaitError) -> None:
+    def _record_failure(self, error: PlaitError) -> None:
         """Record a failed batch, which prevents the commit."""
         if self._failure is None:
             self._failure = error
@@ -394,7 +396,7 @@ class Transaction:
     async def _send_commit(self) -> None:
         """Request the commit, retrying until the outcome is known or the deadline passes."""
         assert self._key is not None, "checked"
-        end = EndTransaction(0, *self._key, True)
+        end = EndTransaction(0, *self._key, committed=True)
         try:
             await self._connection.request(lambda: end, Described)
         except (TransactionAborted, ProducerFenced):

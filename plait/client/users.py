@@ -58,6 +58,7 @@ async def put_user(
 ) -> None:
     if isinstance(tags, str):
         raise BadRequest(f"Expected a list of tags, got {tags!r:.100}; nothing was changed.")
+    # A password overrides `rabbitmq_hash`. An empty one leaves the hash empty, which disables password login.
     password_hash = import_hash(*rabbitmq_hash) if rabbitmq_hash and password is None else ""
     if password:
         password_hash = await _hash(connection, password)
@@ -124,8 +125,10 @@ class AccessKey:
 
 
 async def create_key(connection: Connection, user: str | None) -> AccessKey:
+    # As in AWS, the id has 20 characters and the secret has 40.
     key_id = KEY_ID_PREFIX + b32encode(secrets.token_bytes(10)).decode()
-    key = AccessKey(key_id, b64encode(secrets.token_bytes(30)).decode(), _owner(connection, user))
+    secret = b64encode(secrets.token_bytes(30)).decode()
+    key = AccessKey(key_id, secret, _owner(connection, user))
     await connection.request(lambda: CreateAccessKey(0, key.user, key.key_id, key.secret), Empty)
     return key
 

@@ -81,6 +81,7 @@ class Storage(Struct, frozen=True, forbid_unknown_fields=True):
 class Settings(Struct, frozen=True, forbid_unknown_fields=True):
     """All settings of `plait serve`."""
 
+    # In `extra`, "shape" is the value's placeholder in --help, and "default" describes the default there.
     native: Annotated[
         str,
         Meta(
@@ -583,7 +584,7 @@ def unknown_variables(variables: Mapping[str, str]) -> dict[str, str]:
             close = _closest(
                 name.removeprefix(VARIABLE_PREFIX).upper(),
                 [variable.removeprefix(VARIABLE_PREFIX) for variable in known],
-                0.6,
+                min_similarity=0.6,
             )
             hints[name] = f"did you mean {VARIABLE_PREFIX}{close}?" if close else "see plait serve --help"
     return hints
@@ -726,18 +727,19 @@ def help_text() -> str:
             default = "yes" if field.default else "no"
         unit = f" {field.unit}" if field.unit and default.isdigit() else ""
         lines.append(f"  {field.flag} {field.shape}".rstrip() + f"   ({field.variable}, {field.key})")
-        text = f"      {field.description}. Default: {default + unit or 'none'}"
+        shown_default = (default + unit) or "none"
+        text = f"      {field.description}. Default: {shown_default}"
         lines += textwrap.wrap(text, 100, subsequent_indent=" " * 6, break_on_hyphens=False)
     return "\n".join(lines)
 
 
 def _suggestion(name: str, known: Sequence[str]) -> str:
-    close = _closest(name, known, 0.5)
+    close = _closest(name, known, min_similarity=0.5)
     return f"; did you mean {close}?" if close else f"; expected one of {', '.join(known)}"
 
 
-def _closest(name: str, known: Sequence[str], similarity: float) -> str:
+def _closest(name: str, known: Sequence[str], min_similarity: float) -> str:
     import difflib  # imported lazily to keep startup fast
 
-    matches = difflib.get_close_matches(name, known, n=1, cutoff=similarity)
+    matches = difflib.get_close_matches(name, known, n=1, cutoff=min_similarity)
     return matches[0] if matches else ""

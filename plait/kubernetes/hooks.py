@@ -60,12 +60,12 @@ class Hooks:
             async with connect(self._server) as client:
                 for node in sorted(surplus, key=lambda node: node["heard"]):  # unreachable nodes first
                     await client.change_node(node["node"], "leaving")
-            await self._wait(lambda now: _names("still has replicas", self._surplus(now, count)))
+            await self._wait(lambda latest: _describe_each("still has replicas", self._surplus(latest, count)))
         elif not status["has_majority"]:  # the upgrade may be the repair
             return
         # Kubernetes restarts the last pod first, whether or not the others are ready.
         last_pod = f"{self._name}-{count - 1}"
-        cause = await self._wait(lambda now: why_needed(now, last_pod), HEALTHY_WAIT_S)
+        cause = await self._wait(lambda latest: why_needed(latest, last_pod), HEALTHY_WAIT_S)
         if cause:
             sys.exit(f"a restart could stop partitions: {cause}. Repair that first, or upgrade with --no-hooks")
 
@@ -79,7 +79,7 @@ class Hooks:
 
     async def apply(self, replicas: str, *arguments: str) -> None:
         """Run `plait apply` once all nodes run this hook's version of Plait."""
-        await self._wait(lambda now: self._incomplete(now, int(replicas)))
+        await self._wait(lambda latest: self._incomplete(latest, int(replicas)))
         await trio.sleep(POLL_S)  # time for the cluster to turn on the new version's features
         command = [sys.executable, "-m", "plait", "apply", *arguments]
         # The chart passes a hash of the definitions and flags, and the hash that was last applied with --force.
@@ -94,7 +94,7 @@ class Hooks:
 
     async def test(self, replicas: str) -> None:
         """Check that all nodes are ready, and send a message through each."""
-        if cause := await self._wait(lambda now: self._incomplete(now, int(replicas)), HEALTHY_WAIT_S):
+        if cause := await self._wait(lambda latest: self._incomplete(latest, int(replicas)), HEALTHY_WAIT_S):
             sys.exit(cause)
         scheme, separator, _ = self._server.rpartition("://")
         status = await self._status()
@@ -132,7 +132,7 @@ class Hooks:
         ready = {node["name"] for node in status["nodes"] if _is_ready(node) and node["version"] == __version__}
         pods = [f"{self._name}-{ordinal}" for ordinal in range(count)]
         waiting = [{"name": pod} for pod in pods if pod not in ready]
-        return _names(f"is not ready with version {__version__}", waiting)
+        return _describe_each(f"is not ready with version {__version__}", waiting)
 
     async def _status(self) -> Status:
         with trio.fail_after(ASK_S):
@@ -199,14 +199,15 @@ def why_needed(status: Status, pod: str) -> str:
     """
     is_degraded = status["under_replicated"] or status["leaderless"]
     others = [node for node in status["nodes"] if node["name"] != pod and (node["heard"] or is_degraded)]
-    return _names("is down or catching up", [node for node in others if not _is_ready(node)])
+    return _describe_each("is down or catching up", [node for node in others if not _is_ready(node)])
 
 
 def _is_ready(node: Status) -> bool:
     return bool(node["heard"] and not node.get("not_ready"))
 
 
-def _names(state: str, nodes: list[Status]) -> str:
+def _describe_each(state: str, nodes: list[Status]) -> str:
+    """Return "NAME STATE" for each node, or "" if there are none."""
     return "; ".join(f"{node['name']} {state}" for node in nodes)
 
 

@@ -30,9 +30,9 @@ STATUS_CELLS_MAX = 20
 RESIZE_CHECK_S = 0.25
 _KEYS = re.compile(r"\x1b[\[O][0-9;]*[~A-Za-z]|.", re.DOTALL)
 """Matches one key press: an escape sequence, or a single character."""
-_LINES = {"j": 1, "\x1b[B": 1, "\x1bOB": 1, "k": -1, "\x1b[A": -1, "\x1bOA": -1}
+_SCROLL_LINES = {"j": 1, "\x1b[B": 1, "\x1bOB": 1, "k": -1, "\x1b[A": -1, "\x1bOA": -1}
 """How many lines a key scrolls: j, k, and the down and up arrows in both of their encodings."""
-_PAGES = {" ": 1, "\x1b[6~": 1, "\x1b[5~": -1}
+_SCROLL_PAGES = {" ": 1, "\x1b[6~": 1, "\x1b[5~": -1}
 """How many pages a key scrolls: space, Page Down and Page Up."""
 
 
@@ -53,7 +53,7 @@ class Screen:
 
     @contextmanager
     def shown(self) -> Iterator[None]:
-        with _single_keys(), self._live:
+        with _unbuffered_keyboard(), self._live:
             self.refresh()
             yield
 
@@ -73,7 +73,8 @@ class Screen:
                     await trio.sleep_forever()
                 await trio.lowlevel.wait_readable(sys.stdin)
                 keys = _KEYS.findall(os.read(sys.stdin.fileno(), 1_024).decode(errors="ignore"))
-                if not keys or "q" in keys:
+                has_input_ended = not keys
+                if has_input_ended or "q" in keys:
                     return
                 for key in keys:
                     self._press(key)
@@ -85,7 +86,7 @@ class Screen:
 
     def _press(self, key: str) -> None:
         selection = self._selection
-        self._first += _LINES.get(key, 0) + _PAGES.get(key, 0) * self._capacity()
+        self._first += _SCROLL_LINES.get(key, 0) + _SCROLL_PAGES.get(key, 0) * self._capacity()
         if key == "s":
             order = [*SORT_FIELDS]
             selection.sort = order[(order.index(selection.sort) + 1) % len(order)]
@@ -93,6 +94,7 @@ class Screen:
             selection.only_stuck = not selection.only_stuck
         else:
             return
+        # The order or the filter has changed, so return to the top.
         self._first = 0
         self.refresh()
 
@@ -147,7 +149,10 @@ class Screen:
 
 
 def _fit(texts: list[dict[str, str]], width: int) -> dict[str, int]:
-    """Choose the columns and their widths. Names and statuses are shortened, but never numbers."""
+    """Choose the columns and their widths. Names and statuses are shortened, but never numbers.
+
+    `texts` has each row's text by column. Widths are in terminal cells.
+    """
     needed = {column: len(column) for column in COLUMNS}
     for text in texts:
         for column in COLUMNS:
@@ -193,7 +198,7 @@ def _has_keyboard() -> bool:
 
 
 @contextmanager
-def _single_keys() -> Iterator[None]:
+def _unbuffered_keyboard() -> Iterator[None]:
     """Let the terminal pass on each key at once, without echo."""
     if not _has_keyboard():
         yield

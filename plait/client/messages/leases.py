@@ -62,14 +62,17 @@ class Lease:
         self.incarnation = tracker.incarnation
         """The lease is void once this differs from the tracker's."""
         self.valid_until_s = 0.0
-        """The lease is certainly valid until this time. After it, the consumer checks with the broker first."""
+        """The lease is certainly valid until this time. After it, the consumer checks with the broker first.
+
+        Setting it to 0 forces that check.
+        """
 
 
 class Settlement:
     """A batch of acks, nacks, rejects or lease extensions (one action, one partition), and its result."""
 
     __slots__ = (
-        "_frames_open",
+        "_frames_in_flight",
         "_items",
         "action",
         "error",
@@ -97,7 +100,7 @@ class Settlement:
         self.future: Future[None] = Future()
         self._items: list[list[int]] = []
         """The ranges, each as [lease id, first offset, last offset]. A list lets a range grow in place."""
-        self._frames_open = 0
+        self._frames_in_flight = 0
         """How many of this batch's frames await their response."""
 
     def add(self, lease_id: int, first: int, last: int) -> None:
@@ -126,17 +129,17 @@ class Settlement:
             joined.append(item)
         self._items = []
         frames = [joined[at : at + limit] for at in range(0, len(joined), limit)]
-        self._frames_open = len(frames)
+        self._frames_in_flight = len(frames)
         return frames
 
     def on_response(self, lost: list[Range]) -> None:
         """Handle one frame's response, which lists the ranges whose lease was lost."""
         self.lost += lost
-        self._frames_open -= 1
-        if not self._frames_open:
+        self._frames_in_flight -= 1
+        if not self._frames_in_flight:
             for lease, until_s in self.renews:
-                intact = not any(first <= lease.last and lease.first <= last for first, last in self.lost)
-                lease.valid_until_s = until_s if intact else 0.0
+                partly_lost = any(first <= lease.last and lease.first <= last for first, last in self.lost)
+                lease.valid_until_s = 0.0 if partly_lost else until_s
             self.future.resolve(None)
 
     async def confirmed(self, offset: int) -> None:
@@ -238,11 +241,11 @@ class LeaseTracker:
         ahead = sorted(lease.ahead or ())
         # The unsettled ranges lie between the offsets that were settled out of order.
         boundaries = [settled for settled in ahead if start <= settled <= offset]
-        boundaries.append(offset + 1)
-        for settled in boundaries:
-            if start < settled:
-                taken.append((start, settled - 1))
-            start = settled + 1
+        boundaries.append(offset + 1)  # ends the last range
+        for boundary in boundaries:
+            if start < boundary:
+                taken.append((start, boundary - 1))
+            start = boundary + 1
         lease.first = max(lease.first, offset + 1)
         lease.ahead = [settled for settled in ahead if settled > offset]
         count = sum(last - first + 1 for first, last in taken)

@@ -471,7 +471,8 @@ class Connection:
         """
         if isinstance(self.login, Login):
             return self._refusals == 0 and not self.login.password.isascii()
-        return self.login is not None and self.login.is_renewable and self.incarnation > 0
+        has_connected = self.incarnation > 0
+        return self.login is not None and self.login.is_renewable and has_connected
 
     @contextmanager
     def _connect_timeout(self) -> Iterator[Callable[[], None]]:
@@ -480,10 +481,11 @@ class Connection:
         This yields a function that restarts the timeout. The caller calls it before each step.
         """
         has_fallback = self.can_fail_over or self._failover.is_trying_nearer
-        first_s = FAILOVER_CONNECT_ATTEMPT_S if has_fallback else CONNECT_ATTEMPT_S
+        base_step_s = FAILOVER_CONNECT_ATTEMPT_S if has_fallback else CONNECT_ATTEMPT_S
         # `patience` doubles with each timeout at this address.
-        step_s = first_s * self._failover.patience
-        if self.incarnation > 0:  # when reconnecting, a long wait for a dead node would delay recovery
+        step_s = base_step_s * self._failover.patience
+        is_reconnecting = self.incarnation > 0
+        if is_reconnecting:  # a long wait for a dead node would delay recovery
             step_s = min(step_s, CONNECT_ATTEMPT_S)
         end_s = anyio.current_time() + CONNECT_STEPS * step_s
 
@@ -659,7 +661,9 @@ class Connection:
     async def _send_heartbeats(self) -> None:
         """Ping the broker regularly, so that it does not time out a client that only receives."""
         timeout_ms = self.welcome.limits.get("heartbeat_timeout_ms") if self.welcome is not None else None
-        while isinstance(timeout_ms, int) and timeout_ms > 0:
+        if not isinstance(timeout_ms, int) or timeout_ms <= 0:
+            return
+        while True:
             await anyio.sleep(timeout_ms / 1_000 / PINGS_PER_TIMEOUT)
             self.post(Ping(0), ignore_reply)
 
@@ -670,7 +674,7 @@ class Connection:
         """
         lifetime_ms = self.welcome.limits.get("token_lifetime_ms") if self.welcome is not None else None
         while lifetime_ms:
-            lifetime_ms /= 2
+            lifetime_ms /= 2  # sleep for one half; the other half remains if the renewal fails
             await anyio.sleep(max(RENEW_S_MIN, lifetime_ms / 1_000))
             with suppress(PlaitError):
                 renewed = await self.request(partial(RenewToken, 0, await login.get()), Described)

@@ -130,9 +130,11 @@ class Failover:
         stable = self._up_since_s is not None and now_s - self._up_since_s >= STABLE_S
         if stable:
             self._redirects.reset()
-        if self._target is not None:
+        is_redirected = self._target is not None
+        attempt_failed = self._up_since_s is None
+        if is_redirected:
             self._wait_s = 0.0 if stable else min(self._redirects.next_s(), REDIRECT_WAIT_MAX_S)
-        elif self._up_since_s is None or not self.has_alternative:
+        elif attempt_failed or not self.has_alternative:
             self._wait_s = self._failures.next_s()
 
     def on_not_leader(self, error: NotLeader, now_s: float) -> bool:
@@ -140,8 +142,9 @@ class Failover:
         target = self._leader_of(error)
         if error.offline or target == self._current:  # a broker that names itself is about to lead
             return False
-        searched = bool(error.searched_ms)  # the broker has already waited for a leader
-        if target is None and not error.leader and not searched:
+        is_leaderless = target is None and not error.leader
+        broker_waited_for_election = bool(error.searched_ms)
+        if is_leaderless and not broker_waited_for_election:
             if self._leaderless_since_s is None:
                 self._leaderless_since_s = now_s
             if now_s - self._leaderless_since_s < NO_LEADER_S:
@@ -155,7 +158,7 @@ class Failover:
 
     def on_slow_host(self, now_s: float) -> bool:
         """Return whether to leave a broker whose host is slow."""
-        if not self.has_alternative or now_s < self._stay_until_s.get(self._current, now_s):
+        if not self.has_alternative or now_s < self._stay_until_s.get(self._current, -math.inf):
             return False
         self._stay_until_s[self._current] = now_s + SLOW_RETRY_S
         return True

@@ -38,6 +38,7 @@ T = TypeVar("T")
 INCOMING_FRAME_BYTES_MAX = 80 << 20
 """Maximum incoming frame size. Fits the largest batch that a broker can be configured to store."""
 _CORRELATION_MAX = (1 << 32) - 1
+_HANDSHAKE_CORRELATION = 1
 
 
 @dataclass(slots=True)
@@ -86,19 +87,19 @@ class ConnectionCore(Generic[T]):
         `token` is a JSON Web Token to log in with, and is unrelated to the tokens of requests. `location` has the
         HELLO options that say where the client is, such as its rack.
         """
-        self._logs_in = bool(client_first)
+        self._uses_scram = bool(client_first)
         self.welcome: Welcome | None = None
         """The handshake response. No request may be sent while this is None."""
         self._reader = FrameReader(INCOMING_FRAME_BYTES_MAX)
         self._outgoing: list[Buffer] = []
         self._pending: dict[int, T] = {}
         self._long_polls: dict[int, Request] = {}  # by correlation id
-        self._correlation = 1
+        self._correlation = _HANDSHAKE_CORRELATION
         options = {OPTION_LEADERS: True, OPTION_HEARTBEAT: True, OPTION_PENDING: True, OPTION_SCRAM: client_first}
         if token:
             options[OPTION_TOKEN] = token
         options |= location or {}
-        self._send(Hello(1, client=name, namespace=namespace, options=options), ())
+        self._send(Hello(_HANDSHAKE_CORRELATION, client=name, namespace=namespace, options=options), payload=())
 
     @property
     def pending(self) -> int:
@@ -113,6 +114,7 @@ class ConnectionCore(Generic[T]):
     def request(self, request: Request, token: T, payload: Sequence[Buffer] = ()) -> None:
         """Assign a correlation id to a request and queue it for sending."""
         assert self.welcome is not None, "a request before WELCOME"
+        # Ids wrap around to 1, because 0 marks a frame that answers no request. Ids still in flight are skipped.
         self._correlation = self._correlation % _CORRELATION_MAX + 1
         while self._correlation in self._pending:
             self._correlation = self._correlation % _CORRELATION_MAX + 1
@@ -127,7 +129,7 @@ class ConnectionCore(Generic[T]):
         return self._long_polls.get(request.correlation) is request
 
     def authenticate(self, client_final: str) -> None:
-        self._send(Authenticate(1, client_final), ())
+        self._send(Authenticate(_HANDSHAKE_CORRELATION, client_final), payload=())
 
     def outgoing(self) -> bytes | None:
         """Take the bytes to write to the socket, or None if there are none."""
@@ -144,7 +146,7 @@ class ConnectionCore(Generic[T]):
         for head, payload in self._reader.frames():
             response = parse_response(head, payload)
             if isinstance(response, Ok):
-                if self.welcome is None and self._logs_in:
+                if self.welcome is None and self._uses_scram:
                     events.append(response)
                 elif response.correlation:  # 0 marks a heartbeat, which can suggest another host
                     events.append(ResponseReceived(self._token(response.correlation), response))
@@ -180,7 +182,8 @@ class ConnectionCore(Generic[T]):
         return response
 
     def _on_error(self, response: Failed) -> Event[T]:
-        if response.correlation == 0 or self.welcome is None:
+        answers_no_request = response.correlation == 0
+        if answers_no_request or self.welcome is None:
             return ConnectionEnded(response.error())
         return ResponseReceived(self._token(response.correlation), response.error())
 

@@ -97,7 +97,10 @@ class AccumulatorOptions:
 
 
 class OpenBatch:
-    """A batch being filled for one partition, and the future for its publish result."""
+    """A batch being filled for one partition, and the future for its publish result.
+
+    The object is kept after the batch is closed and encoded, to report that result.
+    """
 
     __slots__ = (
         "_encoded_indexes",
@@ -240,7 +243,7 @@ class Accumulator:
         """Direct leader connections on which this accumulator is registered as a listener."""
         self._buffers: dict[int, PartitionBuffer] = {}
         self._sticky_partition = 0
-        self._check_at_s = 0.0
+        self._check_unavailable_at_s = 0.0
         """The earliest time at which to ask again which partitions have no leader."""
         self._owners: dict[Batch, OpenBatch] = {}
         """For each encoded, unacknowledged batch, the `OpenBatch` that it came from, which has its future."""
@@ -501,7 +504,8 @@ class Accumulator:
         owner.remove(errors)
         if not owner.awaited and self.on_unawaited_error is not None:
             self.unreported_records += len(errors)
-            self.on_unawaited_error(errors[min(errors)])
+            first_invalid_index = min(errors)
+            self.on_unawaited_error(errors[first_invalid_index])
         if valid.count:
             buffer.sequencer.retry_with(batch, valid.build(), valid.count)
         return valid.count > 0
@@ -518,6 +522,7 @@ class Accumulator:
 
     def _identify(self, buffer: PartitionBuffer) -> bool:
         """Give the partition a producer id it has not used and return True, or request one and return False."""
+        # The sequence restarts at 0 with each id, so with a reused id, new batches would look like retries.
         if self._identity is not None and self._identity != buffer.identity:
             buffer.identity = self._identity
             buffer.sequencer.identify(*self._identity)
@@ -626,8 +631,8 @@ class Accumulator:
                 self._leaders.set_unavailable(self.name, await look_up(self._connection, self.name))
                 self._skip_unavailable()
 
-        if now_s >= self._check_at_s and self.partitions > 1:
-            self._check_at_s = now_s + UNAVAILABLE_REFRESH_S
+        if now_s >= self._check_unavailable_at_s and self.partitions > 1:
+            self._check_unavailable_at_s = now_s + UNAVAILABLE_REFRESH_S
             self._connection.spawn(refresh)
 
     def _skip_unavailable(self) -> None:
@@ -673,7 +678,8 @@ class Accumulator:
 def _wait_ms(via: Connection, deadline_in_s: float) -> int:
     """Return how long the broker may hold a batch under backpressure, or -1 for the broker's default."""
     left_s = deadline_in_s * WAIT_SHARE
-    if not via.supports(FEATURE_WAIT) or not left_s < WAIT_S_MAX:
+    is_within_limit = left_s < WAIT_S_MAX
+    if not via.supports(FEATURE_WAIT) or not is_within_limit:
         return -1
     return max(0, int(left_s * 1_000))
 

@@ -39,6 +39,8 @@ _IDENTITY_AT = 43
 _CRC = struct.Struct(">I")
 _CRC_AT = 17
 _CRC_FROM = 21
+_SEQUENCE_MASK = 0x7FFFFFFF
+"""Sequence numbers wrap around to 0 after 31 bits."""
 
 
 class Batch:
@@ -108,7 +110,7 @@ class Sequencer:
         self._count = 0
         self._identity: tuple[int, int] | None = None
         self._next_sequence = 0
-        self._gap = False
+        self._has_sequence_gap = False
         """Whether a batch with a sequence number has failed, so that later batches need a new producer id."""
         self._broker_knows_identity = False
         """Whether the broker has stored a batch under this producer id. Until then it accepts any sequence, so
@@ -147,7 +149,7 @@ class Sequencer:
     def forget_identity(self) -> None:
         """Drop the producer id. Batches that are sent or retried from now on get a new one."""
         self._identity = None
-        self._gap = False
+        self._has_sequence_gap = False
         for batch in (*self._in_flight, *self._retries, *self._waiting):
             batch.sequence = None
 
@@ -164,7 +166,7 @@ class Sequencer:
         limit = BATCHES_IN_FLIGHT_MAX if self._broker_knows_identity and self._idempotent else 1
         while self._waiting and len(self._in_flight) < limit:
             first = self._waiting[0]
-            if _too_late_to_retry(first, now_s) or not self._ready(first):
+            if _too_late_to_retry(first, now_s) or not self._prepare_to_send(first):
                 break
             batch = self._waiting.popleft()
             self._in_flight.append(batch)
@@ -184,7 +186,7 @@ class Sequencer:
         self._in_flight.remove(batch)
         final = self._final_error(batch, error, now_s)
         if final is not None or batch.failed:
-            self._gap = self._gap or batch.sequence is not None
+            self._has_sequence_gap = self._has_sequence_gap or batch.sequence is not None
             if not isinstance(error, SequenceOutOfOrder):
                 self._reset_identity_counts()
         else:
@@ -197,7 +199,7 @@ class Sequencer:
         """Retry a rejected batch with fewer records, ahead of later batches. No attempt may have been stored."""
         self._reset_identity_counts()
         self._in_flight.remove(batch)
-        self._gap = self._gap or batch.sequence is not None
+        self._has_sequence_gap = self._has_sequence_gap or batch.sequence is not None
         batch.data = data
         batch.count = count
         batch.sequence = None
@@ -211,7 +213,8 @@ class Sequencer:
         for batch in in_flight:
             batch.maybe_stored = True
             if batch.failed:
-                self._gap = self._idempotent  # it has timed out and is not resent, so its sequence may be missing
+                # It has timed out and is not resent, so its sequence may be missing.
+                self._has_sequence_gap = self._idempotent
             elif self._idempotent:
                 self._retries.append(batch)
             else:
@@ -232,7 +235,7 @@ class Sequencer:
             late = [batch for batch in source if batch.deadline_s <= now_s]
             for batch in late:
                 source.remove(batch)
-                self._gap = self._gap or batch.sequence is not None
+                self._has_sequence_gap = self._has_sequence_gap or batch.sequence is not None
                 outcomes.append(Outcome(batch, None, _deadline_error(batch)))
         self._requeue_retries()
         return outcomes
@@ -240,7 +243,7 @@ class Sequencer:
     def fail_waiting(self, error: PlaitError) -> list[Outcome]:
         """Fail the batches that wait to be sent, because `error` rules out sending them."""
         waiting, self._waiting = self._waiting, deque()
-        self._gap = self._gap or any(batch.sequence is not None for batch in waiting)
+        self._has_sequence_gap = self._has_sequence_gap or any(batch.sequence is not None for batch in waiting)
         return [Outcome(batch, None, _unknown(batch, error) if batch.maybe_stored else error) for batch in waiting]
 
     def next_time_s(self, now_s: float) -> float | None:
@@ -253,14 +256,14 @@ class Sequencer:
                 times.append(self._not_before_s)
         return min(times, default=None)
 
-    def _ready(self, batch: Batch) -> bool:
+    def _prepare_to_send(self, batch: Batch) -> bool:
         """Give the batch a sequence number if it needs one, and return whether it can be sent now."""
         if not self._idempotent or batch.sequence is not None:
             return True
-        if self._gap:
+        if self._has_sequence_gap:
             if not self._in_flight:  # no batch with the old id is left
                 self._identity = None
-                self._gap = False
+                self._has_sequence_gap = False
                 for later in self._waiting:
                     # Under the old id, the broker would reject this batch, and newer ones would overtake it. But a
                     # batch that may be stored keeps its id, so that the broker can deduplicate it.
@@ -272,7 +275,7 @@ class Sequencer:
         batch.sequence = self._next_sequence
         batch.identities += 1
         batch.data = with_producer_fields(batch.data, *self._identity, batch.sequence)
-        self._next_sequence = (self._next_sequence + batch.count) & 0x7FFFFFFF
+        self._next_sequence = (self._next_sequence + batch.count) & _SEQUENCE_MASK
         return True
 
     def _final_error(self, batch: Batch, error: PlaitError, now_s: float) -> PlaitError | None:
@@ -290,14 +293,15 @@ class Sequencer:
 
     def _final_sequence_error(self, batch: Batch, error: PlaitError) -> PlaitError | None:
         """Handle SequenceOutOfOrder: return the error that fails the batch, or None to retry it."""
-        if self._retries and not self._gap:
+        if self._retries and not self._has_sequence_gap:
             return None  # retry after the earlier rejected batch
         if batch.maybe_stored:
             return _unknown(batch)  # the broker may have stored it and then expired this producer
         if batch.identities >= IDENTITIES_PER_BATCH_MAX:
             return error
+        # Resend the batch under a new producer id.
         batch.sequence = None
-        self._gap = True
+        self._has_sequence_gap = True
         return None
 
     def _reset_identity_counts(self) -> None:

@@ -26,6 +26,8 @@ CLAIM_RECORDS = 100
 """Default maximum number of messages that one `Consumer.claim` takes over."""
 REDRIVE_POLL_S = 0.1
 """Polling interval while waiting for a redrive."""
+_UNPAGED = -1
+"""As `after_id`, this leaves the cursor out of a `ListNames` request."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,13 +67,12 @@ async def list_descriptions(connection: Connection, kind: str) -> list[dict[str,
     def build_request() -> ListNames:
         nonlocal after_id
         if not connection.supports(FEATURE_PAGES):  # an older broker sends all at once
-            # -1 leaves the cursor out of the request.
-            after_id = -1
+            after_id = _UNPAGED
         return ListNames(0, kind, after_id)
 
     while True:
         items = (await connection.request(build_request, Listed)).items
-        if after_id < 0:
+        if after_id == _UNPAGED:
             return items
         if not items:
             return list(by_name.values())
@@ -139,11 +140,13 @@ def _combine_statuses(partitions: Sequence[Mapping[str, Any]]) -> RedriveStatus:
 async def purge(connection: Connection, queue: Description, leased: bool) -> int:
     """Purge messages below the end offsets in `queue`, so that a retry spares newer ones. Return the count."""
     ends = ((partition["partition"], partition["end"]) for partition in queue.details["partitions_detail"])
-    before = [(number, end) for number, end in ends if number not in queue.unavailable]
+    end_offsets = [(number, end) for number, end in ends if number not in queue.unavailable]
     supports_ids = connection.supports(FEATURE_ID)
 
     def build_request() -> Purge:
-        return Purge(0, queue.name, before, leased, _topic_id(connection, queue.details) if supports_ids else 0)
+        return Purge(
+            0, queue.name, end_offsets, leased, _topic_id(connection, queue.details) if supports_ids else 0
+        )
 
     response = await connection.request(build_request, Described, idempotent=supports_ids)
     records = int(response.description["records"])

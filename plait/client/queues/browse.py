@@ -248,13 +248,13 @@ class Browsable:
         """
         idle_ms = round(seconds(idle_s) * 1_000)
 
-        def build_request(number: int, _: int, offset: int, remaining: int) -> Request:
+        def build_request(number: int, _priority: int, offset: int, remaining: int) -> Request:
             return Pending(0, self.name, number, self._subscription, offset, remaining, consumer or "", idle_ms)
 
         def read(result: dict[str, Any], number: int) -> list[PendingRange]:
             return [PendingRange(partition=number, **fields) for fields in result["ranges"]]
 
-        return await self._page(build_request, read, limit, 0, partition, after)
+        return await self._page(build_request, read, limit, from_offset=0, partition=partition, after=after)
 
     async def trace(self, partition: int, offset: int) -> Trace:
         """Return a message's current state and delivery history.
@@ -267,9 +267,11 @@ class Browsable:
         )
         result = response.description
         events = [TraceEvent(**fields) for fields in result["events"]]
-        known = result["known_since_ms"]
-        acks = result["acks_since_ms"]
-        return Trace(partition, offset, result["state"], result["published_ms"], events, known, acks)
+        known_since_ms = result["known_since_ms"]
+        acks_since_ms = result["acks_since_ms"]
+        return Trace(
+            partition, offset, result["state"], result["published_ms"], events, known_since_ms, acks_since_ms
+        )
 
     async def _page(
         self,
@@ -288,33 +290,39 @@ class Browsable:
         """
         if limit < 1:
             raise BadRequest(f"limit must be at least 1, got {limit}.")
-        number, priority, offset = _parse_cursor(after) if after else (partition or 0, PRIORITY_MAX, from_offset)
+        # `number` is the partition being scanned. `partition`, if given, is the only one to scan.
+        if after:
+            number, priority, offset = _parse_cursor(after)
+        else:
+            number = partition or 0
+            priority = PRIORITY_MAX
+            offset = from_offset
         last = self.partitions - 1 if partition is None else partition
         items: list[T] = []
-        left_out: tuple[int, ...] = ()
+        leaderless: tuple[int, ...] = ()
         if partition is None and self.partitions > 1:
             description = await look_up(self._connection, self.name)
-            left_out = tuple(description.get("unavailable", ()))
+            leaderless = tuple(description.get("unavailable", ()))
         while True:
-            if number not in left_out:
+            if number not in leaderless:
                 request = partial(build_request, number, priority, offset, limit - len(items))
                 result = await self._connection.request(request, Described)
                 items += read(result.description, number)
                 cursor = result.description["after"]
                 if cursor is not None:
                     priority, offset = cursor
-                    return Page(items, f"{number}:{priority}:{offset}", left_out)
+                    return Page(items, f"{number}:{priority}:{offset}", leaderless)
             # Before ending, check whether partitions have been added.
             if number >= last and partition is None:
                 self.partitions = await current_partition_count(self._connection, self.name, self.partitions)
                 last = self.partitions - 1
             if number >= last:
-                return Page(items, None, left_out)
+                return Page(items, None, leaderless)
             number += 1
             priority = PRIORITY_MAX
             offset = from_offset
             if len(items) >= limit:
-                return Page(items, f"{number}:{priority}:{offset}", left_out)
+                return Page(items, f"{number}:{priority}:{offset}", leaderless)
 
 
 def _parse_cursor(after: str) -> tuple[int, int, int]:

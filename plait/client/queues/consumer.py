@@ -192,7 +192,7 @@ class Attachment:
         if error is not None or self.closed:
             raise error or closed_error()
         if not self._runs and not self._suspended:
-            self._flow.clear()
+            self._flow.clear()  # resumes delivery if it was paused
         if self._attached and self._ready:
             # `take` has withheld the next message, because its lease may have expired.
             self._verify()
@@ -431,7 +431,7 @@ class Attachment:
         if self._auto_extend and not self.closed:
             interval_s = self.lease_ms / 1000 / EXTENSIONS_PER_LEASE
             # Leases that are younger than half an interval can wait for the next round.
-            self.tracker.renew(anyio.current_time(), interval_s / 2, self.lease_ms)
+            self.tracker.renew(anyio.current_time(), older_s=interval_s / 2, span_ms=self.lease_ms)
             self.connection.timers.call_later(interval_s, self._renew_leases)
 
     # Lease validity
@@ -450,18 +450,19 @@ class Attachment:
                 half_lease_s = self.lease_ms / 2000
                 self._release_unseen(awake_s + half_lease_s)
             interval_s = max(TICK_MIN_S, self.lease_ms / 1000 / EXTENSIONS_PER_LEASE)
-            self.connection.timers.call_later(interval_s, partial(self._check_awake, awake_s + 2 * interval_s))
+            late_s = awake_s + 2 * interval_s  # a whole interval after the check is due
+            self.connection.timers.call_later(interval_s, partial(self._check_awake, late_s))
 
     def _release_unseen(self, before_s: float) -> None:
         """Requeue a partition's only prefetched message if its lease may expire before `before_s`.
 
         The expiry would count as a failed delivery, although the application never saw the message.
         """
-        runs = Counter(lease.partition for lease, _ in self._runs)
+        runs_by_partition = Counter(lease.partition for lease, _ in self._runs)
         expiring = [
             (lease, run)
             for lease, run in self._runs
-            if run.count == 1 and runs[lease.partition] == 1 and lease.valid_until_s < before_s
+            if run.count == 1 and runs_by_partition[lease.partition] == 1 and lease.valid_until_s < before_s
         ]
         for lease, run in expiring:
             self._runs.remove((lease, run))
@@ -619,8 +620,8 @@ class Consumer:
         self._attach = attach
         self._partitions = partitions
         self._attachment: Attachment | None = None
-        self._yield_records = max(1, min(YIELD_RECORDS_MAX, prefetch // 4))
-        self._left = self._yield_records
+        self._records_per_loop_turn = max(1, min(YIELD_RECORDS_MAX, prefetch // 4))
+        self._left = self._records_per_loop_turn
         """How many more messages to return before the event loop gets a turn."""
         self._closed = False
 
@@ -745,7 +746,7 @@ class Consumer:
 
     async def _wait_for_message(self) -> bool:
         """Yield to the event loop, then wait until a message is ready. Return False if iteration has ended."""
-        self._left = self._yield_records
+        self._left = self._records_per_loop_turn
         if self._attachment is None:
             if self._stopped:
                 return False
@@ -755,14 +756,14 @@ class Consumer:
         if not self._closed and not self._stopped:
             attachment.connection.check_usable()
         await checkpoint()
-        now_s = attachment.connection.loop.time
-        idle_at_s = now_s() + self._idle_timeout_s
+        clock = attachment.connection.loop.time
+        idle_at_s = clock() + self._idle_timeout_s
         while not self._closed and not self._stopped:
             if attachment.has_message():
                 return True
             if self._idle_timeout_s == math.inf or not attachment.is_receiving:
                 await attachment.wait()
-                idle_at_s = now_s() + self._idle_timeout_s  # an outage is not an empty queue
+                idle_at_s = clock() + self._idle_timeout_s  # an outage is not an empty queue
                 continue
             with anyio.CancelScope(deadline=idle_at_s) as idle:
                 await attachment.wait()

@@ -77,22 +77,22 @@ class Replies:
         if namespace:
             message.headers = (*header_pairs(message.headers, {}), (NAMESPACE_HEADER, namespace.encode()))
         prefix = "" if namespace else namespace_prefix(queue.name)
-        replies = self._queues.get(prefix)
-        if replies is None:
-            replies = self._queues[prefix] = _ReplyQueue(self._connection, self._open_queue, prefix)
-        future = replies.waiting[correlation_id] = Future()
+        reply_queue = self._queues.get(prefix)
+        if reply_queue is None:
+            reply_queue = self._queues[prefix] = _ReplyQueue(self._connection, self._open_queue, prefix)
+        future = reply_queue.waiting[correlation_id] = Future()
         try:
             with anyio.move_on_after(timeout_s) as scope:
-                await replies.start().wait()
+                await reply_queue.start().wait()
                 await self._connection.wait_until_up(timeout_s)  # a buffered request would outlive its timeout
                 ttl_s = max(0.001, scope.deadline - anyio.current_time())
                 message.delivery.update(
-                    {"reply_to": replies.name, "correlation_id": correlation_id, "ttl_s": ttl_s}
+                    {"reply_to": reply_queue.name, "correlation_id": correlation_id, "ttl_s": ttl_s}
                 )
                 await queue.publish_many([message])
                 return await future.wait()
         finally:
-            del replies.waiting[correlation_id]
+            del reply_queue.waiting[correlation_id]
         raise TimedOut(
             f"No reply from queue {queue.name!r} within {timeout_s:g} s. A consumer may have started on the "
             "request. Check that a worker is running, or increase `timeout_s`."
@@ -106,6 +106,7 @@ class Replies:
         name = local_reply_queue(request.reply_to, requester_namespace, self._connection.namespace)
         message.delivery["correlation_id"] = request.correlation_id
         try:
+            # Removing the target and adding it again makes it the most recently used.
             target = self._targets.pop(name, None) or await self._open_queue(name, create=False)
             self._targets[name] = target
             await target.publish_many([message])
@@ -145,6 +146,7 @@ class _ReplyQueue:
         """Resolves when the reply queue exists. None while no task is listening."""
 
     def start(self) -> Future[None]:
+        """Start listening if no task is, and return a future that resolves when the reply queue exists."""
         self._connection.check_usable()
         if self._ready is None:
             random_bits = self._connection.environment.random.getrandbits(96)
@@ -171,7 +173,7 @@ class _ReplyQueue:
                     if not error.retriable and not isinstance(error, NotFound):
                         failure = error
                         return
-                    if self._ready.done:
+                    if self._ready.done:  # make new requests wait until the queue is open again
                         self._ready = Future()
                 await anyio.sleep(backoff.next_s())
         finally:

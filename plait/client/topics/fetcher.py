@@ -24,6 +24,7 @@ from plait.wire.errors import OffsetOutOfRange, PlaitError
 from plait.wire.filters import Filter
 from plait.wire.native.declaration import Request
 from plait.wire.native.features import FEATURE_NEAREST
+from plait.wire.native.fields import I63_MAX
 from plait.wire.native.requests.core import Fetch, Locate
 from plait.wire.native.requests.subscriptions import FetchMatching
 from plait.wire.native.responses import Fetched, Located, Ok, read_result
@@ -55,7 +56,7 @@ class Chunk:
 
         Raises BatchInvalid.
         """
-        last = (1 << 63) - 1 if stop_at is None else stop_at - 1
+        last = I63_MAX if stop_at is None else stop_at - 1
         start = 0
         at = 0
         while at < len(self.batches):
@@ -128,6 +129,7 @@ class Fetcher:
         self._chunks: deque[Chunk] = deque()
         self._ahead_bytes = 0
         self._request_id = 0
+        """Increases with each request and seek, so that the response to an earlier request is ignored."""
         self._in_flight = False
         self._archive_deadline_s = 0.0
         """When to give up on reads from tiered storage that keep failing, or 0 while none has failed."""
@@ -214,7 +216,8 @@ class Fetcher:
         """
         if error.reason != "archive":
             return False
-        if not self._archive_deadline_s:
+        is_first_failure = not self._archive_deadline_s
+        if is_first_failure:
             self._archive_deadline_s = self._connection.deadline_at_s
             broker_logger.warning("partition %d: %s", self.partition, error.message)
         return self.stop_at is not None and anyio.current_time() > self._archive_deadline_s

@@ -287,7 +287,7 @@ class Reader:
         if self._reads_all and not self._to_end and not self._closed:
             for partition in range(len(self._partitions), count):
                 self._partitions.append(partition)
-                self._start_partition(partition, 0)
+                self._start_partition(partition, start=0)
 
     def _start_partition(self, partition: int, start: int) -> None:
         assert self._fetching is not None, "started"
@@ -308,14 +308,14 @@ class Reader:
                 located = await locate(self._connection, self._topic, partition, position)
                 starts[partition] = located.offset
                 self._stop_at[partition] = located.end
+                continue
+            located_or_pending = await self._locate_start(partition, position)
+            if isinstance(located_or_pending, Located):
+                starts[partition] = located_or_pending.offset
             else:
-                resolved = await self._locate_start(partition, position)
-                if isinstance(resolved, Located):
-                    starts[partition] = resolved.offset
-                elif isinstance(position, int):  # an offset needs no resolving
-                    starts[partition] = position
-                else:
-                    starts[partition] = resolved
+                # The partition is unavailable. An explicit offset can be used as it is. Any other position stays
+                # a pending start, which the fetcher resolves once the partition is back.
+                starts[partition] = position if isinstance(position, int) else located_or_pending
         return starts
 
     async def _locate_start(self, partition: int, position: Position) -> Located | int:
@@ -336,7 +336,8 @@ class Reader:
         # after this call began, by the broker's clock.
         if start == "end":
             return pending_start(LOG_TIME, ceil(began_ms + self._topic.clock_offset_ms))
-        if at_ms >= 0:
+        is_datetime = at_ms >= 0
+        if is_datetime:
             return pending_start(TIMESTAMP, at_ms)
         return pending_start(OFFSET, start if isinstance(start, int) else 0)
 
@@ -345,7 +346,8 @@ async def locate(connection: Connection, name: str | PinnedTopic, partition: int
     """Resolve a position to an offset, along with the partition's start and end. Raises PlaitError."""
     start, at_ms = encode_position(position)
     keyword = "start" if start == "beginning" else "end"
-    at = at_ms if at_ms >= 0 else keyword
+    is_datetime = at_ms >= 0
+    at = at_ms if is_datetime else keyword
     topic = PinnedTopic(connection, name) if isinstance(name, str) else name
     located = await connection.request(lambda: Locate(0, topic.wire_name, partition, at), Located)
     # An offset needs no resolving. The request was only for the partition's start and end.

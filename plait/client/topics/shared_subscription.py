@@ -59,7 +59,13 @@ class SharedConsumer(Consumer):
     ) -> None:
         def attach() -> Attachment:
             attachment = Attachment(
-                connection, topic, prefetch, lease_ms, auto_extend, None, request.subscription, prefetch_bytes
+                connection,
+                topic,
+                prefetch,
+                lease_ms,
+                auto_extend,
+                subscription=request.subscription,
+                prefetch_bytes=prefetch_bytes,
             )
             attachment.subscribe_request = request
             return attachment
@@ -187,7 +193,8 @@ class SubscriptionAdmin:
         """
         shared = await self._kind_of(name, kind) == "shared"
         at, at_ms = encode_position(to)
-        request = Seek(0, self.name, name, shared, -1 if partition is None else partition, at, at_ms)
+        partition_or_all = -1 if partition is None else partition
+        request = Seek(0, self.name, name, shared, partition_or_all, at, at_ms)
         response = await self._connection.request(lambda: request, Positions, idempotent=False)
         return dict(response.positions)
 
@@ -226,6 +233,7 @@ def _settings(from_: Position, options: SharedOptions) -> dict[str, Any]:
         settings["filter"] = Filter.plain(record_filter)
     at, at_ms = encode_position(from_)
     settings["start"] = at
-    if at_ms >= 0:
+    is_datetime = at_ms >= 0
+    if is_datetime:
         settings["start_ms"] = at_ms
     return settings

@@ -64,7 +64,7 @@ class Definitions:
         self._rabbitmq = rabbitmq
         self._management = Management(context.job)
         self._queues: dict[str, Queue] = {}
-        self._has_listed = False
+        self._management_has_answered = False
         """Whether the management API has ever answered."""
         self._routes: set[tuple[str, str, str]] = set()
         """The exchange, destination and routing key of each binding in RabbitMQ's last export."""
@@ -78,17 +78,17 @@ class Definitions:
         try:
             listed = convert(self._management.get("queues"), list[Queue])
         except PlaitError as error:
-            if self._context.job.management is not None or self._has_listed:
+            if self._context.job.management is not None or self._management_has_answered:
                 raise
             return self._find_named(error.message)
-        self._has_listed = True
+        self._management_has_answered = True
         self._queues = {queue.name: queue for queue in listed}
         return self._queues
 
     def consumer_tags(self) -> dict[str, list[str]]:
         """Return the consumers on running nodes, by queue. Without the management API, none is known."""
         tags: dict[str, list[str]] = {}
-        if self._has_listed:
+        if self._management_has_answered:
             with suppress(MirrorError):  # RabbitMQ refuses if its statistics are turned off
                 for consumer in self._management.get("consumers"):
                     if consumer.get("activity_status") != "suspected_down":
@@ -124,7 +124,8 @@ class Definitions:
         """
         flags = {"durable": True, "auto_delete": False}
         arguments: dict[str, Any] = {}
-        for _ in range(len(ARGUMENTS) + len(flags)):
+        attempts_max = len(ARGUMENTS) + len(flags)
+        for _ in range(attempts_max):
             try:
                 with self._rabbitmq.short_channel() as channel:
                     channel.queue_declare(name, arguments=arguments, **flags)
@@ -132,11 +133,11 @@ class Definitions:
                 difference = _DIFFERENCE.search(error.reply_text)
                 if difference is None:
                     break
-                argument, text, kind = difference.groups()
+                argument, text, amqp_type = difference.groups()
                 if argument in flags:
-                    flags[argument] = _value(text, kind)
+                    flags[argument] = _value(text, amqp_type)
                 else:
-                    arguments[argument] = _value(text, kind)
+                    arguments[argument] = _value(text, amqp_type)
             else:
                 kind = arguments.get("x-queue-type", "classic")
                 return Queue(name, kind, flags["durable"], flags["auto_delete"], arguments=arguments)
@@ -166,8 +167,8 @@ class Definitions:
             ],
             **self._policies(exported),
         }
-        host = self._context.gateway.path or "/"
-        document = {kind: [item | {"vhost": host} for item in items] for kind, items in sections.items()}
+        vhost_name = self._context.gateway.path or "/"
+        document = {kind: [item | {"vhost": vhost_name} for item in items] for kind, items in sections.items()}
         for unmapped in self._context.plait.import_rabbitmq(document, dry_run):
             if unmapped["failed"] and unmapped["kind"] == "queue":
                 refused[unmapped["name"]] = unmapped["reason"]
@@ -197,7 +198,7 @@ class Definitions:
     def _export(self) -> dict[str, Any]:
         """Return RabbitMQ's exported definitions, or an empty dictionary if they cannot be read."""
         try:
-            exported: dict[str, Any] = self._management.get("definitions") if self._has_listed else {}
+            exported: dict[str, Any] = self._management.get("definitions") if self._management_has_answered else {}
         except MirrorError:  # only administrators may export the definitions
             exported = {}
         if not exported:
@@ -218,12 +219,12 @@ class Definitions:
             if parameter["component"] == "operator_policy"
         ]
         policies = {"policies": exported.get("policies", []), "parameters": operator}
-        others = [
+        unrelated = [
             name for name, local in self._context.local.items() if not (name in self._queues or local.is_temporary)
         ]
-        if others and any(policies.values()):
+        if unrelated and any(policies.values()):
             self._context.notice(
-                f"policies are left to `plait import rabbitmq`, because they could also apply to {others[0]}"
+                f"policies are left to `plait import rabbitmq`, because they could also apply to {unrelated[0]}"
             )
             return {}
         return policies

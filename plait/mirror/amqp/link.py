@@ -62,8 +62,8 @@ class AmqpLink(Link):
         self._sampler = StreamLog(self._source)
         """A second reader of the source, for previews and comparisons."""
         self._target_log = StreamLog(self._target)
-        copier = InboundLogs if context.is_inbound else OutboundLogs
-        self._logs = copier(
+        copier_class = InboundLogs if context.is_inbound else OutboundLogs
+        self._logs = copier_class(
             self, StreamLog(self._source), self._target_log, Comparison(self._sampler, self._target_log)
         )
 
@@ -183,7 +183,8 @@ class AmqpLink(Link):
         """Return a prefetch count at which messages of the queue's mean size take about HELD_BYTES at most."""
         if not (queue.messages and queue.message_bytes):
             return self._prefetch
-        return min(self._prefetch, 2 + HELD_BYTES * queue.messages // queue.message_bytes)
+        messages_in_budget = HELD_BYTES * queue.messages // queue.message_bytes
+        return min(self._prefetch, 2 + messages_in_budget)  # at least 2, however large the messages are
 
     def stop(self, task: Task) -> None:
         self._logs.stop(task)
@@ -194,7 +195,7 @@ class AmqpLink(Link):
     def copy(self) -> None:
         storing = [mover.storing for mover in self._movers.values() if mover.storing is not None]
         if storing and sum(mover.held_bytes for mover in self._movers.values()) > HELD_BYTES:
-            wait(storing, POLL_S, FIRST_COMPLETED)  # further deliveries stay in the source
+            wait(storing, timeout=POLL_S, return_when=FIRST_COMPLETED)  # further deliveries stay in the source
         elif self._logs.has_tasks:
             self._logs.copy()  # the streams share the queues' connection, so this receives for both
         else:
@@ -245,8 +246,8 @@ class AmqpLink(Link):
             ]
             if time.monotonic() > deadline_s:
                 break
-            next_look_s = time.monotonic() + 0.5
-            while suspects and time.monotonic() < next_look_s:
+            next_poll_at_s = time.monotonic() + 0.5
+            while suspects and time.monotonic() < next_poll_at_s:
                 self.copy()
         return dict.fromkeys(suspects, "a client of the source holds unacknowledged messages")
 

@@ -63,14 +63,14 @@ class QueueMover:
         self.consumers_changed_s = time.monotonic()
         self.storing: Future[int] | None = None
         """The request to Plait that is in flight. Its result is the number of messages stored."""
-        self._expected = 0
+        self._expected_total = 0
         """The highest recent total of copied, held and ready messages.
 
         A single total can be too low, because it misses deliveries on their way from RabbitMQ to the mirror.
         """
         self._progress_s = time.monotonic()
         self._blocked_since_s: float | None = None
-        self._retry_s = 0.0
+        self._retry_at_s = 0.0
         self.measure()  # starts the consumer
 
     def _consume(self) -> None:
@@ -98,7 +98,7 @@ class QueueMover:
         if self.storing is not None and not self.storing.done():
             return
         self._await_store()
-        if not self._held or not self._channel.is_open or time.monotonic() < self._retry_s:
+        if not self._held or not self._channel.is_open or time.monotonic() < self._retry_at_s:
             return
         if self._publisher is not None:
             self._acknowledge(self._publish(self._publisher))
@@ -133,8 +133,9 @@ class QueueMover:
         """Acknowledge the first `count` held messages, which the target has. If it took none, plan a retry."""
         now_s = time.monotonic()
         if not count:
-            self._retry_s = now_s + RETRY_S
-            self._blocked_since_s = self._blocked_since_s or now_s
+            self._retry_at_s = now_s + RETRY_S
+            if not self._blocked_since_s:
+                self._blocked_since_s = now_s
             if now_s - self._blocked_since_s > HELD_S_MAX:
                 raise MirrorError(f"the target has taken no message for {HELD_S_MAX} s; start its consumers")
             return
@@ -163,15 +164,15 @@ class QueueMover:
             self.consumers_changed_s = time.monotonic()
         if not is_consuming:
             self._consume()
-        readers = f"it still has {plural(others, 'consumer')} at the source" if others > 0 else ""
+        consumers_warning = f"it still has {plural(others, 'consumer')} at the source" if others > 0 else ""
         if not self._context.is_inbound:
             # The source is Plait. Unlike `counts`, its backlog includes delayed and unacknowledged messages.
             waiting = sum(partition.messages for partition in self._context.plait.run(Inspect(self.task.key)))
-            return Level.of_queue(self.task.copied, waiting, readers)
+            return Level.of_queue(self.task.copied, waiting, consumers_warning)
         counted = self.task.copied + len(self._held) + counts.message_count
-        is_silent = time.monotonic() - self._progress_s > IN_TRANSIT_S
-        self._expected = counted if is_silent else max(counted, self._expected)
-        return Level.of_queue(self.task.copied, self._expected - self.task.copied, readers)
+        is_stalled = time.monotonic() - self._progress_s > IN_TRANSIT_S
+        self._expected_total = counted if is_stalled else max(counted, self._expected_total)
+        return Level.of_queue(self.task.copied, self._expected_total - self.task.copied, consumers_warning)
 
     def _release(self) -> None:
         """Finish the request in flight and close the channel, so that the source requeues the held messages."""
