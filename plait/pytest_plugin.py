@@ -96,9 +96,9 @@ def plait_cluster(request: pytest.FixtureRequest) -> Iterator[PlaitCluster]:
     with _janitor("plait_cluster") as (folder, group):
         cluster = PlaitCluster(folder, _start_timeout_s(request.config), _seed(request), group)
         try:
-            cluster.restart()
+            cluster.restart()  # here, the first start of its nodes
             request.node.stash.setdefault(_CONTROLS, []).append(cluster)
-            with _variables(cluster.address, ""):
+            with _variables(cluster.address, namespace=""):
                 yield cluster
         finally:
             cluster.close()
@@ -111,22 +111,22 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None]:
     Afterwards, fail the test if it injected a fault for a queue or topic that never existed.
     """
     __tracebackhide__ = True
-    used = item.stash.setdefault(_CONTROLS, [])
+    all_controls = item.stash.setdefault(_CONTROLS, [])
     marker = item.get_closest_marker(MARKER)
     if marker is not None:
-        if not used:
+        if not all_controls:
             pytest.fail(f"the marker {MARKER} needs the fixture plait_broker or plait_cluster", pytrace=False)
         rates: dict[Any, float] = {**MARKED_FAULTS, **marker.kwargs}
         for kind in sorted(rates.keys() - {"seed"}):
-            for controls in used:
+            for controls in all_controls:
                 controls.inject(kind, rate=rates[kind], times=MARKED_DROPS_MAX if kind in DROPPING else None)
     try:
         yield
     except KeyboardInterrupt:  # skips `pytest_runtest_makereport`, which normally clears the faults
-        _clear_faults(used)
+        _clear_faults(all_controls)
         raise
     errors = []
-    for controls in used:
+    for controls in all_controls:
         errors += misnamed_faults(controls)
     if errors:
         pytest.fail("\n".join(errors), pytrace=False)
@@ -136,20 +136,20 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None]:
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     report = yield
     if report.when == "call":
-        used = item.stash.get(_CONTROLS, [])
+        all_controls = item.stash.get(_CONTROLS, [])
         if report.failed:
-            for controls in used:
+            for controls in all_controls:
                 with _unless_down():
                     report.sections.append(("Plait broker", "\n".join(report_lines(controls))))
-        _clear_faults(used)
+        _clear_faults(all_controls)
     elif report.when == "teardown":
         item.stash.get(_CONTROLS, []).clear()  # a plugin may run the test again
     return report
 
 
-def _clear_faults(used: list[Controls]) -> None:
+def _clear_faults(all_controls: list[Controls]) -> None:
     """Keep the faults out of the teardown of the test's fixtures."""
-    for controls in used:
+    for controls in all_controls:
         with _unless_down():
             controls.clear_faults()
 
@@ -194,13 +194,13 @@ def _janitor(fixture: str) -> Iterator[tuple[Path, int]]:
     try:
         assert process.stdout is not None, "the process was opened with pipes"
         # The helper prints the group's id and the folder's name, or nothing if it fails.
-        if created := process.stdout.readline().split():
-            group_id = int(created[0])
-            folder = Path(parent, created[1])
+        if output_fields := process.stdout.readline().split():
+            group_id = int(output_fields[0])
+            folder = Path(parent, output_fields[1])
             yield folder, group_id
     finally:
         _, errors = process.communicate("done")
-    if not created:
+    if not output_fields:
         pytest.fail(f"the {fixture} fixture could not create a directory in {parent}:\n{errors}", pytrace=False)
 
 

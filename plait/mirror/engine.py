@@ -102,19 +102,20 @@ class _Run:
         self._follow_catalogue()
         self._adopt(items)
         chores = [
-            _Chore(self._measure, 0.25 if self._job.once else 1.0),
-            _Chore(self._sync, 1.0),
-            _Chore(self._answer_requests, 0.25, share=1.0),
+            _Chore(self._measure, interval_s=0.25 if self._job.once else 1.0),
+            _Chore(self._sync, interval_s=1.0),
+            _Chore(self._answer_requests, interval_s=0.25, share=1.0),
         ]
         if not self._job.once:
-            chores.append(_Chore(self._discover, 5.0))
-        waits_for_names = not items and not self._tasks
-        if waits_for_names:
+            chores.append(_Chore(self._discover, interval_s=5.0))
+        began_without_names = not items and not self._tasks
+        if began_without_names:
             nothing = f"{self._context.source.url} has nothing to mirror"
             if self._job.once:
                 raise NotFound(f"{nothing}; check the URL")
             self._context.notice(f"{nothing} yet")
-        while self._active() or (waits_for_names and not self._tasks):
+        # Copy until all tasks have ended. If there were none at the start, wait for the first.
+        while self._active() or (began_without_names and not self._tasks):
             self._link.copy()
             for chore in chores:
                 chore.run_if_due()
@@ -144,7 +145,8 @@ class _Run:
         waiting = [task for task in self._tasks.values() if task.is_active and task not in self._started]
         if not waiting:
             return
-        self._link.create([task for task in waiting if not task.run])
+        unclaimed = [task for task in waiting if not task.run]
+        self._link.create(unclaimed)
         self._context.refresh()
         for part in in_parts(waiting, START_NAMES):
             self._start([task for task in part if task.is_active])
@@ -202,11 +204,12 @@ class _Run:
             task.lag = level.lag
             task.copied_when_measured = task.copied
             # A `lag_cause` says why the remaining messages cannot be copied yet, as when they are delayed.
+            # Report it only if the source still ends where it did at the first measurement.
             if level.lag_cause and self._job.once and self._goals.get(task) == level.ends:
                 self._context.notice(f"{task.name}: waiting for messages {level.lag_cause}")
             goal = self._goals.setdefault(task, level.ends)
-            has_reached = all(position >= end for position, end in zip(level.positions, goal, strict=False))
-            has_caught_up = not level.lag or (has_reached and not level.lag_cause)
+            has_reached_goal = all(position >= end for position, end in zip(level.positions, goal, strict=False))
+            has_caught_up = not level.lag or (has_reached_goal and not level.lag_cause)
             if self._job.once and has_caught_up:
                 complete.append(task)
                 if level.lag:

@@ -101,7 +101,7 @@ class ReturnPlan(Struct, frozen=True):
     """Where a partition's records go on the way back. It is stored before they are sent."""
 
     step: Count
-    """Grows with each change."""
+    """The plan's version, which grows with each change."""
     same_until: Count
     """Up to this offset, both brokers have the same offsets."""
     anchors: list[Anchor]
@@ -154,7 +154,10 @@ class CopiedBatch(Struct, array_like=True):
     data: bytes
     """An ordinary batch, whose records are numbered consecutively."""
     runs: Annotated[list[tuple[Count, Count]], Meta(min_length=1, max_length=RECORDS_MAX)]
-    """The records' real offsets, which may have gaps, as ranges of (first, the offset after the last)."""
+    """The records' real offsets, which may have gaps, as ranges of (first, the offset after the last).
+
+    These runs of consecutive offsets are unrelated to a mirror's run.
+    """
     stream_ids: Annotated[list[tuple[Unsigned, Unsigned]], Meta(max_length=RECORDS_MAX)] = []
     """For a Redis stream: each entry's milliseconds and sequence number."""
 

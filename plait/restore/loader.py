@@ -122,8 +122,8 @@ class Loader:
             progress.advance(1)
 
         with Progress(label, len(entries)) as progress:
-            for kind, neighbours in groupby(entries, type_of):
-                await for_each(neighbours, put, 1 if kind == "issuer" else REQUESTS_IN_FLIGHT)
+            for kind, same_type in groupby(entries, type_of):
+                await for_each(same_type, put, 1 if kind == "issuer" else REQUESTS_IN_FLIGHT)
 
     async def put_entry(self, entry: Entry) -> None:
         """Write one entry. Raises InUse if it conflicts with an active consumer, or with what a client created."""
@@ -208,13 +208,17 @@ class Loader:
                 is_complete = await self._cluster.run(PutPage(plan.name, section.partition, page))
                 progress.advance(len(page))
                 sent_bytes += len(page)
-        if plan.snapshot_bytes and not is_complete:
+        includes_snapshot = plan.snapshot_bytes != 0  # without one, the import stays open for more batches
+        if includes_snapshot and not is_complete:
             raise BadRequest(f"partition {section.partition} of {section.name} lacks pages; use another backup")
-        progress.advance(section.size_bytes - sent_bytes)
+        progress.advance(section.size_bytes - sent_bytes)  # count what did not have to be sent
 
 
 async def advance(cluster: Cluster, step: Literal["loaded", "resumed", "unmarked"], names: Iterable[str]) -> None:
-    """Run `AdvanceRestore` for any number of names."""
+    """Run `AdvanceRestore` for any number of names.
+
+    "loaded" ends their loading, "resumed" resumes their expiry, and "unmarked" deletes a restore's marker topics.
+    """
     names = list(names)
     for start in range(0, len(names), RANGES_MAX):
         await cluster.run(AdvanceRestore(step, names[start : start + RANGES_MAX]))

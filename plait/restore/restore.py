@@ -7,6 +7,7 @@ A *marker* is an empty topic that shows which backup a whole cluster is being re
 cluster's archive until it is promoted.
 
 A *checkpoint* is one incremental backup in an archive. `target` describes the cluster as it was before this run.
+A *source id* records which saved queue or topic a loading one comes from.
 `backup.share_tiers` decides whether records in tiered storage can stay in the archive, and writes nothing.
 """
 
@@ -97,8 +98,8 @@ class Restore:
         # An AuthenticationEntry is present in the entries of a cluster that requires logins.
         loses_logins = AuthenticationEntry() in backup.definitions and AuthenticationEntry() not in self.existing
         # This backup's marker shows that an earlier run has passed this check.
-        is_accepted = self._allow_anonymous or backup.manifest.id in self.target.markers
-        if loses_logins and not is_accepted:
+        may_lose_logins = self._allow_anonymous or backup.manifest.id in self.target.markers
+        if loses_logins and not may_lose_logins:
             raise BadRequest(
                 "the backup is of a cluster that required logins, and this cluster does not; nothing was "
                 "written: start it with --admin-password-file, or pass --allow-anonymous"
@@ -111,10 +112,10 @@ class Restore:
         `misfits` are the queues and topics that an earlier run loaded from another checkpoint, and that cannot be
         continued with this one. They are deleted and loaded again.
         """
-        loader = Loader(self.cluster, backup, "cluster")
+        loader = Loader(self.cluster, backup, scope="cluster")
         marker = backup.manifest.id
         other_markers = [other for other in self.target.markers if other != marker]
-        abandoned = [other for other in other_markers if not is_standby(other)]
+        abandoned_restores = [other for other in other_markers if not is_standby(other)]
         entries = self.without_own(backup.definitions)
         self.resumed = marker in self.target.markers
         self.has_written = True
@@ -134,7 +135,7 @@ class Restore:
         await advance(self.cluster, "unmarked", [*other_markers, marker])  # deletes the markers
 
         self.warnings += backup.warnings(self.target.cluster_id, backup.topics)
-        if abandoned:
+        if abandoned_restores:
             self._warn_of_leftovers(backup)
 
     def without_own(self, entries: list[Entry]) -> list[Entry]:
@@ -155,7 +156,7 @@ class Restore:
         Return `names` without those that were skipped because the new name is in use.
         """
         names = await self.check_only(backup, names)
-        loader = Loader(self.cluster, backup, "single", names)
+        loader = Loader(self.cluster, backup, scope="single", names=names)
         definitions = related.definitions_for(backup.definitions, self.existing, names)
         routing = related.routing_for(backup.definitions, self.existing, names)
         self.resumed = bool(loader.continued(self.target.loading))
@@ -189,7 +190,8 @@ class Restore:
 
     async def _without_live(self, backup: Backup, names: Mapping[str, str]) -> Mapping[str, str]:
         """Leave out the names in use. The broker refuses them too, but only after others have been written."""
-        continued = Loader(self.cluster, backup, "single", names).continued(self.target.loading)
+        # A name that an interrupted run was loading from this backup exists, but does not count as in use.
+        continued = Loader(self.cluster, backup, scope="single", names=names).continued(self.target.loading)
         # Each name in use, with its description for the error.
         live = {
             new: repr(new) for old, new in names.items() if new in self.existing_topics and old not in continued
@@ -228,9 +230,9 @@ class Restore:
         return isinstance(entry, TopicEntry | ExchangeEntry | NamespaceEntry | StringEntry | PolicyEntry)
 
     def _warn_of_missing(self, backup: Backup, names: Mapping[str, str], restored: list[Entry]) -> None:
-        targets = {backup.topics[name].settings.get("dead_letter") for name in names}
+        dead_letter_queues = {backup.topics[name].settings.get("dead_letter") for name in names}
         present = {*self.existing_topics, *names.values()}
-        absent = sorted(name for name in backup.topics if name in targets and name not in present)
+        absent = sorted(name for name in backup.topics if name in dead_letter_queues and name not in present)
         if absent:
             self.warnings.append(
                 f"dead letters go to {abridged(absent)}, which the cluster lacks; restore that too"

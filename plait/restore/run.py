@@ -116,7 +116,8 @@ async def _choose(restore: Restore, archive: Archive, when: When) -> Checkpoint:
     checkpoint = await choose_checkpoint(archive, when, now_ms, restore.warnings)
     if when == LATEST:
         is_own_archive = checkpoint.cluster_id == restore.target.cluster_id
-        if is_own_archive and checkpoint.interval_ms and is_long_before(checkpoint, now_ms):
+        is_continuous = checkpoint.interval_ms != 0  # a one-off backup has no interval
+        if is_own_archive and is_continuous and is_long_before(checkpoint, now_ms):
             restore.warnings.append(
                 f"archiving has stopped: the last checkpoint is of {format_time(checkpoint.time_ms)}"
             )
@@ -188,16 +189,18 @@ async def _find_interrupted(restore: Restore, archive: Archive, selection: Selec
     target = restore.target
     names = _unfinished(restore, selection)
     if not selection.only:
-        ids = target.markers
+        backup_ids = target.markers
     elif target.markers:  # `Restore.only` refuses such a cluster
-        ids = []
+        backup_ids = []
     else:  # a loading topic's source id begins with the checkpoint's id, as a marker does
-        ids = [target.loading[name] for name in names if name in target.loading]
-    numbers = checkpoint_numbers(ids, await cluster_id_of(archive)) if ids else set()
+        backup_ids = [target.loading[name] for name in names if name in target.loading]
+    numbers = checkpoint_numbers(backup_ids, await cluster_id_of(archive)) if backup_ids else set()
     origin = None
+    # From version 0.4, partitions record their origin. With --into, it may be the only trace of the checkpoint,
+    # because the staging queue may have finished loading.
     if target.knows_origins and (numbers or selection.into):
         origin = await find_origin(restore.cluster, names)
-    if origin and origin.number:
+    if origin and origin.number:  # the number is 0 for a backup directory
         numbers.add(origin.number)
     return _Interrupted(sorted(numbers), names, origin.request if origin else "")
 
@@ -217,7 +220,8 @@ async def _choose_again(
     if is_repeated and len(interrupted.numbers) == 1:
         if await archive.has_expired(number):
             raise BackupInvalid(f"an interrupted restore needs checkpoint {number}, which has expired; {advice}")
-        if await archive.last_number(after=number):
+        has_later_checkpoint = await archive.last_number(after=number) != 0
+        if has_later_checkpoint:
             restore.warnings.append(
                 f"continued with checkpoint {number}, which the interrupted restore had chosen"
             )

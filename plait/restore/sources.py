@@ -6,7 +6,7 @@ and each span has a stored *list* of its extents. A partition's *import* receive
 snapshot.
 
 A *part* is one saved Raft group, and a *section* is a partition's entry in the backup's manifest. A *page* is what
-one request of an import carries.
+one request of an import carries. A part's `state` is the blobs of its snapshot.
 """
 
 from __future__ import annotations
@@ -114,7 +114,7 @@ class ArchivedBackup:
     ) -> None:
         self._archive = archive
         self._parts = list(index.values())
-        self._is_shared = False
+        self._tiers_stay_in_archive = False
         """Whether the tiered records stay in the archive, instead of being copied to the nodes."""
         self._tier_damage: list[str] = []
         self.checkpoint = checkpoint
@@ -144,24 +144,24 @@ class ArchivedBackup:
         samples: dict[str, Span] = {}  # one intact span from each cluster's folder
         for span in spans:
             with suppress(Damaged):
-                if span.cluster_id not in samples and await self._archive.extents(span, 0):
+                if span.cluster_id not in samples and await self._archive.extents(span, start=0):
                     samples[span.cluster_id] = span
         read_errors = [await cluster.run(FindUnreadable(span)) for span in samples.values()]
-        is_tested = all(span.cluster_id in samples for span in spans)
-        lacks_proof = needs_proof and not is_tested
-        self._is_shared = not any(read_errors) and not lacks_proof
+        has_tested_all_folders = all(span.cluster_id in samples for span in spans)
+        lacks_proof = needs_proof and not has_tested_all_folders
+        self._tiers_stay_in_archive = not any(read_errors) and not lacks_proof
 
     async def has_lost_tiers(self, sections: Sequence[Section]) -> bool:
         """Return whether records that stay in the archive may be deleted, because the checkpoint has expired."""
         has_tiers = any(self._saved(section).spans for section in sections)
-        return self._is_shared and has_tiers and await self.has_expired()
+        return self._tiers_stay_in_archive and has_tiers and await self.has_expired()
 
     async def has_expired(self) -> bool:
         return await self._archive.has_expired(self.checkpoint.number)
 
     def warnings(self, cluster_id: str, names: Container[str]) -> list[str]:
         """Describe how the named topics depend on the archive after their restore into a cluster."""
-        if not self._is_shared:
+        if not self._tiers_stay_in_archive:
             return []
         warnings = [f"{finding}; reading those records fails until it is back" for finding in self._tier_damage]
         source_ids = {span.cluster_id for saved in self._parts if saved.part.name in names for span in saved.spans}
@@ -174,7 +174,7 @@ class ArchivedBackup:
 
     def unreadable_tiers(self, tiered: set[str]) -> list[str]:
         """Warn if an earlier run left records of these topics in the archive, and the nodes cannot read it now."""
-        if self._is_shared or not tiered:
+        if self._tiers_stay_in_archive or not tiered:
             return []
         return [
             f"the tiered records of {abridged(sorted(tiered))} are only in the archive, where not every node can "
@@ -210,7 +210,7 @@ class ArchivedBackup:
         damage = await self._archive.find_damage(blobs)
         if damage:
             raise next(iter(damage.values()))
-        if not self._is_shared:
+        if not self._tiers_stay_in_archive:
             await self._check_tiers(starts)
 
     async def strings(self) -> AsyncIterator[StringEntry]:
@@ -281,8 +281,9 @@ class ArchivedBackup:
             yield data
 
     async def _check_tiers(self, starts: list[tuple[SavedPart, int]]) -> None:
+        """Look for damage in the tiers. `starts` pairs each part with the first offset that is needed."""
         findings = await find_tier_damage(self._archive, starts)
-        if self._is_shared:
+        if self._tiers_stay_in_archive:
             # Only warn. The other checkpoints refer to the same damaged objects, so an error would leave no way to
             # restore the intact records.
             self._tier_damage = findings
@@ -294,7 +295,7 @@ class ArchivedBackup:
 
     def _spans_to_download(self, saved: SavedPart, start: int = 0) -> list[Span]:
         """Return the spans from `start` on whose records the restore copies to the nodes."""
-        if self._is_shared:
+        if self._tiers_stay_in_archive:
             return []
         return [span for span in saved.spans if span.end > start]
 
@@ -350,7 +351,15 @@ def _manifest(checkpoint: Checkpoint, parts: list[SavedPart], definitions: list[
         if saved.part.kind == "messages":
             size_bytes = sum(blob.size_bytes for blob in saved.blobs())
             size_bytes += sum(max(span.stored_bytes, span.largest_bytes) for span in saved.spans)
-            sections.append(Section(saved.part.name, saved.part.partition, 0, size_bytes, saved.count))
+            sections.append(
+                Section(
+                    saved.part.name,
+                    saved.part.partition,
+                    start_bytes=0,
+                    size_bytes=size_bytes,
+                    messages=saved.count,
+                )
+            )
     return Manifest(
         format=checkpoint.format,
         id=backup_id(checkpoint.cluster_id, checkpoint.number),

@@ -56,10 +56,11 @@ class Follower:
         self._restore = restore
         self._cluster = restore.cluster
         self._archive = archive
-        self._first = first
+        self._requested_number = first
+        """The checkpoint that the operator named. None without one, and once it is loaded."""
         self._marker = ""
         self._interval_ms = 0
-        self._number = 0
+        self._loaded_number = 0
         """The last checkpoint that this run has loaded."""
         self._loaded: ArchivedBackup | None = None
         """That checkpoint, unless a failed attempt has changed the standby since."""
@@ -106,25 +107,25 @@ class Follower:
 
         Raises Damaged if the newest is incomplete, even if an earlier one was loaded in its place.
         """
-        number = self._first or await self._archive.last_number(self._number)
+        number = self._requested_number or await self._archive.last_number(after=self._loaded_number)
         # Check for a promotion only after choosing the checkpoint. A promotion that begins later then sees that
         # checkpoint too.
         target = await self._cluster.run(DescribeTarget())
         if target.markers != [self._marker]:
             return False
-        if number:
+        if number != 0:  # 0 means that there is no newer checkpoint
             try:
                 await self._load(number, target, is_fallback=False)
             except Damaged:
-                if self._first is None:
+                if self._requested_number is None:
                     await self._load_earlier(number)
                 raise
         return True
 
     async def _open_any(self) -> ArchivedBackup:
         """Open the requested first checkpoint, or else a recent one that is readable."""
-        if self._first is not None:
-            return await _open(self._archive, self._first)
+        if self._requested_number is not None:
+            return await _open(self._archive, self._requested_number)
         async for number in newest_first(self._archive, sparse=True):
             with suppress(Damaged):
                 return await _open(self._archive, number)
@@ -136,12 +137,12 @@ class Follower:
         Waiting may not help: if a bucket's replication lags, whichever checkpoint is the newest may always lack
         objects.
         """
-        async for number in newest_first(self._archive, self._number, sparse=True):
+        async for number in newest_first(self._archive, after=self._loaded_number, sparse=True):
             if number >= incomplete:
                 continue
             target = await self._cluster.run(DescribeTarget())
             with suppress(Damaged):
-                if target.markers == [self._marker]:
+                if target.markers == [self._marker]:  # no promotion has begun
                     await self._load(number, target, is_fallback=True)
                 return
 
@@ -162,14 +163,15 @@ class Follower:
         else:
             before = None
             survey = await take_survey(self._cluster, target, self._archive, backup)
-        if self._first is None:
+        if self._requested_number is None:
             survey.check_history(self._archive, number)
+            # Going back means discarding data: the standby is past this checkpoint, or must reload a topic.
             would_go_back = survey.reached > number or not survey.misfits.isdisjoint(continued)
             if is_fallback and would_go_back:
                 return  # waiting for the newest is cheaper than going back
             survey.check_not_beyond(self._archive, last=number, number=number)
         # Records in tiered storage stay in the archive if the nodes can read them there.
-        await backup.share_tiers(self._cluster, needs_proof=self._first is None)
+        await backup.share_tiers(self._cluster, needs_proof=self._requested_number is None)
         await check_limits(backup, target.limits, backup.topics)
         await backup.check_arrived(survey.held, before)
 
@@ -192,8 +194,8 @@ class Follower:
             await for_each_section(sections, partial(self._trim, backup))
 
         self._loaded = backup
-        self._number = number
-        self._first = None
+        self._loaded_number = number
+        self._requested_number = None
         self._interval_ms = backup.checkpoint.interval_ms
         if not is_fallback:
             self._problem = ""
@@ -203,7 +205,7 @@ class Follower:
     async def _trim(self, backup: ArchivedBackup, section: Section) -> None:
         """Let a partition free the messages that the source cluster no longer has."""
         saved = backup.partitions[section.name, section.partition]
-        if _has_dead_offsets(saved):
+        if _has_removed_offsets(saved):
             for operation in await trim_operations(backup, saved, section.name):
                 await self._cluster.run(operation)
 
@@ -211,7 +213,7 @@ class Follower:
         """Tell the cluster why loading fails, if that has changed. An empty `problem` means that it works."""
         if problem != self._problem:
             self._problem = problem
-            await self._report(None)
+            await self._report(loaded=None)
 
     async def _report(self, loaded: Checkpoint | None) -> None:
         status = ReportArchive(self._archive.url, "standby", self._interval_ms)
@@ -324,7 +326,7 @@ def _has_changed(section: Section, before: ArchivedBackup, backup: ArchivedBacku
     return old is None or (old.count, old.extents, old.tier) != (new.count, new.extents, new.tier)
 
 
-def _has_dead_offsets(saved: SavedPart) -> bool:
+def _has_removed_offsets(saved: SavedPart) -> bool:
     """Return whether the archived range includes offsets that were consumed, compacted or deleted.
 
     That range begins in tiered storage (`spans`) if there is any, and otherwise at the first blob of messages.

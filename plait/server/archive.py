@@ -122,13 +122,14 @@ class ArchiverSupervisor:
             await self._wait_until(is_responsible=True)
             if failure := await self._run_while_responsible():
                 status = ReportArchive(settings.url, "archive", settings.interval_ms)
-                await report(Cluster(self._child.execute), status, failure, None)
+                await report(Cluster(self._child.execute), status, failure, checkpoint=None)
                 await trio.sleep(min(settings.interval_ms / 1_000, RESTART_S_MAX))
 
     def put_metrics(self, page: Page) -> None:
         page.put(ARCHIVER_BUSY, self._busy_time.total_s(), self._settings.url)
 
     def _on_report(self, payload: Buffer) -> None:
+        """Handle the archiver's report, which is one boolean: whether it is working."""
         self._busy_time.set_busy(msgpack.decode(payload, type=bool))
 
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
@@ -147,12 +148,12 @@ class ArchiverSupervisor:
 
     async def _is_responsible(self) -> bool:
         peers = self._node.peers
-        earlier = [peer for peer in peers.nodes_up() if peer < self._node.node_id]
+        lower_ids = [peer for peer in peers.nodes_up() if peer < self._node.node_id]
         # With --shards, a host runs several nodes. Ask its first one before the others: it is local, and nearly
         # always able. If it is not, asking it again later in the list does no harm.
-        if peers.hosts.first_shard in earlier:
-            earlier.insert(0, peers.hosts.first_shard)
-        for other in earlier:
+        if peers.hosts.first_shard in lower_ids:
+            lower_ids.insert(0, peers.hosts.first_shard)
+        for other in lower_ids:
             with suppress(PlaitError):
                 head, _ = await peers.call(other, CHANNEL, AskArchiver().to_head(), timeout_ms=ASK_MS).wait()
                 if parse(head, ArchiverOffer) == ArchiverOffer(self._settings.url):
@@ -234,7 +235,7 @@ class _Restores:
 
         child = _Child(self._node, "restore", restore_child, self._settings.url, update)
         failure = await child.run((self._settings, job))
-        if job.state == "running":
+        if job.state == "running":  # the child ended without reporting an outcome
             job.state = "failed"
             job.error = f"{failure}; repeat the restore to resume it"
         _logger.info("restore ended", name=job.request.new_name, state=job.state, error=job.error)
@@ -280,15 +281,15 @@ class _Child:
             return f"the {self._name} process cannot start: {error}"
 
     async def _run_process(self, arguments: object) -> str:
-        ours, theirs = socket.socketpair()
-        with theirs, trio.socket.from_stdlib_socket(ours) as own:
-            own.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SEND_BUFFER_BYTES)
+        parent_end, child_end = socket.socketpair()
+        with child_end, trio.socket.from_stdlib_socket(parent_end) as parent_socket:
+            parent_socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SEND_BUFFER_BYTES)
             command = [sys.executable, "-P", "-m", self._module.__name__]
-            process = await trio.lowlevel.open_process(command, stdin=theirs, start_new_session=True)
+            process = await trio.lowlevel.open_process(command, stdin=child_end, start_new_session=True)
             try:
-                theirs.close()
+                child_end.close()
                 _logger.info(f"{self._name} started", archive=self._url, pid=process.pid)
-                return await self._answer_all(Pipe(trio.SocketStream(own)), arguments)
+                return await self._answer_all(Pipe(trio.SocketStream(parent_socket)), arguments)
             finally:
                 process.kill()
                 with trio.move_on_after(POLL_S, shield=True):

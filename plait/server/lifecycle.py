@@ -61,7 +61,7 @@ _logger = structlog.get_logger("plait.serve")
 async def serve_node(settings: Settings, plan: StartupPlan, link: SupervisorLink | None) -> None:
     """Serve until a signal arrives or the node is removed from its cluster."""
     health = Health(is_listening=False)
-    run_archive, objects = _set_up_archive(settings)
+    run_archive, archive_reader = _set_up_archive(settings)
     if link is None:
         remove_ready_file(settings)
     stop_signals = [signal.SIGTERM] if link else [signal.SIGTERM, signal.SIGINT]  # a supervisor handles Ctrl-C
@@ -72,7 +72,7 @@ async def serve_node(settings: Settings, plan: StartupPlan, link: SupervisorLink
             )
             testing = _set_up_testing(settings, environment, health)
             system_clock = testing.controls.clock if testing else environment.clock
-            environment = replace(environment, clock=ClusterClock(system_clock), objects=objects)
+            environment = replace(environment, clock=ClusterClock(system_clock), objects=archive_reader)
             if link is not None:
                 nursery.start_soon(link.send_heartbeats)
             metrics = MetricsCollector(environment, health)
@@ -117,7 +117,7 @@ async def serve_node(settings: Settings, plan: StartupPlan, link: SupervisorLink
                 write_ready_file(settings, ready)
                 print_banner(settings, ready)
             else:
-                _join_host(link, ready, node, metrics, environment)
+                _report_to_supervisor(link, ready, node, metrics, environment)
             await _run_until_signal(signals, node.removed.wait, partial(run_archive, node, metrics))
             nursery.start_soon(_force_exit_on_sigint, signals)
             await _shut_down(settings, node, routes, gateways, link)
@@ -138,7 +138,7 @@ def _report_departure(settings: Settings, node: Node) -> None:
     Raise AlreadyExists if `plait recover` has replaced its cluster. If the node was removed, mark its data
     directory as reusable.
     """
-    if node.replaced:
+    if node.replaced:  # the message for the operator, or ""
         raise AlreadyExists(node.replaced)
     if node.removed.is_set():
         mark_removed(Path(settings.data))
@@ -184,7 +184,7 @@ def _set_up_testing(settings: Settings, environment: Environment, health: Health
     return Testing(settings, environment, health)
 
 
-def _join_host(
+def _report_to_supervisor(
     link: SupervisorLink, ready: Ready, node: Node, metrics: MetricsCollector, environment: Environment
 ) -> None:
     """Tell the supervisor that this shard has started. Shard 0 also serves all shards' metrics and health."""
@@ -235,7 +235,10 @@ async def _open_node(
     signals: AsyncIterator[int],
     while_waiting: Callable[[], Awaitable[None]],
 ) -> Node | None:
-    """Open the node, which may wait for its peers. Return None if a shutdown signal arrives first."""
+    """Open the node, which may wait for its peers. Return None if a shutdown signal arrives first.
+
+    `while_waiting` runs meanwhile, to tell clients which nodes are missing.
+    """
     node: Node | None = None
 
     async def open_node() -> None:
@@ -304,4 +307,7 @@ def node_settings(settings: Settings, plan: StartupPlan) -> NodeSettings:
 
 def _with_fixed_port(address: Address | None) -> Address | None:
     """Return the address, or None if its port is 0 and so not yet known."""
-    return address if address is not None and address[1] else None
+    if address is None:
+        return None
+    _, port = address
+    return address if port != 0 else None

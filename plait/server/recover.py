@@ -38,6 +38,8 @@ STAGING = "recovery.tmp"
 ARCHIVE = "before-recovery-{}"
 EXCHANGED = (*IDENTITY_FILES, "manifest", "life", "wal", "snapshots", "segments", SHARDS)
 """The files and folders of a data directory that a recovery replaces."""
+_DATA_ROOT = ""
+"""The data directory itself, as a path for `RealDisk`, whose paths are relative to it."""
 SPARE_BYTES = 64 << 20
 """Free space required in addition to the messages, for snapshots and the first WAL files."""
 
@@ -79,7 +81,8 @@ def recover(
     for number, folder in enumerate(hosts):
         if folder.resolve() in (earlier.resolve() for earlier in hosts[:number]):
             raise RecoveryFailed(f"{folder} was given twice; --merge takes the directories of other survivors")
-        if folder.resolve().parent.name == SHARDS and (folder.resolve().parents[1] / "wal").exists():
+        is_shard = folder.resolve().parent.name == SHARDS and (folder.resolve().parents[1] / "wal").exists()
+        if is_shard:
             raise RecoveryFailed(f"{folder} belongs to one shard; pass the host's directory, which includes it")
     try:
         with ExitStack() as locks:
@@ -87,7 +90,7 @@ def recover(
             disk = _lock(data, locks)
             for folder in (*hosts[1:], *shards):
                 _lock(folder, locks)
-            archive = _interrupted(data)
+            archive = _interrupted_archive(data)
             if archive is not None:
                 if dry_run:
                     raise RecoveryFailed(f"a recovery of {data} was interrupted; finish it without --dry-run")
@@ -188,8 +191,8 @@ def _check_writable(disk: RealDisk, needed_bytes: int) -> None:
     if os.geteuid() == 0 and owner != 0:
         raise RecoveryFailed(f"the broker could not open files that root creates; run this as user {owner}")
     # An earlier attempt's staging files are deleted first, so they count as free space.
-    left_over = sum(file.stat().st_size for file in (root / STAGING).rglob("*"))
-    free_bytes = disk.free_bytes() + left_over
+    staging_bytes = sum(file.stat().st_size for file in (root / STAGING).rglob("*"))
+    free_bytes = disk.free_bytes() + staging_bytes
     if free_bytes < needed_bytes:
         raise RecoveryFailed(
             f"the recovery needs {needed_bytes:,} free bytes in {root}, but there are {free_bytes:,}; "
@@ -213,12 +216,12 @@ def _commit(disk: RealDisk) -> str:
     finally:
         file.close()
     disk.sync_folder(STAGING)
-    disk.sync_folder("")
+    disk.sync_folder(_DATA_ROOT)
     disk.rename(marker, RECOVERY_MARKER)
     return archive
 
 
-def _interrupted(data: Path) -> str | None:
+def _interrupted_archive(data: Path) -> str | None:
     """Return the directory for the old files if an exchange has begun."""
     from replication.storage.preflight import RECOVERY_MARKER
 
@@ -232,17 +235,17 @@ def _exchange(disk: RealDisk, archive: str) -> None:
 
     root = Path(disk.root)
     disk.make_folder(archive)
-    disk.sync_folder("")
+    disk.sync_folder(_DATA_ROOT)
     for name in EXCHANGED:
         if not (root / STAGING / name).exists():
             continue
         if (root / name).exists():
             disk.rename(name, f"{archive}/{name}")
             disk.sync_folder(archive)
-            disk.sync_folder("")
+            disk.sync_folder(_DATA_ROOT)
         disk.rename(f"{STAGING}/{name}", name)
-        disk.sync_folder("")
+        disk.sync_folder(_DATA_ROOT)
         disk.sync_folder(STAGING)
     shutil.rmtree(root / STAGING, ignore_errors=True)
     disk.unlink(RECOVERY_MARKER)
-    disk.sync_folder("")
+    disk.sync_folder(_DATA_ROOT)

@@ -69,7 +69,7 @@ _NEVER_COMPARED = ("x-consumer-timeout", "x-dead-letter-strategy", *_EXTENSIONS)
 
 Plait 0.1 did not record `x-dead-letter-strategy`, and RabbitMQ does not compare the others.
 """
-_NOT_COMPARED = {"classic": "x-delivery-limit", "quorum": "x-max-priority"}
+_NOT_COMPARED_FOR_TYPE = {"classic": "x-delivery-limit", "quorum": "x-max-priority"}
 """By queue type, the argument that RabbitMQ does not compare because only the other type has it."""
 _SETTING_OF = {
     "x-message-ttl": "message_ttl_ms",
@@ -132,11 +132,12 @@ class Declaration:
         self._compare("durable", self.durable, declared.get("durable", self.durable))
         self._compare("auto_delete", self.auto_delete, settings.get("auto_delete", False))
         if "durable" in declared:  # it was declared through AMQP
+            queue_type = self.arguments["x-queue-type"]
             for name in ARGUMENTS:
-                if name not in _NEVER_COMPARED and name != _NOT_COMPARED.get(self.arguments["x-queue-type"]):
+                if name not in _NEVER_COMPARED and name != _NOT_COMPARED_FOR_TYPE.get(queue_type):
                     self._compare(name, self.arguments.get(name), declared.get(name))
             return
-        if kind != self.kind:
+        if kind != self.kind:  # the types then differ too, so this raises
             self._compare(
                 "x-queue-type", self.arguments["x-queue-type"], "stream" if kind == "topic" else "quorum"
             )
@@ -172,17 +173,18 @@ class Declaration:
     def _queue_settings(self) -> dict[str, Any]:
         get = self.arguments.get
         quorum = get("x-queue-type") == "quorum"
-        dead_letters = "x-dead-letter-exchange" in self.arguments
+        has_dead_letter_exchange = "x-dead-letter-exchange" in self.arguments
         records = self._limit("x-max-length")
         size_bytes = self._limit("x-max-length-bytes")
         # Without a declared limit, the cluster's default limit must refuse messages instead of dropping them.
-        default = "drop-head" if records or size_bytes else "reject-publish"
-        overflow = get("x-overflow", default)
+        default_overflow = "drop-head" if records or size_bytes else "reject-publish"
+        overflow = get("x-overflow", default_overflow)
         if quorum and overflow == "reject-publish-dlx":  # which RabbitMQ accepts and ignores
-            overflow = default
-        evict = "dead-letter" if dead_letters else "drop-oldest"
+            overflow = default_overflow
+        drop_head_policy = "dead-letter" if has_dead_letter_exchange else "drop-oldest"
         # A negative limit means no limit.
-        redeliveries = get("x-delivery-limit", DELIVERY_LIMIT_DEFAULT if quorum and dead_letters else -1)
+        default_redeliveries = DELIVERY_LIMIT_DEFAULT if quorum and has_dead_letter_exchange else -1
+        redeliveries = get("x-delivery-limit", default_redeliveries)
         ttl_ms = get("x-message-ttl")
         return {
             "auto_delete": self.auto_delete,
@@ -191,13 +193,13 @@ class Declaration:
             "expires_ms": get("x-expires"),
             "max_backlog_records": records,
             "max_backlog_bytes": size_bytes,
-            "overflow": evict if overflow == "drop-head" else "refuse",
+            "overflow": drop_head_policy if overflow == "drop-head" else "refuse",
             "max_priority": min(get("x-max-priority", PRIORITY_MAX if quorum else 0), PRIORITY_MAX),
             "max_deliveries": redeliveries + 1 if 0 <= redeliveries < DELIVERIES_MAX else None,
             "single_active_consumer": get("x-single-active-consumer", False),
             "dead_letter_exchange": get("x-dead-letter-exchange"),
             "dead_letter_routing_key": get("x-dead-letter-routing-key"),
-            "expired": "dead-letter" if dead_letters else "drop",
+            "expired": "dead-letter" if has_dead_letter_exchange else "drop",
             **{setting: get(name) for name, setting in _EXTENSIONS.items() if name in self.arguments},
         }
 
@@ -233,6 +235,7 @@ def parse_declaration(
         )
     queue_type = known["x-queue-type"]
     for key in known:
+        # A stream accepts only its own arguments. Other queues accept all but x-max-age.
         is_allowed = key in _STREAM_ARGUMENTS if queue_type == "stream" else key != "x-max-age"
         if not is_allowed:
             raise SettingInvalid(f"invalid arg '{key}' for {label} of queue type rabbit_{queue_type}_queue")

@@ -17,7 +17,11 @@ from plait.mirror.kafka.commit_metadata import Commit, has_metadata
 from plait.mirror.logs.copier import LogCopier
 from plait.mirror.logs.interface import Partition
 
-_HAS_MEMBERS = (KafkaError.UNKNOWN_MEMBER_ID, KafkaError.REBALANCE_IN_PROGRESS, KafkaError.ILLEGAL_GENERATION)
+_HAS_MEMBERS_CODES = (
+    KafkaError.UNKNOWN_MEMBER_ID,
+    KafkaError.REBALANCE_IN_PROGRESS,
+    KafkaError.ILLEGAL_GENERATION,
+)
 
 
 Commits = dict[str, dict[Partition, Commit]]
@@ -54,11 +58,12 @@ def _with_metadata(broker: KafkaBroker, group: str, committed: list[Any]) -> dic
     commits = {Partition(entry.topic, entry.partition): Commit(entry.offset, "") for entry in committed}
     if not (any(map(has_metadata, committed)) and _handles_metadata(broker, group)):
         return commits
-    exact = broker.metadata_client.read(group)
-    return {partition: exact.get(partition, commit) for partition, commit in commits.items()}
+    reread = broker.metadata_client.read(group)
+    return {partition: reread.get(partition, commit) for partition, commit in commits.items()}
 
 
 def _handles_metadata(broker: KafkaBroker, group: str) -> bool:
+    """Return whether offset metadata can be read and written at the broker. If not, tell the operator."""
     if not broker.metadata_client.can_log_in:
         broker.notice(f"the metadata of group {group}'s offsets cannot be copied with this kind of login")
     return broker.metadata_client.can_log_in
@@ -84,6 +89,7 @@ class Difference(NamedTuple):
 
     @property
     def is_further(self) -> bool:
+        """Whether the group is further ahead in the target than at the source."""
         return self.found is not None and self.found > self.wanted
 
     def __str__(self) -> str:
@@ -132,14 +138,14 @@ class Groups:
     def _sync_group(self, group: str, wanted: dict[Partition, Commit], current: dict[Partition, Commit]) -> None:
         request = {}
         for partition, commit in wanted.items():
-            old = current.get(partition)
-            if old == commit:
+            in_target = current.get(partition)
+            if in_target == commit:
                 continue
             # The mirror may lower an offset that it wrote itself, to follow a reset at the source.
-            is_from_mirror = old == self._copied.get((group, partition))
-            if old is None or old.offset < commit.offset or is_from_mirror:
+            is_from_mirror = in_target == self._copied.get((group, partition))
+            if in_target is None or in_target.offset < commit.offset or is_from_mirror:
                 request[partition] = commit
-            elif old.offset > commit.offset:
+            elif in_target.offset > commit.offset:
                 self._context.notice(
                     f"group {group} is further in {partition.name} at {self._target.url}, and stays there"
                 )
@@ -155,7 +161,7 @@ class Groups:
             codes = self._target.metadata_client.write(group, commits)
         else:
             codes = self._commit_offsets(group, commits)
-        if codes and codes[0] not in _HAS_MEMBERS:
+        if codes and codes[0] not in _HAS_MEMBERS_CODES:
             raise KafkaException(KafkaError(codes[0]))
         return not codes
 

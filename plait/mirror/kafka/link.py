@@ -31,8 +31,8 @@ from plait.wire.errors import PlaitError, Unavailable
 
 INTERNAL_TOPICS = ("__consumer_offsets", "__transaction_state", "__share_group_state", "__remote_log_metadata")
 CONFIGS_INTERVAL_S = 5.0
-CREATE_S = 120.0
-CREATE_TOPICS = 50
+CREATE_TIMEOUT_S = 120.0
+TOPICS_PER_CREATE = 50
 # The ACLs to ask for after each error. "The way back" is a copy from Plait to Kafka.
 _RIGHTS = {
     KafkaError.TOPIC_AUTHORIZATION_FAILED: "Read and DescribeConfigs on the topics, and All for the way back",
@@ -55,8 +55,8 @@ class KafkaLink(Link):
         """A second reader of the source, for previews and comparisons."""
         self._target_log = KafkaLog(context, self._target, fetch_wait_ms=5)
         reader = KafkaLog(context, self._source, fetch_wait_ms=200)
-        copier = InboundLogs if context.is_inbound else OutboundLogs
-        self._logs = copier(self, reader, self._target_log, Comparison(self._sampler, self._target_log))
+        copier_class = InboundLogs if context.is_inbound else OutboundLogs
+        self._logs = copier_class(self, reader, self._target_log, Comparison(self._sampler, self._target_log))
         self._groups = Groups(context, self._source, self._target, self._logs)
         self._configs_due_s = 0.0
 
@@ -69,6 +69,7 @@ class KafkaLink(Link):
     def survey(self) -> list[Item]:
         names = [name for name in self._source.names() if name not in INTERNAL_TOPICS and self.context.wants(name)]
         topics = self._source.describe(names)
+        # The identity, which reveals a recreated topic, comes from Kafka in both directions.
         in_kafka = topics if self.context.is_inbound else self._target.describe(names)
         return [
             Item(
@@ -100,7 +101,7 @@ class KafkaLink(Link):
 
     def _accepts(self, name: str, value: str) -> bool:
         """Return whether the target accepts a config, by validating a topic that is never created."""
-        topic = NewTopic(f"mirror-{self.context.run}", 1, config={name: value})
+        topic = NewTopic(f"mirror-{self.context.run}", num_partitions=1, config={name: value})
         futures = self._target.admin.create_topics([topic], validate_only=True, request_timeout=REQUEST_S)
         accepted = results(futures, KafkaError.INVALID_CONFIG)  # empty if the topic failed with that error
         return bool(accepted)
@@ -115,14 +116,14 @@ class KafkaLink(Link):
 
     def create(self, tasks: list[Task]) -> None:
         config = {} if self.context.is_inbound else {"max.message.bytes": str(self.context.site.max_batch_bytes)}
-        for part in in_parts(tasks, CREATE_TOPICS):
+        for part in in_parts(tasks, TOPICS_PER_CREATE):
             existing = self._target.describe([task.name for task in part])
             new = [
                 NewTopic(task.name, task.item.partitions, config=config)
                 for task in part
                 if task.name not in existing
             ]
-            futures = self._target.admin.create_topics(new, request_timeout=CREATE_S) if new else {}
+            futures = self._target.admin.create_topics(new, request_timeout=CREATE_TIMEOUT_S) if new else {}
             for task in part:
                 with self.guard(task):
                     if task.name in futures:
@@ -136,7 +137,8 @@ class KafkaLink(Link):
         count = task.item.partitions
         if self._target.wait_for(task.name, partitions=1).partitions >= count:
             return False
-        results(self._target.admin.create_partitions([NewPartitions(task.name, count)], request_timeout=CREATE_S))
+        request = [NewPartitions(task.name, count)]
+        results(self._target.admin.create_partitions(request, request_timeout=CREATE_TIMEOUT_S))
         self._target.wait_for(task.name, count)
         return True
 
@@ -155,14 +157,14 @@ class KafkaLink(Link):
         if not with_readers:
             return levels
         wanted = self._groups.wanted({partition for task in levels for partition in partitions_of(task)})
-        readers = self._groups.objections_to_finishing(wanted)
+        objections = self._groups.objections_to_finishing(wanted)
         # Each topic's committed offsets. If they differ between two measurements, a consumer is still active.
         commits: dict[str, set[object]] = defaultdict(set)
         for group, by_partition in wanted.items():
             for partition, commit in by_partition.items():
                 commits[partition.name].add((group, partition, commit))
         return {
-            task: replace(level, readers=readers.get(task.name, ""), reader_state=commits[task.name])
+            task: replace(level, readers=objections.get(task.name, ""), reader_state=commits[task.name])
             for task, level in levels.items()
         }
 
@@ -192,8 +194,8 @@ class KafkaLink(Link):
 
         If it was recreated, its retention must not be applied to the copy of the old one.
         """
-        other = self._sampler if self.context.is_inbound else self._target_log
-        return other.identities([task.name]).get(task.name) == task.item.identity
+        kafka_log = self._sampler if self.context.is_inbound else self._target_log
+        return kafka_log.identities([task.name]).get(task.name) == task.item.identity
 
     def compare(self, task: Task) -> list[str]:
         """Describe the differences.

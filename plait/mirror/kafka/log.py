@@ -60,7 +60,7 @@ class KafkaLog:
         self._fetch_wait_ms = fetch_wait_ms
         self._assigned: set[Partition] = set()
         self._known_topics: set[str] = set()
-        self._poll_records = 1
+        self._records_per_poll = 1
         self._producer: Producer | None = None
 
     @cached_property
@@ -109,7 +109,7 @@ class KafkaLog:
     def poll(self) -> dict[Partition, Chunk]:
         # Wait for one message, and then take what has arrived without waiting.
         messages: list[Any] = self._consumer.consume(1, POLL_S)
-        messages += self._consumer.consume(self._poll_records, 0)
+        messages += self._consumer.consume(self._records_per_poll, 0)
         chunks: dict[tuple[str, int], Chunk] = defaultdict(Chunk)
         for message in messages:
             chunk = chunks[message.topic(), message.partition()]
@@ -130,13 +130,15 @@ class KafkaLog:
             chunk.records.append(Record(offset, message.key(), message.value(), headers, max(-1, timestamp_ms)))
             chunk.end = offset + 1
         # Size the next poll to about POLL_BYTES, going by the mean size of these messages.
+        # The limit leaves room for the one message that a poll waits for.
         if size_bytes := sum(map(len, messages)):
-            self._poll_records = min(RECORDS_MAX - 1, 1 + POLL_BYTES * len(messages) // size_bytes)
-        elif messages:
-            self._poll_records = min(RECORDS_MAX - 1, 2 * self._poll_records)
+            self._records_per_poll = min(RECORDS_MAX - 1, 1 + POLL_BYTES * len(messages) // size_bytes)
+        elif messages:  # all were empty, so there is no size to go by
+            self._records_per_poll = min(RECORDS_MAX - 1, 2 * self._records_per_poll)
         return {Partition(*partition): chunk for partition, chunk in chunks.items()}
 
     def append(self, records: Mapping[Partition, list[Record]]) -> dict[Partition, int]:
+        """Write the records, and return each partition's new end offset. Raises AppendFailed."""
         if self._producer is None:
             self._producer = Producer(self._broker.settings | _PRODUCER)
         ends: dict[Partition, int] = {}
@@ -157,8 +159,8 @@ class KafkaLog:
             raise AppendFailed(_refused(error)) from None
         if errors:
             raise AppendFailed({partition: error.str() for partition, error in errors if is_lasting(error)})
-        unknown = self.bounds(records.keys() - ends.keys())
-        return ends | {partition: bounds.end for partition, bounds in unknown.items()}
+        looked_up = self.bounds(records.keys() - ends.keys())
+        return ends | {partition: bounds.end for partition, bounds in looked_up.items()}
 
     def _produce(self, producer: Any, records: Mapping[Partition, list[Record]], on_delivery: Any) -> None:
         for (name, number), batch in records.items():
@@ -173,7 +175,8 @@ class KafkaLog:
                     timestamp=record.timestamp_ms,
                     headers=headers,
                 )
-        while producer.flush(REQUEST_S):  # no time limit: an abandoned request could still be stored
+        # `flush` returns the number of unconfirmed records. Never give up, as Kafka could still store them.
+        while producer.flush(REQUEST_S):
             self._context.waits_for = f"{self._broker.url} does not confirm records"
         self._context.waits_for = ""
 

@@ -48,9 +48,9 @@ class StreamCopier:
         """Plait stores a stream as a partition. This is the offset that the next entry gets there."""
         copied = target.info(key)
         self.last_id = copied.last_id
-        self._added = copied.added
+        self._target_added = copied.added
         """The target's count of added entries."""
-        self._page_entries = next_count([])
+        self._entries_per_page = next_count([])
         self._check_last_entry(copied.last_entry)
         self.copy()
 
@@ -71,35 +71,35 @@ class StreamCopier:
         described twice: `before` shows what the read must have seen, and `after` what may have been trimmed.
         """
         describe: Command = ("XINFO", "STREAM", self.key)
-        read: Command = ("XRANGE", self.key, f"({format_id(self.last_id)}", "+", "COUNT", self._page_entries)
+        read: Command = ("XRANGE", self.key, f"({format_id(self.last_id)}", "+", "COUNT", self._entries_per_page)
         info_before, page, info_after = self._source.call_all([describe, read, describe], is_atomic=True)
         before = parse_info(info_before)
         entries = parse_entries(page)
         after = parse_info(info_after)
         missed = self._check_continuation(entries, after)
-        is_complete = len(entries) < self._page_entries
-        self._page_entries = next_count(entries)
+        has_reached_end = len(entries) < self._entries_per_page
+        self._entries_per_page = next_count(entries)
         if entries:
             self._write(entries)
             self.last_id = entries[-1].id
-            self._added += len(entries)
-        if is_complete and self.last_id <= before.last_id:
+            self._target_added += len(entries)
+        if has_reached_end and self.last_id <= before.last_id:
             # The read reached the end, so every entry that `before` counts is now copied or gone.
             self._set_position(before.last_id, before.added)
         else:
-            self._set_position(self.last_id, self._added + missed)
+            self._set_position(self.last_id, self._target_added + missed)
 
     def _check_continuation(self, entries: list[Entry], info: StreamInfo) -> int:
         """Return the number of entries that were removed before they were copied."""
         self._check_same_stream(info)
         if info.first_id <= self.last_id:  # trimming has not passed the copy
             return 0
-        # The source has removed all `_added` entries that the copy accounts for. Any further removed entry was
+        # The source has removed every entry that the target has ever gained. Any further removed entry was
         # missed, unless it is among the `entries` that were just read.
         removed_after_read = sum(1 for entry in entries if entry.id < info.first_id)
-        missed = info.removed - self._added - removed_after_read
-        # Entries that were gone before the very first copy are no loss.
-        if missed > 0 and (self.last_id or self._task.has_begun):
+        missed = info.removed - self._target_added - removed_after_read
+        # Entries that were gone before the very first copy are no loss. Until then, `last_id` is 0.
+        if missed > 0 and (self.last_id != 0 or self._task.has_begun):
             count = plural(missed, "entry", "entries")
             gap = f"{count} between {format_id(self.last_id)} and {format_id(info.first_id)}"
             if info.max_deleted_id > self.last_id:
@@ -116,7 +116,7 @@ class StreamCopier:
     def _check_same_stream(self, info: StreamInfo) -> None:
         """Raise MirrorError if the source ends before the copy, or its counters cannot account for the copy."""
         has_only_later_entries = info.first_id > self.last_id
-        if info.last_id < self.last_id or (has_only_later_entries and info.removed < self._added):
+        if info.last_id < self.last_id or (has_only_later_entries and info.removed < self._target_added):
             raise self._diverged()
 
     def _diverged(self) -> MirrorError:
@@ -154,7 +154,8 @@ class StreamCopier:
             batch.stream_ids = list(islice(unassigned, count_records(batch)))
         task = self._task
         end = self._end_offset + len(entries)
-        store_pages(self._context, [(task, Page(task.key, 0, task.epoch, self._end_offset, end, batches=batches))])
+        page = Page(task.key, partition=0, epoch=task.epoch, first=self._end_offset, end=end, batches=batches)
+        store_pages(self._context, [(task, page)])
         if task.problem:
             raise MirrorError(task.problem)
         self._end_offset = end
@@ -168,18 +169,18 @@ class StreamCopier:
 
     def _set_position(self, last_id: int, added: int) -> None:
         """Set the target's last ID and count of added entries, to cover entries removed before their copy."""
-        if (last_id, added) != (self.last_id, self._added):
+        if (last_id, added) != (self.last_id, self._target_added):
             added = max(added, self._describe_target().length)
             self._target.call("XSETID", self.key, format_id(last_id), "ENTRIESADDED", added)
             self.last_id = last_id
-            self._added = added
+            self._target_added = added
 
     def measure(self) -> Level:
         info = self._source.info(self.key)
-        if (info.last_id, info.added) != (self.last_id, self._added):
+        if (info.last_id, info.added) != (self.last_id, self._target_added):
             self.copy()  # this advances the position even if the new entries have been removed
-        lag = max(1, info.added - self._added) if info.last_id > self.last_id else 0
-        return Level(lag, (info.last_id,), (self.last_id,))
+        lag = max(1, info.added - self._target_added) if info.last_id > self.last_id else 0
+        return Level(lag, ends=(info.last_id,), positions=(self.last_id,))
 
     def check(self) -> StreamInfo:
         """Describe the source. Raises MirrorError if it is no longer the stream that was copied."""
@@ -195,12 +196,13 @@ class StreamCopier:
         length = target.length
         if length and target.first_id < source.first_id:
             length -= self._target.call("XTRIM", self.key, "MINID", format_id(source.first_id))
-        uncopied = source.added - self._added
+        uncopied = source.added - self._target_added
         # If the target still has more entries than the copied part of the source, some were deleted with XDEL.
         if length > source.length - uncopied:
             deleted = self._deleted_ids(source.first_id, min(source.max_deleted_id, self.last_id))
             self.check()  # again, because the source may have been recreated during that read
             self._target.call_all([("XDEL", self.key, *part) for part in in_parts(deleted)])
+        # Take over the source's highest deleted ID, once the copy has reached that ID.
         if target.max_deleted_id < source.max_deleted_id <= self.last_id:
             self._target.call(
                 "XSETID", self.key, format_id(self.last_id), "MAXDELETEDID", format_id(source.max_deleted_id)

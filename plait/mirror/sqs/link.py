@@ -4,7 +4,7 @@
 
 A `Task` is the work on one queue, and a `Level` measures how far it is copied. `guard(task)` catches a permanent
 error and stores it in `task.problem`, which stops only that task. A `Mover` moves one batch at a time, in a thread
-of the pool.
+of the pool. `dlq` is the name of a dead-letter queue.
 """
 
 from __future__ import annotations
@@ -79,11 +79,11 @@ class SqsLink(Link):
         names = list(filter(self.context.wants, listed))
         if job.only:
             for name in names:  # also visits the names that it appends
-                target = dead_letter_queue(self._source.attributes(name))
-                if target not in listed or target in names:
+                dlq = dead_letter_queue(self._source.attributes(name))
+                if dlq not in listed or dlq in names:
                     continue
-                if not any(matches(target, pattern) for pattern in job.exclude):
-                    names.append(target)
+                if not any(matches(dlq, pattern) for pattern in job.exclude):
+                    names.append(dlq)
         return [Item(name, is_queue=True) for name in names]
 
     def preview(self, item: Item) -> Preview:
@@ -92,8 +92,8 @@ class SqsLink(Link):
         preview = Preview(sum(counts))
         if hidden := counts.in_flight + counts.delayed:
             preview.notes.append(f"{hidden:,} delayed or in flight; they move when they become visible")
-        if target := dead_letter_queue(attributes):
-            preview.notes.append(f"the mirror's receives count toward the limit that sends messages to {target}")
+        if dlq := dead_letter_queue(attributes):
+            preview.notes.append(f"the mirror's receives count toward the limit that sends messages to {dlq}")
         for name in ("Policy", "KmsMasterKeyId", "RedriveAllowPolicy"):
             if attributes.get(name):
                 preview.notes.append(f"{name} is not copied")
@@ -116,31 +116,31 @@ class SqsLink(Link):
         created = []  # for each queue, whether the target lacked it
         for task in tasks:
             with self.guard(task):
-                created.append(self._create(task.name, []))
+                created.append(self._create(task.name, referrers=[]))
                 self._check_region(task.name)
         # If the target had every queue already, the source and the target may be the same service.
         active = [task for task in tasks if task.is_active]
         if active and not any(created):
-            self._refuse_itself(active[0].name)
+            self._refuse_own_cluster(active[0].name)
 
-    def _create(self, name: str, sources: list[str]) -> bool:
+    def _create(self, name: str, referrers: list[str]) -> bool:
         """Create a queue in the target, after its dead-letter queue. Return False if it exists already.
 
-        `sources` is the chain of queues whose dead letters lead to this one, for detecting a cycle.
+        `referrers` is the chain of queues whose dead letters lead to this one, for detecting a cycle.
         """
         if self._target.attributes(name):
             return False
         original = self._source.attributes(name)
         copied = _COPIED_ATTRIBUTES + (_FIFO_ATTRIBUTES if original.get("FifoQueue") == "true" else ())
         attributes = {attribute: original[attribute] for attribute in copied if attribute in original}
-        target = dead_letter_queue(original)
-        if target is not None and (target in (name, *sources) or not self._source.attributes(target)):
+        dlq = dead_letter_queue(original)
+        if dlq is not None and (dlq in (name, *referrers) or not self._source.attributes(dlq)):
             self.context.notice(
-                f"{name}: its RedrivePolicy is not copied, as {target} is missing or leads back to it"
+                f"{name}: its RedrivePolicy is not copied, as {dlq} is missing or leads back to it"
             )
-        elif target is not None:
-            self._create(target, [*sources, name])
-            arn = self._target.attributes(target)["QueueArn"]
+        elif dlq is not None:
+            self._create(dlq, [*referrers, name])
+            arn = self._target.attributes(dlq)["QueueArn"]
             attributes["RedrivePolicy"] = json.dumps(
                 json.loads(original["RedrivePolicy"]) | {"deadLetterTargetArn": arn}
             )
@@ -155,7 +155,7 @@ class SqsLink(Link):
         if f"/{self._gateway.region}." in urlsplit(self._gateway.url(name)).path:
             raise MirrorError("only Plait's --sqs-region can be mirrored; name it in --gateway, with ?region=")
 
-    def _refuse_itself(self, name: str) -> None:
+    def _refuse_own_cluster(self, name: str) -> None:
         """Fail if the other broker is this Plait cluster.
 
         SQS has no ID of a service, so this checks whether a tag set in Plait appears at the other end.

@@ -40,15 +40,15 @@ class Ports:
         """The address of each client protocol."""
         self._peer = self._reserve_peer()
         self._http = configured.http
-        self._api = configured.rabbitmq_api
+        self._rabbitmq_api = configured.rabbitmq_api
         # If these ports are taken, the first shard reports that, and may run without them.
         if self._http is not None:
             with suppress(OSError):
                 self._http = self._reserve("http", self._http)
-        if self._api is not None:
+        if self._rabbitmq_api is not None:
             with suppress(OSError):
-                self._api = self._reserve(RABBITMQ_API, self._api)
-        self.addresses = {number: self._of_shard(number, count) for number in numbers}
+                self._rabbitmq_api = self._reserve(RABBITMQ_API, self._rabbitmq_api)
+        self.addresses = {number: self._reserve_for_shard(number, count) for number in numbers}
 
     def _reserve_peer(self) -> Address:
         try:
@@ -60,22 +60,28 @@ class Ports:
         self._configured = replace(self._configured, peer=(host, 0))  # any free port
         return self._reserve("peer", self._configured.peer)
 
-    def _of_shard(self, number: int, count: int) -> Addresses:
+    def _reserve_for_shard(self, number: int, count: int) -> Addresses:
         configured = self._configured
         addresses = self._with_client_ports(number, count)
-        first_shard = _advertised(configured.peer_advertised, configured.peer, self._peer, 0)
+        first_advertised = _advertised(configured.peer_advertised, configured.peer, self._peer, step=0)
         if number == 0:
             return replace(
-                addresses, peer=self._peer, peer_advertised=first_shard, http=self._http, rabbitmq_api=self._api
+                addresses,
+                peer=self._peer,
+                peer_advertised=first_advertised,
+                http=self._http,
+                rabbitmq_api=self._rabbitmq_api,
             )
         host, first_port = self._peer
-        local = LOOPBACK.get(host, host)
+        local_host = LOOPBACK.get(host, host)
         step = 2 * self._offset + number
-        peer, advertised = self._own("peer", configured.peer, configured.peer_advertised or (local, 0), step)
+        peer, advertised = self._reserve_own(
+            "peer", configured.peer, configured.peer_advertised or (local_host, 0), step
+        )
         # It joins through the first shard. The advertised address comes first, since TLS certificates name that.
-        join = [(local, first_port)]
-        if first_shard is not None:
-            join.insert(0, first_shard)
+        join = [(local_host, first_port)]
+        if first_advertised is not None:
+            join.insert(0, first_advertised)
         return replace(
             addresses,
             peer=peer,
@@ -101,7 +107,7 @@ class Ports:
                 sqs=None,
                 redis=None,
             )
-        step = self._offset + number if count > 1 else None
+        step = self._offset + number if count > 1 else None  # a sole shard needs no client ports of its own
         native, native_advertised = self._for_clients("native", configured.native_advertised, step)
         kafka = {
             name: self._for_clients(name, advertised, step) for name, (_, advertised) in configured.kafka.items()
@@ -123,12 +129,12 @@ class Ports:
         configured = self._configured.clients[name]
         shared = self.shared[name]
         if step is None:
-            return shared, _advertised(advertised, configured, shared, 0)
-        own, advertised = self._own(name, configured, advertised, step)
+            return shared, _advertised(advertised, configured, shared, step=0)
+        own, advertised = self._reserve_own(name, configured, advertised, step)
         self.reserved[own] += self.reserved[shared]
         return own, advertised
 
-    def _own(
+    def _reserve_own(
         self, name: str, configured: Address, advertised: Address | None, step: int
     ) -> tuple[Address, Address | None]:
         """Reserve a port for one shard alone, and return its listen and advertised address.
@@ -136,22 +142,22 @@ class Ports:
         The port is `step` above the configured one, or any free port if the configured port or the offset is 0.
         """
         host, port = configured
-        if self._offset and port:
-            own = self._reserve(OFFSET_SETTING, _shifted(configured, step), f"{_flag(name)} plus ")
+        if self._offset != 0 and port != 0:
+            own = self._reserve(OFFSET_SETTING, _shifted(configured, step), flag_prefix=f"{_flag(name)} plus ")
             return own, _advertised(advertised, configured, own, step)
         own = self._reserve(OFFSET_SETTING, (host, 0))
         if advertised is None:
             return own, None
         return own, _with_port_of(advertised, own)
 
-    def _reserve(self, setting: str, address: Address, base: str = "") -> Address:
+    def _reserve(self, setting: str, address: Address, flag_prefix: str = "") -> Address:
         """Bind every IP address of the host, and return the address with its port chosen.
 
-        An error names the flag of `setting`, preceded by the text `base`.
+        An error names the flag of `setting`, preceded by the text `flag_prefix`.
         """
         host, port = address
         sockets = []
-        owner = base + _flag(setting)
+        owner = flag_prefix + _flag(setting)
         try:
             resolved = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
             for family, _, _, _, (ip, _, *ipv6_fields) in resolved:

@@ -91,7 +91,7 @@ class Addresses:
     def clients(self) -> dict[str, Address]:
         """The listen address of each enabled client protocol."""
         listeners = {"native": self.native, "amqp": self.amqp, "sqs": self.sqs, "redis": self.redis}
-        listeners |= {name: at for name, (at, _) in self.kafka.items()}
+        listeners |= {name: listen for name, (listen, _) in self.kafka.items()}
         return {protocol: address for protocol, address in listeners.items() if address}
 
 
@@ -160,9 +160,13 @@ def check_authentication(settings: Settings, plan: StartupPlan, has_users: bool)
     import structlog
 
     if plan.client_certificate is not None:
-        authenticated = has_users or (bool(settings.tls_client_ca) and settings.tls_client_auth != "optional")
+        requires_certificates = bool(settings.tls_client_ca) and settings.tls_client_auth != "optional"
+        authenticated = has_users or requires_certificates
         clients = plan.addresses.guarded.items()
-        listeners = [native_listener(address, True, authenticated, name) for name, address in clients]
+        listeners = [
+            native_listener(address, tls=True, authenticated=authenticated, setting=name)
+            for name, address in clients
+        ]
         for warning in check_exposure(listeners, settings.insecure, resolve_host):
             structlog.get_logger("plait.serve").warning("not guarded", why=warning)
 
@@ -228,7 +232,7 @@ def _kafka_addresses(
             advertised = _advertised_address("advertise_kafka", advertise, listen)
             if advertised is None:
                 host = peer[0] if peer else os.uname().nodename
-                advertised = (host, 0)
+                advertised = (host, 0)  # 0 stands for the port that is bound later
             listeners[name] = (listen, advertised)
     return listeners
 

@@ -84,17 +84,17 @@ def retain_records(
     def retained(parts: Iterator[tuple[Buffer, BatchHeader]]) -> Iterator[bytes]:
         """Yield each section's kept records, and add their number to `count`."""
         nonlocal count
-        for body, section in parts:
-            records, data = _retain(body, section, kept)
-            count += records
+        for body, section_header in parts:
+            kept_count, data = _retain(body, section_header, kept)
+            count += kept_count
             yield data
 
     parts = sections(buffer, header, max_bytes)
-    body, section = next(parts)
-    if section is header:  # only a batch's sole section comes with the batch's own header
+    body, section_header = next(parts)
+    if section_header is header:  # only a batch's sole section comes with the batch's own header
         count, data = _retain(body, header, kept)
         return None if count == header.count else _with_header(header, compress(header.compression, data), count)
-    all_parts = chain([(body, section)], parts)
+    all_parts = chain([(body, section_header)], parts)
     compressed = bytearray()
     for chunk in compress_chunks(header.compression, retained(all_parts)):
         compressed += chunk
@@ -116,7 +116,8 @@ def with_offsets(buffer: Buffer, offsets: Sequence[int]) -> bytes:
             _, delta_at = read_varint(data, attributes_at + 1)
             _, key_at = read_varint(data, delta_at)
             head = data[attributes_at:delta_at] + varint(next(deltas))
-            parts += varint(len(head) + end - key_at), head, data[key_at:end]
+            record_length = len(head) + end - key_at
+            parts += varint(record_length), head, data[key_at:end]
     header.base_offset = offsets[0]
     header.last_offset_delta = offsets[-1] - offsets[0]
     return _with_header(header, compress(header.compression, b"".join(parts)), header.count)
@@ -131,16 +132,16 @@ def _retain(body: Buffer, header: BatchHeader, kept: Sequence[tuple[int, int]]) 
     chunks: list[memoryview] = []
     count = 0
     base = header.base_offset
-    first_overlapping = bisect_left(kept, base + deltas[0], key=_last)
+    first_overlapping = bisect_left(kept, base + deltas[0], key=_last_offset)
     for at in range(first_overlapping, len(kept)):
         first, last = kept[at]
         if first > base + deltas[-1]:
             break
-        low = bisect_left(deltas, first - base)
-        high = bisect_right(deltas, last - base)
-        if low < high:
-            chunks.append(memoryview(body)[starts[low] : starts[high]])
-            count += high - low
+        first_record = bisect_left(deltas, first - base)
+        end_record = bisect_right(deltas, last - base)
+        if first_record < end_record:
+            chunks.append(memoryview(body)[starts[first_record] : starts[end_record]])
+            count += end_record - first_record
     return count, b"".join(chunks)
 
 
@@ -157,12 +158,12 @@ def _with_header(header: BatchHeader, records: bytes, count: int) -> bytes:
         count,
     )
     crc = crc32.iscsi(records, crc32.iscsi(covered))
-    length = HEADER_BYTES - LENGTH_END + len(records)
+    length = HEADER_BYTES - LENGTH_END + len(records)  # counts the bytes after the length field
     start = START.pack(header.base_offset, length, header.leader_epoch, header.magic, crc)
     return b"".join((start, covered, records))
 
 
-def _last(kept: tuple[int, int]) -> int:
+def _last_offset(kept: tuple[int, int]) -> int:
     return kept[1]
 
 

@@ -27,17 +27,17 @@ HEAD_DEPTH_MAX = 8
 FRAME_BYTES_MAX = 16 << 20
 """Default limit on a frame's total length field."""
 
-_LENGTHS = Struct(">IH")
-_LENGTH = Struct(">I")
+_BOTH_LENGTHS = Struct(">IH")
+_TOTAL_LENGTH = Struct(">I")
 _SCALARS = frozenset((int, str, bytes, bool, type(None), float))
 _LISTS = frozenset((list, tuple))
-_SHORT_LIST = 10
+_SHORT_LIST_ITEMS_MAX = 10
 _BIGNUM = re.compile(rb"[\xc2\xc3][\x49-\x5b]")
 """Matches the CBOR start of an integer beyond 64 bits.
 
 Other values can match too, so it is only a quick filter.
 """
-_END = b"\x48 the end"
+_SENTINEL = b"\x48 the end"
 """The sentinel that `decode_plain` appends: a CBOR byte string, whose first byte announces the other eight."""
 
 
@@ -51,8 +51,8 @@ def encode_frame(head: Sequence[Any], payload_parts: Sequence[Buffer] = ()) -> l
         raise ValueError(
             f"the frame head has {len(encoded)} bytes, but at most {HEAD_BYTES_MAX} bytes are allowed"
         )
-    length = 2 + len(encoded) + sum(map(len, payload_parts))
-    return [_LENGTHS.pack(length, len(encoded)) + encoded, *payload_parts]
+    length = 2 + len(encoded) + sum(map(len, payload_parts))  # 2 bytes hold the head length
+    return [_BOTH_LENGTHS.pack(length, len(encoded)) + encoded, *payload_parts]
 
 
 def encode_plain(value: Any) -> bytes:
@@ -83,7 +83,7 @@ def decode_plain(data: bytes) -> Any:
     try:
         # Decode an array of two (0x82): the item and a sentinel. Trailing bytes would displace the sentinel.
         value, end = cbor2.loads(
-            b"\x82" + data + _END,
+            b"\x82" + data + _SENTINEL,
             max_depth=HEAD_DEPTH_MAX + 1,
             allow_indefinite=False,
             allow_duplicate_keys=False,
@@ -92,7 +92,7 @@ def decode_plain(data: bytes) -> Any:
         )
     except (cbor2.CBORError, ValueError) as error:
         raise _malformed(f"its head is invalid or unsupported CBOR ({error})") from None
-    if end != _END[1:]:
+    if end != _SENTINEL[1:]:
         raise _malformed("bytes follow its head's last item")
     if not is_plain(value):
         raise _malformed("its head has values other than numbers, text, bytes, lists and maps with text keys")
@@ -103,7 +103,7 @@ def is_plain(value: Any) -> bool:
     """Return whether a value consists only of scalars, lists, tuples and dicts with string keys."""
     kind = type(value)
     if kind is list or kind is tuple:
-        if len(value) > _SHORT_LIST:
+        if len(value) > _SHORT_LIST_ITEMS_MAX:
             # For speed, a long list is checked with `map` and `chain`, which loop in C.
             kinds = set(map(type, value))
             if kinds <= _LISTS:  # check many short lists in one pass
@@ -154,10 +154,10 @@ class FrameReader:
     def __init__(self, max_frame_bytes: int = FRAME_BYTES_MAX) -> None:
         self._max_bytes = max_frame_bytes
         self._data = b""
-        self._at = 0
+        self._at = 0  # where the next frame starts in _data
         self._chunks: deque[bytes] = deque()
         self._buffered = 0  # unconsumed bytes in _data and _chunks
-        self._needed = _LENGTH.size  # bytes required to make progress
+        self._needed = _TOTAL_LENGTH.size  # bytes required to make progress
 
     @property
     def pending_bytes(self) -> int:
@@ -175,7 +175,7 @@ class FrameReader:
             if len(self._data) - self._at < self._needed:
                 self._refill()
             # Each frame takes two rounds: the first reads its length, and the second the whole frame.
-            if self._needed == _LENGTH.size:
+            if self._needed == _TOTAL_LENGTH.size:
                 self._needed += self._length()
                 continue
             yield self._take()
@@ -185,7 +185,7 @@ class FrameReader:
 
     def _take(self) -> tuple[list[Any], memoryview]:
         data = self._data
-        start = self._at + _LENGTHS.size
+        start = self._at + _BOTH_LENGTHS.size
         end = self._at + self._needed
         head_end = start + int.from_bytes(data[start - 2 : start], "big")
         if head_end > end:
@@ -195,7 +195,7 @@ class FrameReader:
             raise _malformed("its head is not a list")
         self._at = end
         self._buffered -= self._needed
-        self._needed = _LENGTH.size
+        self._needed = _TOTAL_LENGTH.size
         return head, memoryview(data)[head_end:end]
 
     def _refill(self) -> None:
@@ -209,7 +209,7 @@ class FrameReader:
             self._chunks.clear()
 
     def _length(self) -> int:
-        (length,) = _LENGTH.unpack_from(self._data, self._at)
+        (length,) = _TOTAL_LENGTH.unpack_from(self._data, self._at)
         if length > self._max_bytes:
             raise _malformed(f"it has {length} bytes, the limit is {self._max_bytes} (max_frame_bytes)")
         if length < 3:  # two bytes for the head length, and one for an empty array
