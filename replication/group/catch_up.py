@@ -73,15 +73,15 @@ class CatchUp:
         core = self._core
         throttle = self._throttle
         progress = core.progress.get(replica)
-        is_new = replica in core.throttled  # a replica that is being added also has a rate limit
+        is_being_added = replica in core.throttled  # such a replica also has a rate limit
         max_bytes = core.settings.append_bytes
-        if is_new:
+        if is_being_added:
             max_bytes = throttle.rate.chunk_bytes(max_bytes)
         step_bytes = self._step_bytes(progress) if progress is not None else None
         if step_bytes:
             max_bytes = min(max_bytes, step_bytes)
         entries = await self._read(first_index, max_bytes)
-        if is_new and not await throttle.acquire((self._group, replica), payload_bytes_of(entries)):
+        if is_being_added and not await throttle.acquire((self._group, replica), payload_bytes_of(entries)):
             return  # a duplicate request is already waiting
         is_paced = bool(entries and step_bytes)
         if is_paced and progress is not None and self._may_wait(progress):
@@ -110,12 +110,14 @@ class CatchUp:
             # A limit of one byte reads one entry. A probe stays small, because it is resent until it is answered.
             return 1
         size_bytes = min(self._throttle.window(progress.node).size_bytes, self._reads.read_bytes)
-        return size_bytes * max(self._gain(progress).boost // BOOSTED_STEPS, 1)
+        size_factor = max(self._gain(progress).boost // BOOSTED_STEPS, 1)
+        return size_bytes * size_factor
 
     def _gain(self, progress: Progress) -> _Gain:
         """Return the follower's current sample. If that is a second old, take a new one and adjust the boost."""
         last_index = self._log.last_index
-        now = _Gain(self._throttle.clock.monotonic_ns(), progress.match, last_index, last_index - progress.match)
+        now_ns = self._throttle.clock.monotonic_ns()
+        now = _Gain(now_ns, progress.match, last_index, least_lag=last_index - progress.match)
         before = self._gains.setdefault(progress.replica, now)
         if now.at_ns - before.at_ns < NS_PER_S:
             return before
@@ -123,7 +125,9 @@ class CatchUp:
             copied = now.match - before.match
             appended = now.last_index - before.last_index
             now.boost = next_boost(before.boost, copied, appended)
-            if before.boost == BOOST_MAX and now.least_lag >= before.least_lag:
+            lag = now.least_lag  # a new sample starts with the current lag
+            is_stalled = before.boost == BOOST_MAX and lag >= before.least_lag
+            if is_stalled:
                 now.least_lag = before.least_lag
                 now.stalled_s = before.stalled_s + 1
         self._gains[progress.replica] = now
@@ -159,5 +163,5 @@ class CatchUp:
         finally:
             self.steps.remove(step)
             self._log.pins -= pins
-        if not is_sent:
+        if not is_sent:  # `poll` cancelled the wait for a turn
             send(entries)

@@ -24,7 +24,7 @@ from replication.group.apply_gate import ApplyGate
 from replication.group.catch_up import CatchUp
 from replication.group.pending_requests import PendingRequests
 from replication.group.replica_log import ReplicaLog
-from replication.group.transport import GroupTransport, Links
+from replication.group.transport import NO_NODE, GroupTransport, Links
 from replication.machine.interface import (
     KIND_MEMBERSHIP,
     KIND_NOOP,
@@ -53,7 +53,7 @@ from replication.raft.progress import ReplicationMode
 from replication.raft.quorum import has_quorum
 from replication.raft.settings import RaftSettings
 from replication.runtime.actor import Actor, ActorTasks, Host
-from replication.runtime.environment import Tasks
+from replication.runtime.environment import NS_PER_MS, Tasks
 from replication.runtime.promise import Promise, rejected
 from replication.storage.damage import WAL_CLOSED, Damage, StorageFailed
 from replication.storage.log import GroupLog, HardState
@@ -159,7 +159,7 @@ class Group(Actor):
         self._reported_role = RoleState(0, Role.FOLLOWER, 0, ready=False)
         self.prepare_entry: Prepare | None = None
         """Returns steps that make a costly entry quick to apply, or None for an ordinary entry."""
-        self._catching_up = False  # whether the `_catch_up` task is applying entries
+        self._catching_up = False  # whether the `_catch_up` task is applying entries from this replica's log
         self._applied_ns = 0  # when the last batch was applied
         self._apply_deferred = False  # see FOLLOWER_APPLY_NS
         self.readers_until_ns = 0
@@ -454,7 +454,7 @@ class Group(Actor):
     def wake(self) -> None:
         """Resume this idle replica's heartbeats and timers, because a peer does not consider the group idle."""
         if self.quiesced:
-            self._transport.request_wake(0)  # 0: the cause is not a node's return
+            self._transport.request_wake(NO_NODE)
             self.post(_TICK)
 
     def unreachable(self, node_id: int) -> None:
@@ -505,7 +505,7 @@ class Group(Actor):
                 if not must_drop:
                     core.step(now_ns, message)
                 continue
-            self._apply_deferred = False
+            self._apply_deferred = False  # applying is deferred only while nothing but appends arrives
             if message is _TICK:
                 has_tick = True
             elif isinstance(message, tuple):
@@ -541,7 +541,7 @@ class Group(Actor):
 
         An idle leader with a follower there queues for its wake-up instead, so that thousands do not wake at once.
         """
-        self._transport.attempts = 0
+        self._transport.attempts = 0  # ends the election backoff
         if core.asleep and any(progress.node == node_id for progress in core.progress.values()):
             self._transport.request_wake(node_id)
             self._wake_if_due(core, now_ns)
@@ -550,7 +550,7 @@ class Group(Actor):
 
     def _wake_if_due(self, core: RaftCore, now_ns: int) -> None:
         for node_id in self._transport.due_wakes(core):
-            if node_id:
+            if node_id != NO_NODE:
                 core.node_up(now_ns, node_id)
             core.wake(now_ns)
 
@@ -569,7 +569,8 @@ class Group(Actor):
     def _deadline_ns(self, core: RaftCore) -> int | None:
         retired = self._retired and core.role is not Role.LEADER  # a follower's timer only starts elections
         deadline_ns = None if retired else core.next_deadline_ns()
-        if self._transport.attempts > 1 and deadline_ns is not None:
+        has_retried_election = self._transport.attempts > 1
+        if has_retried_election and deadline_ns is not None:
             return deadline_ns + self._transport.backoff_ns(core)
         return deadline_ns
 
@@ -636,11 +637,11 @@ class Group(Actor):
         same = core.role is reported.role and core.term == reported.term and core.ready == reported.ready
         if same or self.failure:
             return
-        now = RoleState(core.term, core.role, 0, core.ready)
-        if reported.role is Role.LEADER and (now.role is not Role.LEADER or now.term != reported.term):
+        current = RoleState(core.term, core.role, 0, core.ready)
+        if reported.role is Role.LEADER and (current.role is not Role.LEADER or current.term != reported.term):
             self._pending.on_leadership_lost()
-        self._reported_role = now
-        self._change_role(RoleChange(now.term, now.role, now.ready))
+        self._reported_role = current
+        self._change_role(RoleChange(current.term, current.role, current.ready))
 
     def _change_role(self, change: RoleChange) -> None:
         self._machine.role_changed(change)
@@ -882,7 +883,8 @@ class Group(Actor):
         clock = self.host.clock
         if core is None or self._is_alone():
             return
-        deadline_ns = clock.monotonic_ns() + 2 * self._settings.election_ms * 1_000_000
+        wait_ms = 2 * self._settings.election_ms  # a transfer times out after one election timeout
+        deadline_ns = clock.monotonic_ns() + wait_ms * NS_PER_MS
         while core.role is Role.LEADER and not self._is_inactive() and clock.monotonic_ns() < deadline_ns:
             if not _has_healthy_follower(core):
                 return

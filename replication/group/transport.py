@@ -18,6 +18,8 @@ from replication.runtime.environment import NS_PER_MS
 
 BACKOFF_DOUBLINGS_MAX = 3
 """How often the time between a replica's failed elections doubles."""
+NO_NODE = 0
+"""Stands for the node in a wake-up that no node's return has caused."""
 
 
 class Links(Protocol):
@@ -63,12 +65,12 @@ class GroupTransport:
         "_campaigning",
         "_due_ns",
         "_group",
+        "_holds_wake_slot",
         "_links",
         "_nodes",
         "_on_slot",
         "_quiesced",
-        "_wake_for",
-        "_waking",
+        "_wake_reasons",
         "attempts",
         "awaiting_slot",
         "essential",
@@ -92,8 +94,8 @@ class GroupTransport:
         self._quiesced = False  # as last reported to the links
         self._campaigning = False  # holds or awaits a campaign slot
         self._due_ns: int | None = None  # the election deadline at which it asked for that slot
-        self._waking = False  # holds a wake-up slot
-        self._wake_for: tuple[int, ...] = ()  # see `request_wake`
+        self._holds_wake_slot = False
+        self._wake_reasons: tuple[int, ...] = ()  # see `request_wake`
 
     def node(self, replica: int) -> int:
         """Return the node that hosts `replica`, or 0 if unknown."""
@@ -135,11 +137,11 @@ class GroupTransport:
         self._quiesced = core.asleep
         if not core.asleep:
             links.on_woken(self._group)
-            if self._wake_for:  # something else woke the replica first
+            if self._wake_reasons:  # something else woke the replica first
                 self._on_slot()
             return
         self.urgent = False
-        if self._waking:
+        if self._holds_wake_slot:
             self._end_wake()
         if core.role is Role.LEADER:
             nodes = [progress.node for progress in core.progress.values() if progress.asleep]
@@ -180,38 +182,39 @@ class GroupTransport:
             return 0
         doublings = min(self.attempts - 1, BACKOFF_DOUBLINGS_MAX)
         timeout_ns = core.settings.election_ms * NS_PER_MS
-        return (timeout_ns << doublings) - timeout_ns
+        extended_ns = timeout_ns << doublings
+        return extended_ns - timeout_ns
 
     def request_wake(self, node: int) -> None:
         """Note a reason to wake this idle replica, which `due_wakes` returns once it has a slot.
 
-        `node` is a node that has come back up, or 0 if a peer does not consider the group idle.
+        `node` is a node that has come back up, or NO_NODE if a peer does not consider the group idle.
         """
-        if node not in self._wake_for:
-            self._wake_for += (node,)
+        if node not in self._wake_reasons:
+            self._wake_reasons += (node,)
 
     def cancel_wake(self, node: int) -> None:
-        if node in self._wake_for:
-            self._wake_for = tuple(other for other in self._wake_for if other != node)
-            if not self._wake_for:
+        if node in self._wake_reasons:
+            self._wake_reasons = tuple(other for other in self._wake_reasons if other != node)
+            if not self._wake_reasons:
                 self._end_wake()
 
     def due_wakes(self, core: RaftCore) -> tuple[int, ...]:
         """Return and forget the arguments of `request_wake` if the replica is awake or may wake now."""
-        if not self._wake_for:
+        if not self._wake_reasons:
             return ()
         if not core.asleep or self.essential or self._links is None:
             self._end_wake()
         elif self._links.may_wake(self._group, self._on_slot):
-            self._waking = True
+            self._holds_wake_slot = True
         else:
             return ()
-        due = self._wake_for
-        self._wake_for = ()
+        due = self._wake_reasons
+        self._wake_reasons = ()
         return due
 
     def _end_wake(self) -> None:
-        self._waking = False
+        self._holds_wake_slot = False
         if self._links is not None:
             self._links.end_wake(self._group)
 

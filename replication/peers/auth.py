@@ -94,7 +94,8 @@ class Authenticator:
         if not self._nonce_sent:
             self._nonce_sent = True
             extras[NONCE] = self._nonce
-        if len(self._keys) > 1:  # added first, so that PROOF signs it too
+        is_rotating = len(self._keys) > 1  # the keys are then [previous, new]
+        if is_rotating:  # NEXT_PROOF is added first, so that PROOF signs it too
             extras[NEXT_PROOF] = self._keys[1].proof(self._role, self._transcript_with(fields, extras))
         extras[PROOF] = self._keys[0].proof(self._role, self._transcript_with(fields, extras))
         signed = [*fields, extras]

@@ -68,13 +68,13 @@ _SHAPES: dict[int, tuple[type, ...]] = {
 class _Outgoing:
     """A request or response that is being sent in chunks."""
 
-    __slots__ = ("first", "left_bytes", "more", "number", "parts", "total_bytes")
+    __slots__ = ("continuation_kind", "first", "left_bytes", "parts", "request_id", "total_bytes")
 
-    def __init__(self, first: list[Any], more: int, payload: Sequence[Buffer]) -> None:
-        """`first` is the first item without its sizes, and `more` is the kind of the items that follow."""
+    def __init__(self, first: list[Any], continuation_kind: int, payload: Sequence[Buffer]) -> None:
+        """`first` is the first item without its sizes, and `continuation_kind` is the kind of the later items."""
         self.first: list[Any] | None = first  # None once sent
-        self.more = more
-        self.number: int = first[1]  # the request id, or 0 once it is cancelled
+        self.continuation_kind = continuation_kind
+        self.request_id: int = first[1]  # 0 once it is cancelled
         self.parts = deque(memoryview(part).cast("B") for part in payload if len(part))
         self.total_bytes = sum(map(len, self.parts))
         self.left_bytes = self.total_bytes
@@ -83,7 +83,10 @@ class _Outgoing:
         """Append the next chunk's bytes to `parts` and return the frame fields that describe it."""
         chunk_bytes = min(size_bytes, self.left_bytes)
         self.left_bytes -= chunk_bytes
-        fields = [self.more, self.number, chunk_bytes] if self.first is None else self._first_item(chunk_bytes)
+        if self.first is None:
+            fields = [self.continuation_kind, self.request_id, chunk_bytes]
+        else:
+            fields = self._first_item(chunk_bytes)
         while chunk_bytes:
             part = self.parts.popleft()
             if len(part) > chunk_bytes:
@@ -96,7 +99,7 @@ class _Outgoing:
     def cancel(self) -> None:
         """Discard the unsent chunks and mark the payload to be skipped in the queue."""
         self.parts.clear()
-        self.number = 0
+        self.request_id = 0
         self.left_bytes = 0
 
     def _first_item(self, chunk_bytes: int) -> list[Any]:
@@ -158,7 +161,7 @@ class Channels:
         self._node = node
         self._settings = settings
         self._serve = serve
-        self._number = 0  # last request id; never reused
+        self._last_request_id = 0  # ids are never reused
         self._pending: dict[int, _PendingRequest] = {}
         self._pending_bytes = 0
         self._deadlines: list[tuple[int, int]] = []  # heap of (deadline_ns, request id), pruned lazily
@@ -193,19 +196,20 @@ class Channels:
         """
         encoded = _encode_head(head)
         assert 0 < len(channel) <= CHANNEL_LENGTH_MAX, "invalid channel name length"
-        outgoing = _Outgoing([REQUEST, self._number + 1, channel, encoded], MORE_REQUEST, payload)
+        outgoing = _Outgoing([REQUEST, self._last_request_id + 1, channel, encoded], MORE_REQUEST, payload)
         self._check_size(outgoing.total_bytes)
         busy_bytes = self._pending_bytes + outgoing.total_bytes
         full = len(self._pending) >= self._settings.requests_max or len(self._small) >= WAITING_MAX
+        # A request may exceed the byte limit if it is the only one.
         if full or (self._pending and busy_bytes > self._settings.request_bytes):
             return rejected(_overloaded(f"too many requests are in flight to node {self._node}"))
-        self._number += 1
+        self._last_request_id += 1
         promise: Promise[ReceivedResponse] = Promise()
-        self._pending[self._number] = _PendingRequest(promise, outgoing)
+        self._pending[self._last_request_id] = _PendingRequest(promise, outgoing)
         self._pending_bytes = busy_bytes
-        heapq.heappush(self._deadlines, (deadline_ns, self._number))
+        heapq.heappush(self._deadlines, (deadline_ns, self._last_request_id))
         self._queue(outgoing)
-        promise.when_abandoned(partial(self._cancel, self._number))
+        promise.when_abandoned(partial(self._cancel, self._last_request_id))
         return promise
 
     def next_deadline_ns(self) -> int | None:
@@ -223,9 +227,9 @@ class Channels:
             deadline_ns, request_id = self._deadlines[0]
             if deadline_ns > now_ns:
                 break
-            started = self._pending[request_id].outgoing.first is None
+            peer_knows_request = self._pending[request_id].outgoing.first is None
             self._fail(request_id, "no response arrived in time")
-            if started:
+            if peer_knows_request:
                 self._send_cancel(request_id)
 
     def reset(self) -> None:
@@ -249,9 +253,9 @@ class Channels:
         """Cancel a request that its caller abandoned."""
         if request_id not in self._pending:
             return
-        started = self._pending[request_id].outgoing.first is None
+        peer_knows_request = self._pending[request_id].outgoing.first is None
         self._end(request_id).reject(Closed(f"the request to node {self._node} was cancelled"))
-        if started:
+        if peer_knows_request:
             self._send_cancel(request_id)
 
     def _send_cancel(self, request_id: int) -> None:
@@ -297,15 +301,16 @@ class Channels:
         self, outgoing: _Outgoing, fields: list[Any], parts: list[Buffer], left_bytes: int, left_head_bytes: int
     ) -> tuple[int, int]:
         """Add one chunk to a frame. Return the room that is left in it for payloads and for headers."""
-        if not outgoing.number:  # cancelled
+        if not outgoing.request_id:  # cancelled
             return left_bytes, left_head_bytes
-        before = outgoing.left_bytes
+        unsent_bytes = outgoing.left_bytes
         item = outgoing.next_chunk(self._settings.chunk_bytes, parts)
         fields.append(item)
-        if not outgoing.left_bytes and outgoing.more == MORE_RESPONSE:  # a response is now fully sent
-            self._served_bytes -= self._serving.pop(outgoing.number, 0)
+        if not outgoing.left_bytes and outgoing.continuation_kind == MORE_RESPONSE:  # a response is now fully sent
+            self._served_bytes -= self._serving.pop(outgoing.request_id, 0)
         head_bytes = sum(len(field) for field in item if type(field) is bytes)
-        return left_bytes - (before - outgoing.left_bytes), left_head_bytes - head_bytes - ITEM_BYTES
+        chunk_bytes = unsent_bytes - outgoing.left_bytes
+        return left_bytes - chunk_bytes, left_head_bytes - head_bytes - ITEM_BYTES
 
     def _queue(self, outgoing: _Outgoing) -> None:
         if outgoing.left_bytes > self._settings.chunk_bytes:

@@ -27,6 +27,8 @@ T = TypeVar("T")
 SEND_BYTES = 1024 * 1024
 """Maximum bytes per socket write. The peer must accept each write within `stall_ms`."""
 HANDSHAKE_READ_BYTES = 4_096
+SMALL_READ_BYTES = 4_096
+"""Reads up to this size skip the check for a very large frame, which keeps them cheap."""
 HOLD_NS = 2_000_000
 """Time spent processing received frames before yielding to the event loop."""
 
@@ -68,7 +70,7 @@ class Connection:
         self.stall_s = stall_ms / 1_000
         self._scope = trio.CancelScope()
         self._wake = trio.Event()
-        self._writer_idle = False
+        self._writer_idle = False  # whether all frames are sent, and no further send is arranged
         self._unsent: Buffer | None = first or None  # what the writer task must send before it takes another frame
 
     def notify(self) -> None:
@@ -107,9 +109,8 @@ class Connection:
             self.received_ns = self._clock.monotonic_ns()
             self.bytes_received += len(data)
             self._reader.feed(data)
-            # A very large frame may stall this node, so warn the peers. The first test only keeps small reads
-            # cheap.
-            if len(data) > HANDSHAKE_READ_BYTES and self._reader.pending_bytes > LARGE_INPUT_BYTES:
+            # A very large frame may stall this node, so warn the peers.
+            if len(data) > SMALL_READ_BYTES and self._reader.pending_bytes > LARGE_INPUT_BYTES:
                 self._turn.on_large_input()
             return self._handle_frames(handler, self.received_ns)
 

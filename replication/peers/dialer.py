@@ -221,7 +221,8 @@ class Dialer:
             await owner.persist_incarnation(welcome.identity)
             if self._attempt.cancel_called or self._link.has_connection(self._kind):  # the peer connected first
                 return None
-            connection = self._connection(stream, reader, encode_handshake(auth.sign(confirm_header())))
+            confirm = encode_handshake(auth.sign(confirm_header()))  # the connection sends it before any frame
+            connection = self._connection(stream, reader, confirm)
             self._link.adopt(connection, welcome.identity, welcome.process)
             return connection
         except Refusal as refusal:

@@ -138,10 +138,10 @@ class HeartbeatState:
         self._sent = [(0, 0)] * BUCKETS
         self._theirs = [(0, 0)] * BUCKETS
         self._mine = [(0, 0)] * BUCKETS  # as of the last comparison
-        self._differed = [0] * BUCKETS  # consecutive mismatches with neither side changing
-        # The two change counters as of the last full scan.
-        self._led_changes = -1
-        self._followed_changes = -1
+        self._mismatch_streaks = [0] * BUCKETS  # consecutive mismatches with neither side changing
+        # The two change counters as of the last scan of all buckets. -1 forces the first scan.
+        self._led_changes_seen = -1
+        self._followed_changes_seen = -1
         self._wake_buckets: list[int] = []
 
     @property
@@ -150,7 +150,9 @@ class HeartbeatState:
         has_open_request = self._send_full or self._needs_full or self._wake_buckets
         if has_open_request or self._mine != self._theirs:
             return False
-        return self._led_changes == self._led.changes and self._followed_changes == self._followed.changes
+        return (
+            self._led_changes_seen == self._led.changes and self._followed_changes_seen == self._followed.changes
+        )
 
     def next_heartbeat(self, wants_heartbeats: bool = True, doubts: list[int] | None = None) -> NodeHeartbeat:
         self._sequence += 1
@@ -158,13 +160,13 @@ class HeartbeatState:
         self._send_full = False
         if full:
             self._sent = [(0, 0)] * BUCKETS
-        quiesced = self._changed_buckets() if full or self._led_changes != self._led.changes else []
+        quiesced = self._changed_buckets() if full or self._led_changes_seen != self._led.changes else []
         wake = self._wake_buckets
         self._wake_buckets = []
         return NodeHeartbeat(self._sequence, full, self._needs_full, wake, quiesced, wants_heartbeats, doubts)
 
     def _changed_buckets(self) -> list[int]:
-        self._led_changes = self._led.changes
+        self._led_changes_seen = self._led.changes
         quiesced: list[int] = []
         for bucket, summary in enumerate(zip(self._led.counts, self._led.digests, strict=True)):
             if summary != self._sent[bucket]:
@@ -189,32 +191,32 @@ class HeartbeatState:
     def _reconcile(self, heartbeat: NodeHeartbeat) -> list[int]:
         """Compare the peer's summary of idle groups with this node's and return the groups to wake here."""
         unchanged = (
-            not heartbeat.full and not heartbeat.quiesced and self._followed_changes == self._followed.changes
+            not heartbeat.full and not heartbeat.quiesced and self._followed_changes_seen == self._followed.changes
         )
         if unchanged and self._mine == self._theirs:
             return []
-        self._followed_changes = self._followed.changes
+        self._followed_changes_seen = self._followed.changes
         theirs = [(0, 0)] * BUCKETS if heartbeat.full else self._theirs.copy()
         for at in range(0, len(heartbeat.quiesced), 3):
             bucket, count, digest = heartbeat.quiesced[at : at + 3]
             theirs[bucket] = (count, digest)
-        before = self._theirs
+        theirs_before = self._theirs
         self._theirs = theirs
-        mismatched = self._compare(before)
+        mismatched = self._compare(theirs_before)
         self._wake_buckets += mismatched
         return self._followed.in_buckets(dict.fromkeys(mismatched)) if mismatched else []
 
-    def _compare(self, before: list[tuple[int, int]]) -> list[int]:
+    def _compare(self, theirs_before: list[tuple[int, int]]) -> list[int]:
         """Return the hash buckets on which the two nodes have disagreed, unchanged, for `mismatch_beats` beats."""
         mismatched = []
         for bucket, mine in enumerate(zip(self._followed.counts, self._followed.digests, strict=True)):
-            moved = mine != self._mine[bucket] or before[bucket] != self._theirs[bucket]
+            either_changed = mine != self._mine[bucket] or theirs_before[bucket] != self._theirs[bucket]
             self._mine[bucket] = mine
-            if moved or mine == self._theirs[bucket]:
-                self._differed[bucket] = 0
+            if either_changed or mine == self._theirs[bucket]:
+                self._mismatch_streaks[bucket] = 0
             if mine != self._theirs[bucket]:
-                self._differed[bucket] += 1
-            if self._differed[bucket] >= self._mismatch_beats:
-                self._differed[bucket] = 0
+                self._mismatch_streaks[bucket] += 1
+            if self._mismatch_streaks[bucket] >= self._mismatch_beats:
+                self._mismatch_streaks[bucket] = 0
                 mismatched.append(bucket)
         return mismatched

@@ -88,7 +88,7 @@ class HostWatch:
             doubts = []
         if doubts == self._reported.get(sender, []):
             return
-        if doubts == []:
+        if doubts == []:  # unlike None, which is stored
             del self._reported[sender]
         else:
             self._reported[sender] = doubts
@@ -106,7 +106,8 @@ class HostWatch:
         """
         if self._node_id != self.first_shard or not self.always_watches(peer):
             return []
-        if not self.is_first_shard(peer):
+        is_on_this_host = not self.is_first_shard(peer)  # of other hosts, only first shards are always watched
+        if is_on_this_host:
             return sorted(self._doubts)
         on_either_host = [*self.shards_beside(self._node_id), *self.shards_beside(peer)]
         return sorted(self._late.intersection(on_either_host))
@@ -130,9 +131,9 @@ class HostWatch:
             return {sender}
         if sender == self.first_shard:
             return set(reported)
-        here = set(self.shards_beside(self._node_id))
-        doubts = set(reported) - here
-        late_only_for_sender = here.intersection(reported) - self._late
+        local_shards = set(self.shards_beside(self._node_id))
+        doubts = set(reported) - local_shards
+        late_only_for_sender = local_shards.intersection(reported) - self._late
         # If the sender finds a shard of this host late and this node does not, the link between those two is
         # probably broken. A doubt about the sender makes that shard watch it.
         if late_only_for_sender:

@@ -111,7 +111,7 @@ class PeerLink(Actor):
         self._heard_ns = 0  # last receive time of the previous control connection
         self._hung_up_ns: int | None = None  # when the peer closed it, unless its address has answered since
         self._interrupted_ns = 0  # when the control connection was last replaced
-        self._paused_ns = 0
+        self._paused_ns = 0  # when this process last resumed from a stall long enough to seem down
         self._busy_until_ns = 0  # the peer has announced that it may be silent until then
         # When the last few heartbeats arrived, oldest first.
         self._heartbeats_received_ns = deque([0] * PROMPT_HEARTBEATS, maxlen=PROMPT_HEARTBEATS)
@@ -119,7 +119,7 @@ class PeerLink(Actor):
         self._heartbeat_due_ns = 0
         self._bulk_heartbeat_due_ns = 0
         self._heartbeats_to_send = dict.fromkeys(KINDS, False)
-        self._tick_ns = 0  # when the current alarm is due
+        self._alarm_due_ns = 0  # or 0 if none was set; unlike `alarm_ns`, it is kept when the alarm fires
         self._unreachable: dict[int, None] = {}  # groups to be told that the full queue dropped their messages
         # Groups that sent appends in the current period and in the previous one.
         self._current_senders: dict[int, None] = {}
@@ -130,7 +130,7 @@ class PeerLink(Actor):
         self._peer_wants_heartbeats = True
         self._watched_until_ns = 0  # the link is not quiet before a heartbeat has arrived after this time
         self._has_sent_messages = False  # since the last heartbeat
-        self._called_ns = 0  # the time of the first request sent since the last bulk frame arrived, or 0
+        self._unanswered_since_ns = 0  # time of the first request since a bulk frame last arrived, or 0
 
     # sending
 
@@ -166,8 +166,8 @@ class PeerLink(Actor):
         if not promise.done:
             connection.notify()
             promise.when_abandoned(self._notify_bulk)
-            if not self._called_ns:
-                self._called_ns = now_ns
+            if not self._unanswered_since_ns:
+                self._unanswered_since_ns = now_ns
             if self.is_quiet:
                 deadline_ns = min(deadline_ns, self._response_due_ns())
             # The alarm ends the request at its timeout, and ends a quiet period if the response is late.
@@ -218,9 +218,9 @@ class PeerLink(Actor):
     def _was_paused(self, now_ns: int) -> bool:
         """Return whether this link's alarm is so overdue that the peer's silence limit may have passed."""
         settings = self._settings
-        if self._tick_ns <= 0:  # no alarm was set
+        if self._alarm_due_ns <= 0:  # no alarm was set
             return False
-        late_ns = now_ns - self._tick_ns
+        late_ns = now_ns - self._alarm_due_ns
         return late_ns >= (settings.silence_ms - settings.beat_ms) * NS_PER_MS
 
     def adopt(self, connection: Connection, identity: Identity, process: int) -> None:
@@ -282,7 +282,7 @@ class PeerLink(Actor):
         counters.bytes_received += connection.bytes_received
         connection.close()
         if kind == BULK:
-            self._called_ns = 0
+            self._unanswered_since_ns = 0
             self._channels.reset()
         else:
             self._heard_ns = connection.received_ns
@@ -369,7 +369,7 @@ class PeerLink(Actor):
         if kind == CONTROL_FRAME and connection.kind == CONTROL and fields:
             self._on_control_frame(fields, raw)
         elif kind == BULK_FRAME and connection.kind == BULK:
-            self._called_ns = 0
+            self._unanswered_since_ns = 0
             self._channels.receive(fields, raw)
             connection.notify()
         else:
@@ -441,12 +441,13 @@ class PeerLink(Actor):
 
     def _is_in_use(self) -> bool:
         """Return whether a request, a reconnect, a change of idle groups or `watch` still needs heartbeats."""
-        if self._called_ns or self.connections[BULK] is None or not self._heartbeats.is_settled:
+        if self._unanswered_since_ns or self.connections[BULK] is None or not self._heartbeats.is_settled:
             return True
-        return self._heartbeats_received_ns[-1] <= self._watched_until_ns
+        last_heartbeat_ns = self._heartbeats_received_ns[-1]
+        return last_heartbeat_ns <= self._watched_until_ns
 
     def _response_due_ns(self) -> int:
-        return self._called_ns + self._settings.beat_ms * NS_PER_MS
+        return self._unanswered_since_ns + self._settings.beat_ms * NS_PER_MS
 
     # timers
 
@@ -461,15 +462,16 @@ class PeerLink(Actor):
         if not self.is_quiet:
             self._check_silence(now_ns)
             self._schedule_heartbeats(now_ns)
-        elif self._called_ns and now_ns >= self._response_due_ns():
+        elif self._unanswered_since_ns and now_ns >= self._response_due_ns():
             self.watch()
         self._channels.expire(now_ns)
         self._set_alarm()
 
     def _discount_local_pause(self, now_ns: int) -> None:
         """Extend the peer's heartbeat timeout by the time this process was stalled and not reading."""
-        late_ns = now_ns - self._tick_ns if self._tick_ns else 0
-        if late_ns > self._settings.silence_ms * NS_PER_MS // 4:
+        late_ns = now_ns - self._alarm_due_ns if self._alarm_due_ns else 0
+        was_stalled = late_ns > self._settings.silence_ms * NS_PER_MS // 4
+        if was_stalled:
             self._hung_up_ns = None  # this node could not redial meanwhile, so the address may still exist
             if self._was_paused(now_ns):
                 self._paused_ns = now_ns
@@ -495,8 +497,8 @@ class PeerLink(Actor):
         """
         if self._hung_up_ns is None or any(self.connections.values()):
             return False
-        dialed_ns = now_ns - self._hung_up_ns
-        return dialed_ns >= self._settings.silence_ms * NS_PER_MS // 2
+        since_hang_up_ns = now_ns - self._hung_up_ns
+        return since_hang_up_ns >= self._settings.silence_ms * NS_PER_MS // 2
 
     def _schedule_heartbeats(self, now_ns: int) -> None:
         control = self.connections[CONTROL]
@@ -522,7 +524,7 @@ class PeerLink(Actor):
     def _set_alarm(self) -> None:
         due: list[int] = []
         if self.is_quiet:
-            if self._called_ns:
+            if self._unanswered_since_ns:
                 due.append(self._response_due_ns())
         elif self.connections[CONTROL] is not None:
             due.append(self._heartbeat_due_ns)
@@ -533,9 +535,9 @@ class PeerLink(Actor):
         deadline_ns = self._channels.next_deadline_ns()
         if deadline_ns is not None:
             due.append(deadline_ns)
-        self._tick_ns = min(due, default=0)
+        self._alarm_due_ns = min(due, default=0)
         if due and not self.stopped:
-            self.host.alarm(self._tick_ns, self, None)
+            self.host.alarm(self._alarm_due_ns, self, None)
 
     # dialing
 

@@ -184,7 +184,7 @@ class Peers:
         link = self._links.pop(node, None)
         if link is not None:
             link.stop()
-        self.hosts.set_late(node, False)
+        self.hosts.set_late(node, is_late=False)
 
     def _watch(self, node: int) -> None:
         """Resume heartbeats on the link to a node, if it is quiet."""
@@ -277,6 +277,7 @@ class Peers:
         return self.is_up(node) and not self._is_excluded(node)
 
     def _is_excluded(self, node: int) -> bool:
+        """Return whether no Raft message may pass to or from a node, because its disk or this node's hangs."""
         return node in self.withdrawn or node in self._unsaved or self.has_withdrawn
 
     def nodes_up(self) -> list[int]:
@@ -418,7 +419,8 @@ class Peers:
             return
         saved: Promise[None] = Promise()
         self.environment.tasks.spawn(f"peer/{node}/save", self._save, node, identity.incarnation, saved)
-        with trio.move_on_after(self.settings.handshake_ms / 2_000):
+        half_handshake_s = self.settings.handshake_ms / 2_000
+        with trio.move_on_after(half_handshake_s):
             await saved.wait()
         if not saved.done:
             with self._notifying_groups():
@@ -465,14 +467,16 @@ class Peers:
 
     def node_changed(self, node: int, up: bool) -> None:
         if up:
-            if self._up.isdisjoint(self.hosts.shards_beside(node)):
+            was_host_down = self._up.isdisjoint(self.hosts.shards_beside(node))
+            if was_host_down:
                 self._on_host_returned(node)
             self._up.add(node)
         else:
             self._up.discard(node)
-        self.hosts.set_late(node, not up)
+        self.hosts.set_late(node, is_late=not up)
         self.withdrawn.discard(node)  # the node reports its state on each new connection
-        if not (up and self._is_excluded(node)):
+        stays_down_for_groups = up and self._is_excluded(node)
+        if not stays_down_for_groups:
             self._events.node_changed(node, up)
         for callback in self.on_node:
             callback(node, up)
@@ -663,7 +667,7 @@ class Peers:
     def _new_link(self, node: int) -> PeerLink:
         link = PeerLink(self._host, node, self, *self._quiesced_with(node))
         self._links[node] = link
-        self.hosts.set_late(node, True)  # until it connects
+        self.hosts.set_late(node, is_late=True)  # until it connects
         return link
 
     def _link_unknown_node(self, node: int) -> PeerLink:
@@ -673,7 +677,7 @@ class Peers:
                 if link.address is None and not link.up:
                     del self._links[other]
                     link.stop()
-                    self.hosts.set_late(other, False)
+                    self.hosts.set_late(other, is_late=False)
                     if not any(quiesced.terms for quiesced in self._quiesced_by_node[other]):
                         del self._quiesced_by_node[other]
         if len(self._links) >= self.settings.peers_max:

@@ -92,13 +92,15 @@ def committed(core: RaftCore, now_ns: int) -> None:
 
 def resend_removed(core: RaftCore, request: VoteRequest) -> None:
     """Tell a removed replica that still requests votes that it was removed, so it stops starting elections."""
-    known = request.source in core.membership or core.membership_index > core.commit
-    if core.role is Role.LEADER and not known and request.term <= core.term + 1:
+    may_be_member = request.source in core.membership or core.membership_index > core.commit
+    # A pre-vote carries its sender's term plus one. Any higher term means that this leader is out of date.
+    if core.role is Role.LEADER and not may_be_member and request.term <= core.term + 1:
         core.send(Removed(core.replica, request.source, core.term, core.membership_index))
 
 
 def on_removed(core: RaftCore, now_ns: int, removed: Removed) -> None:
     """Stop campaigning, because a committed membership no longer includes this replica."""
+    # Ignore a stale notice: a later membership may have added this replica back.
     if removed.index > core.membership_index or core.replica not in core.membership:
         core.removed = True
         core.election_ns = None
@@ -107,7 +109,8 @@ def on_removed(core: RaftCore, now_ns: int, removed: Removed) -> None:
 
 
 def _append(core: RaftCore, now_ns: int, membership: Membership) -> int:
-    index, former = core.log.last_index + 1, core.membership
+    index = core.log.last_index + 1
+    former = core.membership
     entry = Entry(index, core.term, KIND_MEMBERSHIP, core.log.last_offset, 0, membership.encode())
     leader.append(core, now_ns, [entry])
     core.memberships.append((index, membership))

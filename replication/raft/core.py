@@ -330,7 +330,7 @@ class RaftCore:
                 reason="uncommitted",
                 retry_after_ms=RETRY_AFTER_MS,
             )
-        if self.progress:
+        if self.progress:  # there are followers
             quiescence.on_request(self, now_ns)
         first = self.log.last_index + 1
         term = self.term
@@ -407,6 +407,7 @@ class RaftCore:
         if self.role is Role.LEADER:
             leader.advance_commit(self, now_ns)
         elif self.candidate == "real" and self.durable_term == self.term:
+            # A candidate counts its own vote only now that the vote is durable.
             elections.record_vote(self, now_ns, self.replica, granted=True)
 
     def applied(self, now_ns: int, index: int) -> None:

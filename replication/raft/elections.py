@@ -5,6 +5,9 @@ If it wins, it becomes a candidate. Vote requests are sent only once the new ter
 durable, because a candidate that forgot them could win the same term twice.
 
 A replica votes at most once per term, and only for a candidate whose log is at least as up to date as its own.
+
+`core.candidate` is the phase: "pre" in the pre-vote, "real" in the vote, and "" outside an election. In
+`core.leader` and `core.vote`, 0 means none.
 """
 
 from __future__ import annotations
@@ -126,8 +129,8 @@ def on_vote_request(core: RaftCore, now_ns: int, request: VoteRequest) -> None:
     conf_change.resend_removed(core, request)
     granted = _would_vote(core, now_ns, request)
     if request.pre:
-        has_lower_rival = core.candidate == "pre" and request.source < core.replica
-        if granted and has_lower_rival and core.settings.yields:
+        rival_has_lower_id = core.candidate == "pre" and request.source < core.replica
+        if granted and rival_has_lower_id and core.settings.yields:
             core.candidate = ""  # give way, or both would win their pre-votes and then split the vote
         term = request.term if granted else core.term
         core.send(VoteResponse(core.replica, request.source, term, granted, pre=True))
@@ -160,6 +163,7 @@ def on_higher_term(core: RaftCore, now_ns: int, message: Message) -> bool:
         if _has_active_leader(core, now_ns, message):
             return False  # ignore candidates that would disrupt a healthy leader
     elif isinstance(message, VoteResponse) and message.pre and message.granted:
+        # A granted pre-vote repeats the term that this replica proposed, so that term is not adopted.
         if message.term == core.term + 1:
             on_vote_response(core, now_ns, message)
         return False

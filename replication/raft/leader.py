@@ -131,15 +131,15 @@ def tick(core: RaftCore, now_ns: int) -> None:
             spare.end(core)
     if core.heartbeat_due_ns is None or now_ns < core.heartbeat_due_ns:
         return
-    previous_ns = core.heartbeat_due_ns - core.settings.beat_ms * NS_PER_MS
+    last_heartbeat_ns = core.heartbeat_due_ns - core.settings.beat_ms * NS_PER_MS
     for progress in core.progress.values():
-        progress.silent_beats = 0 if progress.heard_ns >= previous_ns else progress.silent_beats + 1
+        progress.silent_beats = 0 if progress.heard_ns >= last_heartbeat_ns else progress.silent_beats + 1
     core.heartbeat_due_ns = now_ns + core.settings.beat_ms * NS_PER_MS
     previous_index = core.heartbeat_index
     core.heartbeat_index = core.log.last_index
     spare.on_heartbeat(core, core.heartbeat_index - previous_index)
     if not _quorum_is_active(core, now_ns):
-        core.become_follower(now_ns, core.term, 0)
+        core.become_follower(now_ns, core.term, leader_id=0)
         return
     if core.damaged and not core.transferring_to:
         _transfer_to_healthy_voter(core, now_ns)
@@ -225,7 +225,7 @@ def on_append_response(core: RaftCore, now_ns: int, response: AppendResponse) ->
     core.dirty = True
     is_unprompted = response.sequence == 0  # a status report, and not the response to an append
     if response.damaged and (not progress.damaged or is_unprompted):
-        progress.damaged_until = core.commit
+        progress.damaged_until = core.commit  # new damage: a snapshot that repairs it must reach this index
     progress.damaged = response.damaged
     if response.success:
         _on_accepted(core, now_ns, progress, response)
@@ -349,10 +349,11 @@ def _retry_unanswered(core: RaftCore, now_ns: int, progress: Progress) -> None:
 
 def _repair(core: RaftCore, progress: Progress) -> None:
     """Offer a snapshot that covers the follower's reported damage, requesting a new one if necessary."""
-    if core.log.snapshot_index >= max(progress.damaged_until, 1):
+    needed_index = max(progress.damaged_until, 1)  # a snapshot index of 0 means that there is no snapshot
+    if core.log.snapshot_index >= needed_index:
         progress.offered_ns = core.now_ns
         _send_offer(core, progress)
-    elif core.applied_index >= max(progress.damaged_until, 1):
+    elif core.applied_index >= needed_index:
         core.output.checkpoint = True
 
 
@@ -375,6 +376,7 @@ def _send_log(
     while not progress.loading:
         if progress.mode is ReplicationMode.LOST or progress.node in core.down:
             return
+        # An append names the term of the entry before it. If that entry was trimmed, only a snapshot helps.
         if progress.mode is ReplicationMode.SNAPSHOT or core.log.term_at(progress.next - 1) is None:
             _offer(core, progress, now_ns)
             return
@@ -387,7 +389,7 @@ def _send_log(
         batch: Sequence[Entry] | None = ()  # an empty batch is a probe; None makes the driver load the entries
         if progress.next <= last_index:
             batch = _cached_batch(core, progress.next, batches) if not _is_throttled(core, progress) else None
-            if progress.was_paused and settings.paces_catch_up:  # it has not caught up since an interruption
+            if progress.is_catching_up and settings.paces_catch_up:
                 _update_lag(core, progress, batch)
                 if progress.is_far_behind and not is_needed(core, progress):
                     batch = None  # the driver paces the entries that it loads
@@ -406,10 +408,10 @@ def _send_log(
 def _update_lag(core: RaftCore, progress: Progress, batch: Sequence[Entry] | None) -> None:
     """Note whether a follower is far behind. `batch` has its next entries, if they are in memory."""
     if not progress.is_far_behind:
-        progress.behind_since_ns = core.now_ns
+        progress.behind_since_ns = core.now_ns  # stops advancing once the follower is far behind
     is_large = batch is None or payload_bytes_of(batch) >= FAR_BEHIND_BYTES
     progress.is_far_behind = is_large and progress.next <= core.commit
-    progress.was_paused = progress.is_far_behind or progress.mode is ReplicationMode.PROBE
+    progress.is_catching_up = progress.is_far_behind or progress.mode is ReplicationMode.PROBE
 
 
 def is_needed(core: RaftCore, follower: Progress) -> bool:
@@ -564,6 +566,6 @@ def step_down(core: RaftCore, now_ns: int) -> None:
     if successors:
         successor = max(successors, key=lambda progress: (not progress.damaged, progress.match))
         core.send(TimeoutNow(core.replica, successor.replica, core.term))
-    core.become_follower(now_ns, core.term, 0)
+    core.become_follower(now_ns, core.term, leader_id=0)
     if not elections.may_campaign(core):
         core.election_ns = None

@@ -29,6 +29,7 @@ class Progress:
         "damaged",
         "damaged_until",
         "heard_ns",
+        "is_catching_up",
         "is_far_behind",
         "loading",
         "match",
@@ -46,7 +47,6 @@ class Progress:
         "sent_commit",
         "sequence",
         "silent_beats",
-        "was_paused",
         "window",
         "window_bytes",
     )
@@ -74,17 +74,18 @@ class Progress:
         self.window: list[tuple[int, int]] = []  # (last index, bytes) of each append in flight
         self.window_bytes = 0
         self.probed_ns: int | None = None
-        """When the outstanding probe or snapshot offer was sent."""
+        """When the outstanding probe or snapshot offer was sent. None allows the next one."""
         self.probe_bytes = 0
         self.needs_probe = False
         """Whether to send an Append even without new entries, to check where the follower's log matches."""
         self.loading = False
         """Whether entries for this follower are being read from disk."""
-        self.was_paused = True
+        self.is_catching_up = True
         """Whether the follower may still be catching up after it was in PROBE or SNAPSHOT."""
         self.is_far_behind = False
         """Whether it has missed so much that its catch-up is background work."""
         self.behind_since_ns = 0
+        """When `is_far_behind` became true. Meaningful only while it is."""
         self.heard_ns = now_ns
         self.silent_beats = 0
         """Heartbeat intervals without a response. Unlike time, these do not pass while the leader stalls."""
@@ -159,7 +160,7 @@ class Progress:
 
     def _pause(self) -> None:
         self._empty_window()
-        self.was_paused = True
+        self.is_catching_up = True
         self.paused_sequence = self.sequence
         self.probed_ns = None
         self.probe_bytes = 0

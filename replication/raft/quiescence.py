@@ -33,7 +33,7 @@ def maybe_quiesce(core: RaftCore, now_ns: int) -> bool:
     awake = [progress for progress in _live_followers(core) if not progress.asleep]
     for progress in awake:
         core.send(Quiesce(core.replica, progress.replica, core.term, core.log.last_index))
-    core.asleep = not awake
+    core.asleep = not awake  # the leader quiesces last
     return True
 
 
@@ -57,7 +57,7 @@ def on_request(core: RaftCore, now_ns: int) -> None:
     mark_active(core, now_ns)
     if was_asleep:
         core.heartbeat_due_ns = now_ns + core.settings.beat_ms * NS_PER_MS
-        core.idle_heartbeats = 1
+        core.idle_heartbeats = 1  # the request's messages count as the first idle heartbeat
 
 
 def wake(core: RaftCore, now_ns: int) -> None:
@@ -113,16 +113,16 @@ def on_quiesce_response(core: RaftCore, now_ns: int, response: QuiesceResponse) 
     if core.role is not Role.LEADER or progress is None:
         return
     progress.heard_ns = now_ns
-    quiescing = core.idle_heartbeats > core.settings.quiet_beats
+    has_sent_quiesce = core.idle_heartbeats > core.settings.quiet_beats
     if core.asleep and not response.agreed:
         wake(core, now_ns)  # the follower is awake and needs heartbeats
         return
-    if not quiescing or response.index != core.log.last_index or not response.agreed:
+    if not has_sent_quiesce or response.index != core.log.last_index or not response.agreed:
         if response.agreed:
             core.heartbeat_due_ns = now_ns  # the follower quiesced but the group did not; wake it with a heartbeat
         return
     progress.asleep = True
-    core.asleep = all(present.asleep for present in _live_followers(core))
+    core.asleep = all(live.asleep for live in _live_followers(core))
 
 
 def _idle(core: RaftCore) -> bool:

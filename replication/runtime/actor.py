@@ -181,17 +181,17 @@ class Host:
         """Run the ready actors, then those that they make ready. Leave the rest to the task if that takes long."""
         ready = self._ready
         until_ns = self.clock.monotonic_ns() + HOLD_NS
-        budget = ACTORS_PER_YIELD
+        actors_left = ACTORS_PER_YIELD
         while ready:
-            count = min(len(ready), budget)
-            budget -= count
+            count = min(len(ready), actors_left)
+            actors_left -= count
             for _ in range(count):
                 actor = ready.popleft()
                 try:
                     actor.drain()
                 except Exception as error:  # one actor's failure must not stop the others
                     self.report_failure(actor, error)
-            if ready and (not budget or self.clock.monotonic_ns() > until_ns):
+            if ready and (not actors_left or self.clock.monotonic_ns() > until_ns):
                 self._wake.set()
                 return
         self._idle = True
@@ -201,7 +201,7 @@ class Host:
         if self._wake.is_set():
             await self._wake.wait()  # only lets other tasks run
             return
-        with trio.CancelScope() as self._timer:
+        with trio.CancelScope() as self._timer:  # `_wake_at` sets its deadline, which ends the wait
             if self._alarms:
                 self._wake_at(self._alarms[0][_DEADLINE])
             await self._wake.wait()

@@ -24,6 +24,7 @@ from replication.runtime.promise import THREAD, Promise
 
 T = TypeVar("T")
 _MOVE = object()
+"""What a coroutine yields to ask for a trio task of its own."""
 _ADVICE = "a coroutine in the turn must call move_to_task before it uses trio"
 
 
@@ -111,7 +112,7 @@ class _Call:
             self._suspend(awaited)
 
     def cancel(self) -> None:
-        if self._scope is not None:
+        if self._scope is not None:  # the coroutine has moved to a task
             self._scope.cancel()
         elif self._awaited is not None:
             awaited = self._awaited
@@ -131,7 +132,7 @@ class _Call:
             self.cancel()
 
     def _resume(self, _: Promise[Any]) -> None:
-        if self._awaited is not None:
+        if self._awaited is not None:  # otherwise `cancel` has already resumed it
             self._awaited = None
             self._owner.post(self, always=True)
 

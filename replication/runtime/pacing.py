@@ -60,7 +60,8 @@ class _SharedSlice:
         await trio.lowlevel.checkpoint()
         now_ns = self._clock.monotonic_ns()
         others_ns = now_ns - paused_ns
-        self._until_ns = now_ns + min(max(SLICE_NS, others_ns), BUSY_SLICE_NS)
+        slice_ns = min(max(SLICE_NS, others_ns), BUSY_SLICE_NS)
+        self._until_ns = now_ns + slice_ns
 
 
 _SLICES = trio.lowlevel.RunVar[dict[Clock, _SharedSlice]]("slices")
@@ -76,7 +77,7 @@ def _slice_of(clock: Clock) -> _SharedSlice:
 
 
 async def take_turn(clock: Clock) -> None:
-    """Wait until the request may go on."""
+    """Wait until the node's shared slice is open. This is unrelated to the turns of turn.py."""
     await _slice_of(clock).enter()
 
 

@@ -68,12 +68,12 @@ class Poller:
         if dedicated:
             trio.lowlevel.add_instrument(self._runnable)
         self._selector = selectors.DefaultSelector()
-        self._watched = 0  # sockets and threads
+        self._watched = 0  # the number of watched sockets, plus jobs of the thread that are yet to be collected
         self._running = False
         self._finished: deque[Callable[[], None]] = deque()
         self._jobs: SimpleQueue[tuple[Work, Done] | None] | None = None
         self._may_block = False  # at most one write per turn runs on the event loop
-        self._mean_write_s = FAST_S_MAX
+        self._mean_write_s = FAST_S_MAX  # so writes use the thread until they prove to be fast
         self._pipe_read_end, self._pipe_write_end = os.pipe()
         for descriptor in (self._pipe_read_end, self._pipe_write_end):
             os.set_blocking(descriptor, False)
@@ -89,7 +89,7 @@ class Poller:
         self._selector.unregister(descriptor)
         self._watched -= 1
         if not self._watched:
-            self._wake()
+            self._wake()  # so that the poller's task ends
 
     def submit(self, work: Work, done: Done, brief: bool) -> None:
         """Run blocking `work`, and then call `done` in a turn. Only `brief` work may run on the event loop."""
@@ -102,11 +102,11 @@ class Poller:
     def _run_or_queue(self, work: Work, done: Done) -> None:
         """Run the work on the event loop if recent work was fast and little else waits, or else in the thread."""
         mean_s = self._mean_write_s
-        is_cheaper = mean_s < HANDOFF_S
-        if not is_cheaper and mean_s < FAST_S_MAX:
+        prefers_event_loop = mean_s < HANDOFF_S
+        if not prefers_event_loop and mean_s < FAST_S_MAX:
             ready_sockets = len(self._selector.select(0))
-            is_cheaper = ready_sockets < 2  # blocking then delays at most one waiting connection
-        if is_cheaper and not self._trio_is_busy():
+            prefers_event_loop = ready_sockets < 2  # blocking then delays at most one waiting connection
+        if prefers_event_loop and not self._trio_is_busy():
             self._may_block = False
             done(self._timed(work))
         else:
@@ -137,7 +137,7 @@ class Poller:
         return None
 
     def _collect_finished(self) -> None:
-        os.read(self._pipe_read_end, 512)
+        os.read(self._pipe_read_end, 512)  # discards the bytes that `_wake` wrote
         while self._finished:
             self._watched -= 1
             report_done = self._finished.popleft()
@@ -181,14 +181,14 @@ class Poller:
                 return
             ready = self._selector.select(LINGER_S)
 
-    def _read_others(self, read: set[int], until_s: float) -> None:
+    def _read_others(self, already_read: set[int], until_s: float) -> None:
         """Read the sockets that have become ready meanwhile, so that their requests share one disk sync."""
         while time.monotonic() < until_s:
-            others = [key for key, _ in self._selector.select(0) if key.fd not in read]
+            others = [key for key, _ in self._selector.select(0) if key.fd not in already_read]
             if not others:
                 return
             for key in others:
-                read.add(key.fd)
+                already_read.add(key.fd)
                 key.data()
 
     def _trio_is_busy(self) -> bool:
