@@ -21,8 +21,8 @@ from replication.runtime.promise import Promise, all_of
 
 QUEUES_MIN = 8
 """An exchange uses a fanout only for a message that goes to at least this many queues."""
-LINGER_SHARE = 4
-"""The wait for the publishers' next messages is at most 1/LINGER_SHARE of the last round's duration."""
+LINGER_DIVISOR = 4
+"""The wait for the publishers' next messages is at most 1/LINGER_DIVISOR of the last round's duration."""
 ROUND_NS_MAX = 100 * NS_PER_MS
 """How long the next round waits for the running one.
 
@@ -41,7 +41,7 @@ class Fanout(Actor):
         self._collecting = collecting
         self._waiting: list[WaitingMessage] = []
         self._size_bytes = 0
-        self._expected = 0  # the next round starts once this many messages wait,
+        self._send_at_count = 0  # the next round starts once this many messages wait,
         self._due_ns = 0  # or else at this time
         self._round: _Round | None = None
 
@@ -50,6 +50,7 @@ class Fanout(Actor):
         self._waiting.append(message)
         self._collecting[message.client] = self
         self._size_bytes += message.size_bytes
+        # A round's batch counts as full at half of BATCH_BYTES.
         if len(self._waiting) >= BATCH_RECORDS or 2 * self._size_bytes >= BATCH_BYTES:
             self.send()
         elif not self._mailbox:  # `handle` is not scheduled yet
@@ -58,7 +59,7 @@ class Fanout(Actor):
     def handle(self, _: list[Any]) -> None:
         if not self._waiting:
             return
-        if len(self._waiting) >= self._expected or self.host.clock.monotonic_ns() >= self._due_ns:
+        if len(self._waiting) >= self._send_at_count or self.host.clock.monotonic_ns() >= self._due_ns:
             self.send()
         elif self.alarm_ns != self._due_ns:
             self.host.alarm(self._due_ns, self, None)
@@ -69,21 +70,21 @@ class Fanout(Actor):
         self._size_bytes = 0
         for message in messages:
             self._collecting.pop(message.client, None)
-        started = _Round(messages, len(self._queues), self.host.clock, self._on_ended)
-        self._round = started
+        new_round = _Round(messages, len(self._queues), self.host.clock, self._on_ended)
+        self._round = new_round
         # While this round runs, only a full batch or the time limit starts another.
-        self._expected = BATCH_RECORDS
-        self._due_ns = started.sent_ns + ROUND_NS_MAX
+        self._send_at_count = BATCH_RECORDS
+        self._due_ns = new_round.sent_ns + ROUND_NS_MAX
         for queue in self._queues:
-            queue.put_shared(started)
+            queue.put_shared(new_round)
 
     def _on_ended(self, ended: _Round) -> None:
         if ended is self._round:
             now_ns = self.host.clock.monotonic_ns()
             self._round = None
             # Expect one new message for each that is now confirmed.
-            self._expected = len(self._waiting) + ended.header.count
-            self._due_ns = now_ns + min(now_ns - ended.sent_ns, ROUND_NS_MAX) // LINGER_SHARE
+            self._send_at_count = len(self._waiting) + ended.header.count
+            self._due_ns = now_ns + min(now_ns - ended.sent_ns, ROUND_NS_MAX) // LINGER_DIVISOR
             self.post(None, always=True)
 
 
@@ -91,16 +92,16 @@ class _Round:
     """Ends when each queue has stored the batch or taken copies."""
 
     def __init__(
-        self, messages: list[WaitingMessage], queues: int, clock: Clock, on_ended: Callable[[_Round], None]
+        self, messages: list[WaitingMessage], queue_count: int, clock: Clock, on_ended: Callable[[_Round], None]
     ) -> None:
         self.batch = build_batch(messages, clock.wall_ms())
         self.sent_ns = clock.monotonic_ns()
         self.header = read_header(self.batch)
         self._messages = messages
-        self._queues = queues
+        self._queue_count = queue_count
         self._on_ended = on_ended
         self._copies: dict[Accumulator, list[WaitingMessage]] = {}
-        self._stored = 0
+        self._queues_stored = 0
 
     def copies_for(self, accumulator: Accumulator) -> list[WaitingMessage]:
         """Return a queue's own copies of the messages. The round then no longer waits for that queue."""
@@ -115,18 +116,18 @@ class _Round:
         """Count a queue that has stored the batch. Return False if it has taken copies, which get the result."""
         if accumulator in self._copies:
             return False
-        self._stored += 1
+        self._queues_stored += 1
         self._end_if_complete()
         return True
 
     def _end_if_complete(self) -> None:
-        if self._stored + len(self._copies) == self._queues:
+        if self._queues_stored + len(self._copies) == self._queue_count:
             self._on_ended(self)
             for index, message in enumerate(self._messages):
                 copies = []
                 for queue_copies in self._copies.values():
                     copies.append(queue_copies[index])
-                total_stored(copies, self._stored).then(message.complete_from)
+                total_stored(copies, self._queues_stored).then(message.complete_from)
 
 
 def is_queue_full(error: Exception) -> bool:
@@ -141,6 +142,7 @@ def total_stored(copies: Sequence[Promise[int]], others: int = 0) -> Promise[int
     """
 
     def count(_: None) -> int:
+        # A copy's value is the number of queues that stored it, or None if it failed.
         stored = others + sum(copy.value or 0 for copy in copies)
         errors = [copy.error for copy in copies if copy.error is not None]
         if not errors:

@@ -26,6 +26,7 @@ class ForwardPublish(Message, gc=False):
     TAG = 0
     IGNORES_EXTRA = True
     group: int
+    """The partition's Raft group."""
     term: int
     """The leader refuses the publish in any other Raft term."""
     incarnation: int
@@ -75,6 +76,7 @@ class EndStream(Message):
     group: int
     incarnation: int
     next_stream: int
+    """Ends every `ForwardPublish.stream` below this one."""
 
 
 # The channel "consumers", from a consumer's node to the leader, served by remote_consumers.py.
@@ -120,6 +122,8 @@ class ConsumerAttached(Message):
 
 
 class PauseConsumer(Message):
+    """Stops or resumes the deliveries to a consumer."""
+
     TAG = 3
     session: int
     consumer: int
@@ -127,6 +131,8 @@ class PauseConsumer(Message):
 
 
 class ThrottleConsumer(Message):
+    """Stops or resumes assigning new messages to a consumer. Those already assigned are still delivered."""
+
     TAG = 4
     session: int
     consumer: int

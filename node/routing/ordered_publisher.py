@@ -62,7 +62,7 @@ class _Sender(Actor):
         """The first refusal since the sender last resent. Nothing is sent while it is set."""
         self._sent: deque[_Entry] = deque()
         self._is_sending = False
-        self._draining_until_ns = 0
+        self._storing_until_ns = 0
         """Until this time, the partition counts as still storing unacknowledged batches."""
 
     def add(self, entry: _Entry) -> None:
@@ -82,17 +82,18 @@ class _Sender(Actor):
 
     def _gives_up(self, entry: _Entry, refusal: PlaitError) -> bool:
         """Return whether the oldest batch should fail with `refusal` instead of being resent."""
-        left_ns = entry.deadline_ns - self._publisher.forwarder.now_ns()
+        time_left_ns = entry.deadline_ns - self._publisher.forwarder.now_ns()
         if entry.flow.unacknowledged:
             forwarder = self._publisher.forwarder
-            is_draining = forwarder.now_ns() < self._draining_until_ns and forwarder.pressure.memory_percent < 100
-            return left_ns <= 0 and entry.promise.abandoned and not is_draining
+            is_storing = forwarder.now_ns() < self._storing_until_ns
+            may_pass_deadline = is_storing and forwarder.pressure.memory_percent < 100
+            return time_left_ns <= 0 and entry.promise.abandoned and not may_pass_deadline
         if entry.promise.abandoned:
             return True
         # Only a producer without an id needs to wait here for a leader. An idempotent one can retry safely.
         if isinstance(refusal, NotLeader) and entry.header.producer_id < 0:
-            return left_ns < SEARCH_MS * NS_PER_MS  # another search would end after the deadline
-        return left_ns <= 0 or not isinstance(refusal, Overloaded)
+            return time_left_ns < SEARCH_MS * NS_PER_MS  # another search would end after the deadline
+        return time_left_ns <= 0 or not isinstance(refusal, Overloaded)
 
     def _send(self) -> None:
         if self._is_sending:  # a result that is known at once must not recurse
@@ -146,18 +147,19 @@ class _Sender(Actor):
                 self._refused.append(entry)
             else:
                 if error is None and entry.flow.unacknowledged:
-                    self._draining_until_ns = self._publisher.forwarder.now_ns() + PUBLISH_WAIT_MS * NS_PER_MS
+                    self._storing_until_ns = self._publisher.forwarder.now_ns() + PUBLISH_WAIT_MS * NS_PER_MS
                 entry.promise.complete_from(attempt.promise)
         if self._refusal is None:
             self._send()
         elif self._refused and not self._sent:
+            # Every batch that was in flight has its result. The refused ones go first again, in their order.
             self._unsent.extendleft(reversed(self._refused))
             self._refused.clear()
             self._wait(self._unsent[0], self._refusal)
 
     def _wait(self, oldest: _Entry, refusal: PlaitError) -> None:
         if self._gives_up(oldest, refusal):
-            self.post(None, always=True)
+            self.post(None, always=True)  # `handle` fails the batches
             return
         oldest.flow.on_wait(refusal, oldest.promise)
         self.host.alarm(self._publisher.forwarder.now_ns() + retry_delay_ns(refusal), self, None)

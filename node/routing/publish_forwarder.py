@@ -188,7 +188,7 @@ class PublishQueue(Actor):
         self._forwarder = forwarder
         self._group = group
         self._partition_name = name
-        self._number = 0
+        self._last_number = 0
         self._pending: OrderedDict[int, PendingPublish] = OrderedDict()  # queued or in flight, by number
         self._waiting: OrderedDict[int, PendingPublish] = OrderedDict()  # queued only
         self._in_flight_bytes = 0
@@ -224,8 +224,8 @@ class PublishQueue(Actor):
                 )
             )
         else:
-            self._number += 1
-            pending.number = self._number
+            self._last_number += 1
+            pending.number = self._last_number
             self._pending[pending.number] = pending
             if len(self._pending) == 1 and self._target == self._forwarder.node_id and pending.after is None:
                 self._send(pending)  # nothing is in flight, so nothing can hold it back
@@ -259,9 +259,10 @@ class PublishQueue(Actor):
         """Reject timed-out publishes and resume sending. Runs on a timer, or when the peer link has capacity."""
         window = self._blocked_on
         self._blocked_on = None
-        if self._target:
+        if self._target:  # without a target, `_expire_search` does this
             self._reject_expired()
         self._pump()
+        # Give up the place among the window's waiters, unless `_pump` was blocked on it again.
         if window is not None and self._blocked_on is not window:
             window.leave(self)
 
@@ -302,7 +303,7 @@ class PublishQueue(Actor):
         if pending.number - oldest_number >= FORWARD_WINDOW:
             return False  # the leader could no longer deduplicate a retry of the oldest
         if self._target == self._forwarder.node_id:
-            return self._is_in_term()
+            return self._in_flight_is_in_current_term()
         if pending.after and not pending.after.promise.done and self._forwarder.features() < LEVEL_7:
             return False  # an older leader does not check `after`
         if self._in_flight_bytes and self._in_flight_bytes + pending.size_bytes > QUEUE_BYTES_IN_FLIGHT:
@@ -313,7 +314,7 @@ class PublishQueue(Actor):
         self._blocked_on = None if window.has_capacity(self, pending.size_bytes) else window
         return self._blocked_on is None
 
-    def _is_in_term(self) -> bool:
+    def _in_flight_is_in_current_term(self) -> bool:
         """Return whether all in-flight publishes to the local leader were sent in the current term.
 
         A publish from an older term will be rejected, but possibly only after validation in a worker thread. No
@@ -321,7 +322,7 @@ class PublishQueue(Actor):
         """
         group = self._forwarder.replicas.group(self._group)
         term = group.term if group is not None else 0
-        if not self._in_flight:
+        if not self._in_flight:  # nothing can be overtaken, so move on to the current term
             self._term = term
         return self._term == term
 
@@ -333,9 +334,9 @@ class PublishQueue(Actor):
         incarnation = forwarder.incarnation
         now_ns = forwarder.now_ns()
         attempt.then(partial(self._on_result, pending))
-        after = 0
+        after_number = 0
         if pending.after is not None and not pending.after.promise.done:
-            after = pending.after.number
+            after_number = pending.after.number
         if self._target == forwarder.node_id:
             forward_id = (incarnation, pending.number)
             publish = Publish(
@@ -345,7 +346,7 @@ class PublishQueue(Actor):
                 forward_id,
                 attempt,
                 wait_ms=pending.wait_left_ms(now_ns),
-                after=after,
+                after=after_number,
                 kind=pending.kind,
                 producers=pending.producers,
                 entry_node=pending.entry_node,
@@ -367,13 +368,13 @@ class PublishQueue(Actor):
             sequence,
             pending.client,
             pending.wait_left_ms(now_ns),
-            after,
+            after_number,
             kind,
             pending.producers,
         )
         head = [ForwardPublish.TAG, *astuple(request)]  # `to_head` without its Python call
         # Leave out the unused optional fields, which older nodes do not know.
-        if after or kind or pending.producers:
+        if after_number or kind or pending.producers:
             while not head[-1]:
                 head.pop()
         else:
@@ -468,9 +469,9 @@ class PublishQueue(Actor):
         known = self._forwarder.leaders.leader(self._group)
         # A remote leader that refused only because of a stale term may be tried again at once.
         # A local rejection, as during a leadership transfer, is never caused by a stale term.
-        remote = self._target != self._forwarder.node_id
-        newer = known is not None and known.node_id == self._target and known.term > self._term
-        if remote and newer and self._search is not None:
+        is_remote = self._target != self._forwarder.node_id
+        has_newer_term = known is not None and known.node_id == self._target and known.term > self._term
+        if is_remote and has_newer_term and self._search is not None:
             self._search.allow_retry(self._target)
         self._target = 0
         self._waiting = OrderedDict(sorted(self._waiting.items()))
@@ -486,18 +487,18 @@ class PublishQueue(Actor):
         elif self.alarm_ns is not None:
             return False  # backing off
         if forwarder.replicas.leads(self._group):
-            known = forwarder.node_id
-            term = 0
+            leader_node = forwarder.node_id
+            term = 0  # only a remote leader is told the term
         else:
             leader = leaders.leader(self._group)
-            known, term = (leader.node_id, leader.term) if leader is not None else (0, 0)
-        others = leaders.replicas(self._group)
+            leader_node, term = (leader.node_id, leader.term) if leader is not None else (0, 0)
+        other_replicas = leaders.replicas(self._group)
         # If this node has the only replica, try it even if it does not lead, so that the client gets its error.
-        step = self._search.next(known, others or [forwarder.node_id])
-        local_allowed = forwarder.replicas.leads(self._group) or not others
+        step = self._search.next(leader_node, other_replicas or [forwarder.node_id])
+        local_allowed = forwarder.replicas.leads(self._group) or not other_replicas
         if isinstance(step, TryNode) and (step.node != forwarder.node_id or local_allowed):
             self._target = step.node
-            self._term = term if step.node == known else 0
+            self._term = term if step.node == leader_node else 0
             return True
         backoff_ms = step.backoff_ms if isinstance(step, Backoff) else 0
         # Set the alarm first. A rejection below may run a callback that publishes, which must see the backoff.

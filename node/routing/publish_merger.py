@@ -40,8 +40,10 @@ class _Partition(Actor):
         self._merger = merger
         self.group = group
         self.collected: deque[PendingPublish] = deque()
-        self.behind: dict[str, list[PendingPublish]] = {}
-        """By client with a collected or merged publish: its later publishes, which wait so as not to overtake it.
+        self.held_back: dict[str, list[PendingPublish]] = {}
+        """Has a key for each client with a collected or merged publish.
+
+        The value is that client's later publishes, which wait so as not to overtake it.
         """
         self.in_flight: list[PendingPublish] = []
 
@@ -67,7 +69,7 @@ class PublishMerger(Actor):
         self.forwarder = forwarder
         self._bytes_max = min(MERGED_BYTES_MAX, max_batch_bytes)
         self._partitions: dict[int, _Partition] = {}
-        self._paused: set[int] = set()
+        self._paused_groups: set[int] = set()
         self.entry_nodes: dict[str, int] = {}
         """By client that has connected here only to reach a leader: the node of its main connection."""
 
@@ -80,8 +82,8 @@ class PublishMerger(Actor):
         pending = PendingPublish(batch, len(batch), header, client, forwarder.now_ns(), wait_ms)
         if client in self.entry_nodes:
             pending.entry_node = self.entry_nodes[client]
-        if partition is not None and client in partition.behind:
-            partition.behind[client].append(pending)
+        if partition is not None and client in partition.held_back:
+            partition.held_back[client].append(pending)
             return pending.promise
         # Merging helps only if other publishes to the partition are in flight.
         is_worthwhile = is_alone and (partition is not None or forwarder.is_busy(group))
@@ -92,7 +94,7 @@ class PublishMerger(Actor):
             if not partition.collected:
                 partition.post(None, always=True)
             partition.collected.append(pending)
-            partition.behind[client] = []
+            partition.held_back[client] = []
         else:
             forwarder.send(group, name, pending)
         return pending.promise
@@ -104,7 +106,7 @@ class PublishMerger(Actor):
         is_idempotent = header.producer_id >= 0
         if not (is_plain_record and is_idempotent) or pending.size_bytes > PART_BYTES_MAX:
             return False
-        if group in self._paused or self.forwarder.features() < LEVEL_7:
+        if group in self._paused_groups or self.forwarder.features() < LEVEL_7:
             return False
         batch = bytes(pending.batch)
         pending.batch = batch
@@ -114,13 +116,13 @@ class PublishMerger(Actor):
 
     def handle(self, messages: list[Any]) -> None:
         """Allow merging again in the partitions that were paused after a refusal. Runs on a timer."""
-        self._paused.clear()
+        self._paused_groups.clear()
 
     def send_next(self, partition: _Partition) -> None:
         """Send the next merged batch. If fewer than two publishes can be merged, send them all singly."""
         parts: list[PendingPublish] = []
         collected = partition.collected
-        room_bytes = 0 if partition.group in self._paused else self._bytes_max
+        room_bytes = 0 if partition.group in self._paused_groups else self._bytes_max
         while collected and len(parts) < MERGED_RECORDS_MAX and collected[0].size_bytes <= room_bytes:
             part = collected.popleft()
             if part.promise.abandoned:
@@ -136,7 +138,7 @@ class PublishMerger(Actor):
             self.forwarder.send(partition.group, partition.name, merged)
             merged.promise.then(partial(self._on_result, partition, merged, parts))
             return
-        collected.extendleft(parts)
+        collected.extendleft(parts)  # put back the only part, if any
         while collected:
             self._send_singly(partition, collected.popleft())
         if not partition.in_flight:
@@ -151,14 +153,14 @@ class PublishMerger(Actor):
         error = sent.error
         if isinstance(error, PlaitError) and not (error.unknown or isinstance(error, NotLeader | NotFound)):
             # The leader has refused the batch, perhaps because of only one part.
-            self._paused.add(partition.group)
+            self._paused_groups.add(partition.group)
             if self.alarm_ns is None:
                 self.host.alarm(self.forwarder.now_ns() + PAUSE_MS * NS_PER_MS, self, None)
             for part in parts:
                 self._send_singly(partition, part)
             return
         for index, part in enumerate(parts):
-            for later in partition.behind.pop(part.client):
+            for later in partition.held_back.pop(part.client):
                 self._forward(partition, later)
             if sent.value is not None:
                 part.promise.resolve(sent.value.part(index))
@@ -166,7 +168,7 @@ class PublishMerger(Actor):
                 part.promise.complete_from(sent)
 
     def _send_singly(self, partition: _Partition, part: PendingPublish) -> None:
-        for pending in (part, *partition.behind.pop(part.client)):
+        for pending in (part, *partition.held_back.pop(part.client)):
             self._forward(partition, pending)
 
     def _forward(self, partition: _Partition, pending: PendingPublish) -> None:
@@ -187,6 +189,7 @@ def _merged(parts: list[PendingPublish], client: str) -> PendingPublish:
         builder.append_encoded(batch[start:], header.base_timestamp_ms)
         producers.append(PRODUCER.pack(header.producer_id, header.producer_epoch, header.base_sequence))
     batch = builder.build()
+    # With `wait_ms=0`, a leader under backpressure refuses the batch instead of holding it.
     merged = PendingPublish(batch, len(batch), read_header(batch), client, parts[-1].arrived_ns, wait_ms=0)
     merged.producers = b"".join(producers)
     merged.entry_node = parts[len(parts) // 2].entry_node  # only for traffic statistics, so one is enough

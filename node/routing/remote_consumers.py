@@ -75,10 +75,10 @@ class _RemoteConsumer(Struct, frozen=True):
 class Session(Actor):
     """Delivers records from this node's partitions to the consumers on one peer, until the link breaks."""
 
-    def __init__(self, host: Host, peers: Peers, replicas: Replicas, node: int, number: int) -> None:
+    def __init__(self, host: Host, peers: Peers, replicas: Replicas, node: int, session_number: int) -> None:
         super().__init__(host, f"consumers of node {node}")
         self.closed: Promise[Response] = Promise()
-        self.number = number
+        self.number = session_number
         self._peers = peers
         self._replicas = replicas
         self._node = node
@@ -118,7 +118,7 @@ class Session(Actor):
             self._paused[number] = None
         else:
             self._paused.pop(number, None)
-        self._set_paused(number)
+        self._update_paused(number)
 
     def throttle(self, number: int, throttled: bool) -> None:
         """Stop or resume assigning new messages to a consumer. Those already assigned are still delivered."""
@@ -152,7 +152,7 @@ class Session(Actor):
 
     def handle(self, messages: list[Any]) -> None:
         """Send queued deliveries until the limit on bytes in flight to the peer is reached."""
-        while self._items and (not self._in_flight_bytes or self._in_flight_bytes < DELIVERY_BYTES_IN_FLIGHT):
+        while self._items and self._in_flight_bytes < DELIVERY_BYTES_IN_FLIGHT:
             self._send()
         self._update_backpressure()
 
@@ -173,7 +173,7 @@ class Session(Actor):
         self._consumers[number] = remote
         if paused:
             self._paused[number] = None
-        self._set_paused(number)
+        self._update_paused(number)
         response.resolve(ConsumerAttached(remote.consumer.options.since_ms).to_response())
 
     def _prune_detached(self) -> None:
@@ -186,7 +186,7 @@ class Session(Actor):
 
     def _deliver(self, number: int, runs: list[LeasedRun]) -> None:
         if not runs:  # a lease timed out; the consumer's node resumes it
-            self.pause(number, True)
+            self.pause(number, paused=True)
         self._waiting_bytes += sum(len(leased.run.body) for leased in runs)
         self._items.append((number, runs))
         if not self._congested:
@@ -251,7 +251,7 @@ class Session(Actor):
                 runs += 8  # its message takes about as much of the header as this many runs
                 yield number, item
                 continue
-            if not item:
+            if not item:  # a lease timed out
                 runs += 1
                 yield number, None
             for at, leased in enumerate(item):
@@ -280,9 +280,9 @@ class Session(Actor):
         if congested is not self._congested:
             self._congested = congested
             for number in self._consumers:
-                self._set_paused(number)
+                self._update_paused(number)
 
-    def _set_paused(self, number: int) -> None:
+    def _update_paused(self, number: int) -> None:
         remote = self._consumers[number]
         paused = self._congested or number in self._paused
         if remote.consumer.paused and not paused:
@@ -305,52 +305,52 @@ class RemoteConsumers:
 
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
         match head:
-            case [AttachConsumer.TAG, int(number), *_]:
-                return self._attach(node, number, head)
+            case [AttachConsumer.TAG, int(session_number), *_]:
+                return self._attach(node, session_number, head)
         match parse(head, PauseConsumer, ThrottleConsumer, SetPrefetch, OpenSession):
-            case OpenSession(number):
-                return self._open(node, number)
-            case PauseConsumer(number, consumer, paused):
-                if session := self._session(node, number):
-                    session.pause(consumer, paused)
-            case ThrottleConsumer(number, consumer, throttled):
-                if session := self._session(node, number):
-                    session.throttle(consumer, throttled)
-            case SetPrefetch(number, consumer, prefetch):
-                if session := self._session(node, number):
-                    session.set_prefetch(consumer, prefetch)
+            case OpenSession(session_number):
+                return self._open(node, session_number)
+            case PauseConsumer(session_number, consumer_number, paused):
+                if session := self._session(node, session_number):
+                    session.pause(consumer_number, paused)
+            case ThrottleConsumer(session_number, consumer_number, throttled):
+                if session := self._session(node, session_number):
+                    session.throttle(consumer_number, throttled)
+            case SetPrefetch(session_number, consumer_number, prefetch):
+                if session := self._session(node, session_number):
+                    session.set_prefetch(consumer_number, prefetch)
             case _:
                 raise BadRequest(f"unknown request {head!r:.60} on channel {CHANNEL}; nothing was done")
         return acknowledged()
 
-    def _session(self, node: int, number: int) -> Session | None:
+    def _session(self, node: int, session_number: int) -> Session | None:
         """Return a peer's current session if it has this number. A late request may name an earlier one."""
         session = self._sessions.get(node)
-        return session if session is not None and session.number == number else None
+        return session if session is not None and session.number == session_number else None
 
-    def _attach(self, node: int, number: int, head: list[Any]) -> Promise[Response]:
-        session = self._session(node, number)
+    def _attach(self, node: int, session_number: int, head: list[Any]) -> Promise[Response]:
+        session = self._session(node, session_number)
         if session is None or session.stopped:
-            return rejected(Unavailable(f"consumer session {number} is not open; open a new one"))
+            return rejected(Unavailable(f"consumer session {session_number} is not open; open a new one"))
         request = AttachConsumer.from_head(head)
         response: Promise[Response] = Promise()
         session.attach(request).then(partial(self._on_attached, request.group, response))
         return response
 
-    def _open(self, node: int, number: int) -> Promise[Response]:
+    def _open(self, node: int, session_number: int) -> Promise[Response]:
         previous = self._sessions.get(node)
         if previous is not None:
             previous.close()
-        session = Session(self._host, self._peers, self._replicas, node, number)
+        session = Session(self._host, self._peers, self._replicas, node, session_number)
         self._sessions[node] = session
         return session.closed
 
     def _on_attached(self, group: int, response: Promise[Response], done: Promise[Response]) -> None:
         if isinstance(done.error, NotLeader):
-            own = self._replicas.group(group)
-            leader, term = (own.leader_node, own.term) if own is not None else (0, 0)
-            if own is not None:
-                own.expedite_election()
+            replica = self._replicas.group(group)
+            leader, term = (replica.leader_node, replica.term) if replica is not None else (0, 0)
+            if replica is not None:
+                replica.expedite_election()
             response.reject(NotLeader(done.error.message, leader=leader, term=term))
         else:
             response.complete_from(done)
@@ -364,8 +364,8 @@ class RemoteConsumers:
                 continue
             # AMQP consumers ("holders") get leases without a deadline. The lost peer may have such leases
             # already, or be about to get some through a consumer that is attached or attaching.
-            may_gain_owner = partition.dispatcher.has_holders() or partition.lifecycle.has_attaching
-            if may_gain_owner or has_owner_without_deadline(partition.state):
+            may_get_such_leases = partition.dispatcher.has_holders() or partition.lifecycle.has_attaching
+            if may_get_such_leases or has_owner_without_deadline(partition.state):
                 partition.post(PeerDown(), always=True)
         session = self._sessions.pop(node, None)
         if session is not None:

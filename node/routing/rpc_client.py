@@ -3,6 +3,8 @@
 The first attempt goes to the local replica if it leads, otherwise to the cached leader, and needs no task. After a
 transient error, a task tries the hinted leader and each replica, with backoff, for up to SEARCH_MS.
 A long poll that is sent again waits only for the rest of its time.
+
+`error.unknown` says that the request may have been carried out. It is then retried only if it is idempotent.
 """
 
 from __future__ import annotations
@@ -134,7 +136,7 @@ class RpcClient:
             self._send(self.leaders.node(group), group, request, promise)
 
     def _send(self, node: int, group: int, request: Rpc[T], promise: Promise[T]) -> None:
-        if node in (0, self.leaders.node_id):
+        if node in (0, self.leaders.node_id):  # no leader is known, or the cache wrongly names this node
             promise.reject(no_leader_error())
             return
         timeout_ms = RPC_TIMEOUT_MS + request.wait_ms
@@ -189,23 +191,24 @@ class RpcClient:
                 continue
             attempt: Promise[T] = Promise()
             promise.when_abandoned(attempt.abandon)
-            retry = request.for_retry((clock.monotonic_ns() - began_ns) // NS_PER_MS)
+            resent = request.for_retry((clock.monotonic_ns() - began_ns) // NS_PER_MS)
             if step.node == self.leaders.node_id:
-                run_rpc(retry, self._replicas, group, attempt)
+                run_rpc(resent, self._replicas, group, attempt)
             else:
-                self._send(step.node, group, retry, attempt)
+                self._send(step.node, group, resent, attempt)
             try:
                 result = await attempt.wait()
-            except PlaitError as refusal:
-                if not is_transient(refusal) or (refusal.unknown and not request.IDEMPOTENT):
-                    if unknown_outcome is not None and refusal.retriable:
+            except PlaitError as failure:
+                is_final = not is_transient(failure) or (failure.unknown and not request.IDEMPOTENT)
+                if is_final:
+                    if unknown_outcome is not None and failure.retriable:
                         promise.reject(unknown_outcome)
                     else:
-                        promise.reject(refusal)
+                        promise.reject(failure)
                     return
-                error = refusal
+                error = failure
                 if unknown_outcome is None:
-                    unknown_outcome = _unknown_outcome(request, refusal)
+                    unknown_outcome = _unknown_outcome(request, failure)
             else:
                 if step.node != self.leaders.node_id:
                     self.leaders.on_served(group, step.node)

@@ -41,9 +41,9 @@ CHANNEL = "partition"
 """Peer channel for the RPCs in node/rpc/, and for the publishes in messages.py."""
 
 
-def remote_client_id(node: int, incarnation: int, client: str) -> str:
+def remote_client_id(node: int, start_count: int, client: str) -> str:
     """Build the cluster-wide id of a client connected to `node`."""
-    return f"node {node}.{incarnation}/{client}"
+    return f"node {node}.{start_count}/{client}"
 
 
 class _ForwardedPublish(Struct):
@@ -66,16 +66,16 @@ class RpcServer:
 
     def forget(self, group: int) -> None:
         """Drop a deleted partition's reorder buffers and reject the publishes waiting in them."""
-        for streams in self._streams.values():
-            stream = streams.pop(group, None)
-            if stream is not None:
-                for dropped in stream.abort():
+        for buffers in self._streams.values():
+            buffer = buffers.pop(group, None)
+            if buffer is not None:
+                for dropped in buffer.abort():
                     dropped.publish.promise.reject(_deleted_error())
 
     @property
     def streams(self) -> int:
         """The number of reorder buffers for forwarded publishes: one per sending node and partition."""
-        return sum(len(streams) for streams in self._streams.values())
+        return sum(len(buffers) for buffers in self._streams.values())
 
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
         match head:
@@ -99,9 +99,9 @@ class RpcServer:
         return acknowledged()
 
     def _end_stream(self, node: int, group: int, number: StreamNumber) -> Promise[Response]:
-        stream = self._streams.get(node, {}).get(group)
-        if stream is not None:
-            for dropped in stream.begin(number):
+        buffer = self._streams.get(node, {}).get(group)
+        if buffer is not None:
+            for dropped in buffer.begin(number):
                 dropped.publish.promise.reject(_out_of_order_error())
         return acknowledged()
 
@@ -125,34 +125,36 @@ class RpcServer:
     def _publish(self, node: int, request: ForwardPublish, payload: memoryview) -> Promise[Response]:
         group = request.group
         start_count = request.incarnation & 0xFFFFFFFF  # the high bits are the node's id
-        owner = remote_client_id(node, start_count, request.client)
+        client_id = remote_client_id(node, start_count, request.client)
         if self._is_deleted(group):
             return rejected(_deleted_error())
         forward_id = (request.incarnation, request.number)
-        publish = Publish(payload, read_header(payload), owner, forward_id, via_node=node, wait_ms=request.wait_ms)
+        publish = Publish(
+            payload, read_header(payload), client_id, forward_id, via_node=node, wait_ms=request.wait_ms
+        )
         publish.after = request.after
         publish.kind = request.kind
         publish.producers = request.producers
         forwarded = _ForwardedPublish((request.incarnation, request.stream), request.term, publish)
-        streams = self._streams.setdefault(node, {})
-        stream = streams.get(group)
-        if stream is None:
-            stream = ReorderBuffer()
-            streams[group] = stream
-        for dropped in stream.begin(forwarded.stream):
+        buffers = self._streams.setdefault(node, {})
+        buffer = buffers.get(group)
+        if buffer is None:
+            buffer = ReorderBuffer()
+            buffers[group] = buffer
+        for dropped in buffer.begin(forwarded.stream):
             dropped.publish.promise.reject(_out_of_order_error())
-        if not stream.accepts(forwarded.stream, request.sequence):
+        if not buffer.accepts(forwarded.stream, request.sequence):
             return rejected(self._with_leader_hint(group, _out_of_order_error()))
         response: Promise[Response] = Promise()
-        publish.promise.then(partial(self._on_published, group, stream, forwarded, response))
-        for ready in stream.push(request.sequence, forwarded):
-            self._post(group, stream, ready)
+        publish.promise.then(partial(self._on_published, group, buffer, forwarded, response))
+        for ready in buffer.push(request.sequence, forwarded):
+            self._post(group, buffer, ready)
         return response
 
-    def _post(self, group: int, stream: ReorderBuffer[_ForwardedPublish], forwarded: _ForwardedPublish) -> None:
+    def _post(self, group: int, buffer: ReorderBuffer[_ForwardedPublish], forwarded: _ForwardedPublish) -> None:
         publish = forwarded.publish
         partition = self._replicas.partition_of(group)
-        if stream.broken:  # an earlier publish in the stream was just rejected
+        if buffer.broken:  # an earlier publish in the stream was just rejected
             publish.promise.reject(_out_of_order_error())
         elif partition is None:
             publish.promise.reject(no_replica_error())
@@ -169,7 +171,7 @@ class RpcServer:
     def _on_published(
         self,
         group: int,
-        stream: ReorderBuffer[_ForwardedPublish],
+        buffer: ReorderBuffer[_ForwardedPublish],
         forwarded: _ForwardedPublish,
         response: Promise[Response],
         done: Promise[Published],
@@ -182,8 +184,8 @@ class RpcServer:
             )
             response.resolve(([*astuple(stored)], ()))  # `to_response` without its Python calls
             return
-        if isinstance(error, NotLeader | Unavailable | OutcomeUnknown) and forwarded.stream == stream.number:
-            for dropped in stream.abort():  # the sender will retry, and later publishes must not overtake
+        if isinstance(error, NotLeader | Unavailable | OutcomeUnknown) and forwarded.stream == buffer.number:
+            for dropped in buffer.abort():  # the sender will retry, and later publishes must not overtake
                 dropped.publish.promise.reject(_out_of_order_error())
         response.reject(self._with_leader_hint(group, error))
 
@@ -191,11 +193,11 @@ class RpcServer:
         """Add the known leader and term to a NotLeader error."""
         if not isinstance(error, NotLeader):
             return error
-        own = self._replicas.group(group)
-        if own is None:
+        replica = self._replicas.group(group)
+        if replica is None:
             return NotLeader(error.message, leader=0, term=0)
-        own.expedite_election()
-        return NotLeader(error.message, leader=own.leader_node, term=own.term)
+        replica.expedite_election()
+        return NotLeader(error.message, leader=replica.leader_node, term=replica.term)
 
     def _node_changed(self, node: int, up: bool) -> None:
         """Drop the waiting publishes of a peer that went down. If the peer is still alive, it resends them."""

@@ -30,7 +30,7 @@ from replication.runtime.actor import MailboxFull
 from replication.runtime.promise import Promise
 
 T = TypeVar("T")
-Declared = TypeVar("Declared", bound="type[Rpc[Any]]")
+RpcClass = TypeVar("RpcClass", bound="type[Rpc[Any]]")
 MAILBOX_RETRY_MS = 100
 """Retry delay suggested to the client when a partition's mailbox is full."""
 
@@ -82,8 +82,10 @@ class Rpc(Struct, Generic[T]):
 
     def for_retry(self, waited_ms: int) -> Self:
         """Return the request to send again, which for a long poll has only the rest of its time."""
-        wait_ms = getattr(self, "max_wait_ms", 0)
-        return replace(self, max_wait_ms=max(0, wait_ms - waited_ms)) if wait_ms else self
+        long_poll_ms = getattr(self, "max_wait_ms", 0)
+        if not long_poll_ms:
+            return self
+        return replace(self, max_wait_ms=max(0, long_poll_ms - waited_ms))
 
     def handle(self, replicas: LocalReplicas, group: int, promise: Promise[T]) -> None:
         """Run the request on this node's replica of `group` and put the result into `promise`."""
@@ -98,6 +100,7 @@ class Rpc(Struct, Generic[T]):
         return False
 
     def encode_request(self) -> Response:
+        """Return (header fields, payload buffers). Requests have the same form as a `Response`."""
         return self.ENCODING.encode_request(self)
 
     @classmethod
@@ -128,7 +131,7 @@ def rpc(
     idempotent: bool = True,
     traffic: bool = False,
     wait_ms: int = 0,
-) -> Callable[[Declared], Declared]:
+) -> Callable[[RpcClass], RpcClass]:
     """Register an RPC class under the wire number `kind`. Never reuse a number.
 
     The request is refused below the feature level `since`. After a lost response, an `idempotent` request is
@@ -136,7 +139,7 @@ def rpc(
     ack. They are counted to move leaders near their clients (node/locality/). `wait_ms` is added to the timeout.
     """
 
-    def register(declared: Declared) -> Declared:
+    def register(declared: RpcClass) -> RpcClass:
         assert kind not in DECLARED, f"RPC number {kind} is taken"
         cls: Any = declared
         cls.KIND = kind
@@ -229,7 +232,7 @@ def run_rpc(request: Rpc[T], replicas: LocalReplicas, group: int, promise: Promi
         if done.error is not None:
             partition = replicas.partition_of(group)
             if partition is not None:
-                partition.limits.refused(done.error)
+                partition.limits.refused(done.error)  # records the error if a limit caused it
             refuse(partial(replicas.read_index, group), promise, done.error)
             return
         result = done.result()

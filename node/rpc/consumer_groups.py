@@ -38,15 +38,15 @@ class _AssignmentRpc(CoordinatorRpc[MemberAssignment]):
 
     @classmethod
     def decode_response(cls, fields: list[Any], payload: memoryview) -> MemberAssignment:
-        return MemberAssignment(
-            fields[0], tuple((topic, number) for topic, number in decode_plain(bytes(payload)))
-        )
+        generation = fields[0]
+        partitions = tuple((topic, partition) for topic, partition in decode_plain(bytes(payload)))
+        return MemberAssignment(generation, partitions)
 
 
-_COMMIT = Header(payload="positions", omits_default=True, result="empty")
+_COMMIT_ENCODING = Header(payload="positions", omits_default=True, result="empty")
 
 
-@rpc(6, _COMMIT, idempotent=False)
+@rpc(6, _COMMIT_ENCODING, idempotent=False)
 class CommitOffsetsRpc(CoordinatorRpc[None]):
     """Commit a stream subscription's offsets. Not idempotent: a retry could overwrite a later commit."""
 
@@ -69,11 +69,12 @@ class FetchOffsetsRpc(CoordinatorRead[OffsetsBySubscription]):
     topic_id: int
 
     def read(self, coordinator: Coordinator) -> OffsetsBySubscription:
-        positions = coordinator.state.positions
+        store = coordinator.state.positions
         if self.subscription:
+            # Raises while an open transaction may still change these offsets.
             coordinator.state.transactions.staged.check_decided(self.subscription, self.topic_id)
-            return {self.subscription: dict(positions.positions(self.subscription, self.topic_id))}
-        return positions.of_topic(self.topic_id)
+            return {self.subscription: dict(store.positions(self.subscription, self.topic_id))}
+        return store.of_topic(self.topic_id)
 
     @classmethod
     def encode_response(cls, result: OffsetsBySubscription) -> Response:
@@ -130,7 +131,7 @@ class LeaveGroupRpc(CoordinatorRpc[None]):
         return coordinator.leave(self.group, self.member)
 
 
-@rpc(11, _COMMIT, idempotent=False)
+@rpc(11, _COMMIT_ENCODING, idempotent=False)
 class MemberCommitRpc(CoordinatorRpc[None]):
     """Commit offsets as a group member. Not idempotent: a retry could overwrite a later commit."""
 
@@ -142,8 +143,8 @@ class MemberCommitRpc(CoordinatorRpc[None]):
     seek_epoch: int = ANY_SEEK
 
     def execute(self, coordinator: Coordinator) -> Promise[None]:
-        positions = _encode_commit(coordinator, self.group, self.topic_id, self.positions, self.seek_epoch)
-        command = CommitAsMember(self.group, self.member, self.generation, positions)
+        commit = _encode_commit(coordinator, self.group, self.topic_id, self.positions, self.seek_epoch)
+        command = CommitAsMember(self.group, self.member, self.generation, commit)
         return coordinator.replica.submit(encode_group_command(command))
 
 
@@ -175,7 +176,8 @@ class WatchSeekRpc(CoordinatorRpc[Position]):
 
     @classmethod
     def decode_response(cls, fields: list[Any], payload: memoryview) -> Position:
-        return Position(fields[0], [(number, at) for number, at in decode_plain(bytes(payload))])
+        seek_epoch = fields[0]
+        return Position(seek_epoch, [(partition, offset) for partition, offset in decode_plain(bytes(payload))])
 
 
 @rpc(38, Header(payload="positions", result="empty"), idempotent=False)

@@ -88,7 +88,8 @@ class FindOffsetRpc(MailboxRpc[Located]):
         kind, value = pending.read_pending_start(self.at)
         if kind == pending.OFFSET:
             return Locate("start", promise=promise, lowest=value)
-        return Locate(value, promise=promise, by_log_time=kind == pending.LOG_TIME)
+        by_log_time = kind == pending.LOG_TIME
+        return Locate(value, promise=promise, by_log_time=by_log_time)
 
     @classmethod
     def encode_response(cls, result: Located) -> Response:
@@ -117,8 +118,9 @@ class DescribeRpc(PartitionRpc[PartitionStats]):
         shared: dict[str, list[Any]] = {}
         for name, (backlog, leased, consumers) in result.shared.items():
             shared[name] = [backlog, leased, consumers]  # older nodes read and send only these
-            # Two optional parts follow: whether the subscription has a consumer or was polled recently, and the
-            # codes that say why it is stuck. They are sent only if the counts do not imply them.
+            # Two optional parts follow: whether the subscription is attended (it has a consumer or was polled
+            # recently), and the codes that say why it is stuck. Without them, the receiver takes it as not stuck,
+            # and as attended if it has consumers.
             stuck = result.stuck.get(name, [])
             is_attended = name in result.attended
             if stuck or (is_attended and not consumers):
@@ -200,6 +202,7 @@ class ReleaseLeasesRpc(MailboxRpc[None]):
         if not fields:  # from an older node
             return cls(consumers)
         cancelled, *loss_fields = fields
+        # An older node sends no loss, and a newer one may send more fields than this one knows.
         loss = Loss(*loss_fields[: len(Loss._fields)]) if loss_fields else CRASHED
         return cls(consumers, bool(cancelled), loss)
 

@@ -125,7 +125,9 @@ class StageOffsetsRpc(CoordinatorRpc[None]):
     def execute(self, coordinator: Coordinator) -> Promise[None]:
         now_ms = coordinator.wall_ms()
         # The timestamp is set when the transaction ends, so a retry encodes to the same bytes.
-        commit = CommitOffsets(self.subscription, self.topic_id, tuple(self.positions), 0, self.seek_epoch)
+        commit = CommitOffsets(
+            self.subscription, self.topic_id, tuple(self.positions), log_time_ms=0, seek_epoch=self.seek_epoch
+        )
         command = StageOffsets(
             self.producer_id,
             self.epoch,
@@ -167,7 +169,8 @@ class ExtendTransactionRpc(CoordinatorRpc[tuple[int, int]]):
         if (
             transaction
             and transaction.current.producer_id == self.producer_id
-            and self.owner not in (None, transaction.user)
+            and self.owner is not None
+            and self.owner != transaction.user
         ):
             raise PermissionDenied(f"the transactional id {self.name} belongs to another user; choose another id")
         now_ms = coordinator.wall_ms()
@@ -213,13 +216,14 @@ class TransactionMarkerRpc(Rpc[None]):
 
     producer_id: int
     epoch: int
+    """The transaction's serial."""
     committed: bool
     until_ms: int
 
     def handle(self, replicas: LocalReplicas, group: int, promise: Promise[None]) -> None:
         coordinator = replicas.coordinator(group)
         marker = (self.producer_id, self.epoch, self.committed, self.until_ms)
-        if coordinator is None:
+        if coordinator is None:  # the participant is a partition, or has no replica here
             post(replicas, group, Submit(transactions.end(*marker), promise=promise), promise)
             return
         # With `supersedes`, the offsets replace those that other open transactions sent earlier, as in Kafka.

@@ -122,12 +122,13 @@ class SlowHosts:
         """On a host's first shard: decide whether this host is slow, and which hosts are set aside."""
         hosts = [host.node_id for host in self._catalogue.hosts()]
         self._record(delays)
-        self._ask([host for host in hosts if host != self._node_id], {})
+        self._ask([host for host in hosts if host != self._node_id], delays={})
+        # `_ask` does not wait, so these reports answer earlier requests.
         reports = {host: probe.report for host, probe in self._probes.items() if probe.report is not None}
         tolerance_ms = self._catalogue.settings.slow_host_ms
         if tolerance_ms is None:  # the operator has turned the detection off
             self._recovery = Recovery()
-            self._adopt({})
+            self._adopt(set_aside={})
             return
         peer_delays = [report.delays for report in reports.values()]
         slowness = find_slowness(self._recent, peer_delays, tolerance_ms, self._recovery.slowness)
@@ -140,6 +141,7 @@ class SlowHosts:
         self._adopt(set_aside)
 
     def _record(self, delays: Delays) -> None:
+        """Record the whole host's delays: the worst of each kind among its shards, and that of the network."""
         keep_worst(delays, self._shard_delays)
         self._shard_delays = {}
         if self._probes:
@@ -165,6 +167,7 @@ class SlowHosts:
             self._on_change()
 
     def _ask(self, nodes: list[int], delays: Delays) -> None:
+        """Request a report from each of `nodes` that is up and has no request in flight."""
         self._probes = {node: self._probes.get(node) or _Probe() for node in nodes if self._peers.is_up(node)}
         for node, probe in self._probes.items():
             if probe.sent_ms is None:

@@ -91,6 +91,7 @@ class _Appender(Actor):
         """Whether the last request failed."""
         self._sent: list[_Sent] = []
         self._is_resending = False
+        """Set by a retry, until all requests in `_sent` are answered. No new request is sent meanwhile."""
 
     def handle(self, _: list[Any]) -> None:
         """Send the next request, if it is due."""
@@ -108,6 +109,7 @@ class _Appender(Actor):
             self.post(None, always=True)
 
     def _next_in_pipeline_ns(self) -> int | None:
+        """Return when another request may join those in flight, or None if it must wait for a result."""
         if self.is_failing or self._is_resending or self._owner.forwarder.features() < PipelinedAppendRpc.SINCE:
             return None
         size_bytes = sum([sent.size_bytes for sent in self._sent])
@@ -124,15 +126,15 @@ class _Appender(Actor):
             size_bytes += append_bytes + RECORD_OVERHEAD_BYTES
             self.waiting_bytes -= append_bytes
             taken.append(self.waiting.popleft())
-        alone = AppendRpc(
+        unlinked = AppendRpc(
             owner.forwarder.incarnation, next(owner.request_numbers), [append for append, _, _ in taken]
         )
-        request = alone
+        request = unlinked
         if self._sent:
             after = self._sent[-1].request.number
-            request = PipelinedAppendRpc(alone.incarnation, alone.number, alone.appends, after)
+            request = PipelinedAppendRpc(unlinked.incarnation, unlinked.number, unlinked.appends, after)
         attempt = owner.rpc.call(self._group, request)
-        self._sent.append(_Sent(alone, taken, size_bytes, now_ns, attempt))
+        self._sent.append(_Sent(unlinked, taken, size_bytes, now_ns, attempt))
         attempt.then(self._on_result)
 
     def _on_result(self, _: Promise[list[int]]) -> None:
@@ -142,7 +144,8 @@ class _Appender(Actor):
             attempt = oldest.attempt
             if attempt is None or not attempt.done:
                 break
-            delay_ns = None if attempt.value else self._resend_delay_ns(oldest, attempt.error)
+            entry_ids = attempt.value
+            delay_ns = None if entry_ids else self._resend_delay_ns(oldest, attempt.error)
             if delay_ns is not None:
                 oldest.attempt = None
                 self._is_resending = True

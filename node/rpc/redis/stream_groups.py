@@ -54,7 +54,8 @@ class GroupCommandRpc(StreamRpc[Any]):
     async def run(self, partition: Partition) -> Any:
         state = partition.state
         arguments = self.arguments
-        if self._moves_to_end and state.last_stable_offset < state.next_offset:  # do not skip an open transaction
+        if self._moves_to_end and state.last_stable_offset < state.next_offset:
+            # A transaction is open. Move only to the last ID before it, so that the group does not skip it.
             arguments = [await partition.stream.stable_id(), *arguments[1:]]
         version = state.stream_groups.version
 
@@ -98,8 +99,8 @@ class WaitForGroupRpc(StreamRpc[None]):
         await move_to_task()  # a StreamRpc starts outside a trio task, but a timeout needs one
         state = partition.state
         changed = trio.Event()
-        now = state.last_stable_offset, state.stream_groups.version
-        if now != (self.end_offset, self.version) or partition.failure is not None:
+        current = state.last_stable_offset, state.stream_groups.version
+        if current != (self.end_offset, self.version) or partition.failure is not None:
             return
         partition.fetches.watchers[changed.set] = None  # an ordered set of callbacks
         try:
@@ -117,14 +118,16 @@ class LoadEntriesRpc(StreamRpc[Any]):
 
     async def run(self, partition: Partition) -> Any:
         entries: list[StreamEntry] = []
-        done = 0
+        next_index = 0
         size_bytes = 0
-        while done < len(self.offsets) and size_bytes < LOAD_BYTES:
-            by_offset = await partition.stream.read_offsets(self.offsets[done : done + LOAD_STEP_ENTRIES])
+        while next_index < len(self.offsets) and size_bytes < LOAD_BYTES:
+            by_offset = await partition.stream.read_offsets(
+                self.offsets[next_index : next_index + LOAD_STEP_ENTRIES]
+            )
             entries += by_offset.values()
             size_bytes += sum(map(entry_bytes, by_offset.values()))
-            done += LOAD_STEP_ENTRIES
-        return done, entries
+            next_index += LOAD_STEP_ENTRIES
+        return next_index, entries
 
 
 @rpc(229, CBOR, since=6, read_only=True)
@@ -143,17 +146,17 @@ class DescribeStreamGroupsRpc(StreamRpc[Any]):
 
     async def run(self, partition: Partition) -> Any:
         state = partition.state
-        first = None
+        first_entry = None
         lag_known_from_id = 0
         try:
-            first = (await partition.stream.describe()).first
+            first_entry = (await partition.stream.describe()).first
         except Unavailable as error:
             if error.reason != ARCHIVE or not state.tier.spans:
                 raise
             # The oldest entries are in an unreachable archive. Autoscalers still need the lag of the groups
             # that have read past those.
             lag_known_from_id = int.from_bytes(state.tier.spans[-1].last_id)
-        first_id = 0 if first is None else first.id
+        first_id = 0 if first_entry is None else first_entry.id
         now_ms = partition.group_reads.now_ms()
         rows = []
         for name, group in sorted(state.stream_groups.groups.items()):
@@ -177,6 +180,7 @@ class PendingSummaryRpc(StreamRpc[Any]):
         group = partition.state.stream_groups.groups.get(self.group)
         if group is None:
             return Status.NO_GROUP, None
+        # Nacked entries have no consumer, and are counted under None.
         counts = sorted((name, count) for name, count in group.pending.counts.items() if name is not None)
         return Status.OK, [len(group.pending), *group.pending.bounds, counts]
 

@@ -103,23 +103,23 @@ class AppendRpc(PartitionRpc[list[int]]):
         if partition.failure is not None:
             promise.reject(partition.refusal())
             return
-        request = self.incarnation, self.number
+        request_id = self.incarnation, self.number
         in_flight = partition.publishes.appends
         recent = partition.state.stream.recent_requests(self.incarnation)
         for stored in recent:
-            if tuple(stored.request) == request:
+            if tuple(stored.request) == request_id:
                 promise.resolve(stored.outcomes())
                 return
-        if recent and tuple(recent[-1].request) > request:
+        if recent and tuple(recent[-1].request) > request_id:
             promise.reject(OutcomeUnknown("the append was retried after a later one", forgotten=True))
-        elif request in in_flight:
-            in_flight[request].then(promise.complete_from)
+        elif request_id in in_flight:
+            in_flight[request_id].then(promise.complete_from)
         else:
             outcomes: Promise[list[int]] = Promise()
-            in_flight[request] = outcomes
+            in_flight[request_id] = outcomes
 
             def forget(_: object) -> None:
-                del in_flight[request]
+                del in_flight[request_id]
 
             outcomes.then(forget)
             outcomes.then(promise.complete_from)
@@ -132,8 +132,9 @@ class AppendRpc(PartitionRpc[list[int]]):
         publish = Publish(batch, read_header(batch), f"stream/{self.incarnation}", appends=request)
 
         def respond(done: Promise[Any]) -> None:
-            if after and isinstance(done.error, Overloaded):
-                outcomes.resolve([])  # see PipelinedAppendRpc
+            is_pipelined = after != 0
+            if is_pipelined and isinstance(done.error, Overloaded):
+                outcomes.resolve([])  # makes the sender resend it alone
             elif done.error is not None:
                 outcomes.reject(done.error)
             else:
@@ -189,7 +190,8 @@ class ReadStreamRpc(StreamRpc[Page]):
                     await partition.stream.wait(end, self.max_wait_ms)
                     end = partition.state.last_stable_offset
                     entries = await read()
-        return Page(entries, len(entries) < self.count and is_full_page(entries))
+        more = len(entries) < self.count and is_full_page(entries)
+        return Page(entries, more)
 
     @classmethod
     def decode_response(cls, fields: list[Any], payload: memoryview) -> Page:
@@ -258,16 +260,16 @@ class SetStreamIdRpc(StreamRpc[str]):
 
     async def run(self, partition: Partition) -> str:
         state = partition.state
-        end = partition.state.last_stable_offset
-        top = await partition.stream.read(0, ID_MAX, 1, reverse=True)
+        readable_end = partition.state.last_stable_offset
+        newest = await partition.stream.read(first_id=0, last_id=ID_MAX, count=1, reverse=True)
         if partition.leader is None:
             raise partition.refusal()
         publishes = partition.publishes
-        top_id = top[0].id if top else 0
+        top_id = newest[0].id if newest else 0
         ids = publishes.stream_ids
-        proposed = publishes.proposed_next  # the offset after all proposed records
-        if proposed != end:  # entries that are not readable yet may have higher IDs
-            top_id = max(top_id, ids.last_id(proposed, publishes.log_time_ms))
+        proposed_end = publishes.proposed_next  # the offset after all proposed records
+        if proposed_end != readable_end:  # entries that are not readable yet may have higher IDs
+            top_id = max(top_id, ids.last_id(proposed_end, publishes.log_time_ms))
         if self.last_id < state.stream.max_deleted_id:
             return "deleted"
         if self.last_id < top_id:
@@ -276,7 +278,7 @@ class SetStreamIdRpc(StreamRpc[str]):
             return "length"
         applied: Promise[None] = Promise()
         # Until the command is applied, new appends must already get IDs above the new last ID.
-        own_proposal = (proposed, self.last_id)
+        own_proposal = (proposed_end, self.last_id)
         ids.proposed_id = own_proposal
 
         def on_result(result: Any) -> None:
@@ -286,7 +288,7 @@ class SetStreamIdRpc(StreamRpc[str]):
 
         # Propose it directly. Through the mailbox it might be proposed in a later Raft term, for which
         # `proposed_id` was not set.
-        command = streams.set_id(proposed, self.last_id, self.entries_added, self.max_deleted_id)
+        command = streams.set_id(proposed_end, self.last_id, self.entries_added, self.max_deleted_id)
         partition.leader.proposals.add(command, on_result)
         partition.schedule_turn()
         await applied.wait()

@@ -42,13 +42,13 @@ def set_target(
     if shared is None or state.outbox.target.queue:
         return
     while state.outbox.has_head and budget > 0:
-        keep = requeue and state.outbox.head().reason == DELIVERIES
-        dropped = state.outbox.pop()
-        budget -= shared.cost(*dropped)
-        if keep:
-            shared.requeue_dead_letters(*dropped)
+        is_requeued = requeue and state.outbox.head().reason == DELIVERIES
+        offset_range = state.outbox.pop()
+        budget -= shared.cost(*offset_range)
+        if is_requeued:
+            shared.requeue_dead_letters(*offset_range)
         else:
-            shared.dropped_now[DEAD_LETTER_UNSET] += shared.finish_dead_letters(*dropped)
+            shared.dropped_now[DEAD_LETTER_UNSET] += shared.finish_dead_letters(*offset_range)
 
 
 @command(310, since=8)
@@ -121,6 +121,7 @@ def route(
     """
     outbox = state.outbox
     ranges = []
+    # Route nothing if the target is no longer an exchange, or the head must first go to a former target.
     if outbox.target.queue != VIA_EXCHANGE or outbox.former:
         return
     for first, last, targets, is_cycle in choices:
@@ -141,10 +142,10 @@ def route(
 def routed(
     state: State, _: int, log_time_ms: int, target: int, number: int, queue: str, part: list[int] | None = None, /
 ) -> int:
-    """Confirm a routed batch for one target. Return how many records have now reached all their targets.
+    """Confirm routed batch `number` for one target. Return how many records have now reached all their targets.
 
-    An empty `queue` says that the target was deleted. `part` (level 7) is [sequence, records], and confirms only
-    the first records.
+    An empty `queue` says that the target was deleted. `part` (level 7) is [sequence number, record count], and
+    confirms only that many records from the start of the batch.
     """
     moved = 0
     for finished in state.outbox.routed.complete(target, number, stored=bool(queue), part=part):

@@ -148,23 +148,24 @@ def _match_subscriptions(incoming: Importable, state: Importable) -> None:
     incoming.topic_subscriptions = {}
     for name in exported:
         del incoming.shared[name]
-    for name, own in state.topic_subscriptions.items():
-        subscribed = exported.get(name)
-        has_filter = own.filtered_until != NO_FILTER
-        if subscribed is None or has_filter != (subscribed.filtered_until != NO_FILTER):
+    for name, local in state.topic_subscriptions.items():
+        subscription = exported.get(name)
+        has_filter = local.filtered_until != NO_FILTER
+        if subscription is None or has_filter != (subscription.filtered_until != NO_FILTER):
             start = incoming.start_offset
-            subscribed = TopicSubscription(0, SharedSubscription(start), start if has_filter else NO_FILTER)
-        subscribed.subscription_id = own.subscription_id
-        subscribed.outbox.target = own.outbox.target
-        incoming.topic_subscriptions[name] = subscribed
-        incoming.shared[name] = subscribed.shared
+            filtered_until = start if has_filter else NO_FILTER
+            subscription = TopicSubscription(local.subscription_id, SharedSubscription(start), filtered_until)
+        subscription.subscription_id = local.subscription_id
+        subscription.outbox.target = local.outbox.target
+        incoming.topic_subscriptions[name] = subscription
+        incoming.shared[name] = subscription.shared
         incoming.transactions.reset_subscription(name)
 
 
-def _decode(restored: Callable[[bytes], Steps[Importable]], snapshot: bytes, end: int) -> Steps[Importable]:
+def _decode(restore: Callable[[bytes], Steps[Importable]], snapshot: bytes, batches_end: int) -> Steps[Importable]:
     """Restore an exported snapshot, and strip it of the other cluster's producers, leases and transactions."""
-    state = yield from restored(snapshot)
-    if state.next_offset < end:
+    state = yield from restore(snapshot)
+    if state.next_offset < batches_end:
         raise ValueError(f"it ends at offset {state.next_offset}, before its batches")
     state.producers = ProducerTable()
     state.forward_dedup = ForwardDedupTable()
@@ -178,9 +179,9 @@ def _decode(restored: Callable[[bytes], Steps[Importable]], snapshot: bytes, end
         shared.rules = Rules(fair_by=shared.rules.fair_by)
     yield from _end_transactions(state)
     state.outbox = yield from _unsent(state.outbox)
-    for subscribed in state.topic_subscriptions.values():
-        subscribed.outbox = yield from _unsent(subscribed.outbox)
-        subscribed.redriven = {}
+    for subscription in state.topic_subscriptions.values():
+        subscription.outbox = yield from _unsent(subscription.outbox)
+        subscription.redriven = {}
     for name, shared in state.shared.items():
         outbox = state.topic_subscriptions[name].outbox if name in state.topic_subscriptions else state.outbox
         yield from _release(shared, outbox, state.log_time_ms)
@@ -227,7 +228,8 @@ def _release(shared: SharedSubscription, outbox: Outbox, log_time_ms: int) -> St
             yield
     for first, last, record in leased:
         window.leave(first, last, record)
-        window.enter(first, last, returned(record._replace(excused=record.excused + 1), log_time_ms))
+        uncounted = record._replace(excused=record.excused + 1)  # `max_deliveries` ignores excused deliveries
+        window.enter(first, last, returned(uncounted, log_time_ms))
         yield
     # Records that a redrive is moving have the same state as dead letters, but are not in this outbox.
     in_redrive = subtract(normalize(moving), normalize(outbox.ranges()))

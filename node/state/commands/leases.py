@@ -1,6 +1,7 @@
 """Command handlers that lease records to consumers and settle those leases.
 
 Each of `items` is (lease id, first offset, last offset). Records that their lease no longer holds are "lost".
+`shared` is the delivery state of a queue or of a topic's subscription, or None if the subscription was deleted.
 
 Each handler takes (state, lease id, log time, *arguments), and `since` is its feature level; see declaration.py.
 """
@@ -89,7 +90,10 @@ def make_durable(
     leased_ms: int,
     /,
 ) -> None:
-    """Replicate a soft lease: one that existed only in the leader's memory until now."""
+    """Replicate a soft lease: one that existed only in the leader's memory until now.
+
+    It keeps its original `lease_id` and start time, `leased_ms`. `lease_ms` is its duration.
+    """
     state.shared[subscription].make_durable(leased_ms, lease_id, consumer, ranges, lease_ms)
 
 
@@ -114,15 +118,16 @@ def ack_delivered(
     if shared is None:
         return _all_lost(items)
     window = shared.window
-    count = 0
+    acked = 0
     for _, first, last in items:
         for low, high, record in window.runs(first, last):
-            if record.deliveries and (record.kind == LEASED or record.kind in FREE):
+            # FREE covers the requeued and the delayed records.
+            if record.deliveries > 0 and (record.kind == LEASED or record.kind in FREE):
                 shared.history.ack(log_time_ms, low, high, record)
                 window.leave(low, high, record)
                 window.finish(low, high)
-                count += high - low + 1
-    return Settled(count, [])
+                acked += high - low + 1
+    return Settled(acked, [])
 
 
 @command(61, since=5, settles=True)
@@ -197,7 +202,7 @@ def drop_undecodable(
 def without_trimmed(state: State, subscription: str, settled: Settled) -> Settled:
     """Remove from `settled.lost` the records that retention has deleted, since those will not be redelivered."""
     is_topic = subscription != ""  # a queue's subscription has no name
-    if not is_topic or not state.start_offset:
+    if not is_topic or state.start_offset == 0:
         return settled
     return settled._replace(lost=subtract(settled.lost, [(0, state.start_offset - 1)]))
 

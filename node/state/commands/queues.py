@@ -45,7 +45,8 @@ def count_discards(state: State, _: int, log_time_ms: int, incarnation: int, tot
     """
     node = incarnation >> NODE_BITS  # an incarnation packs the node's id and its start count
     known_incarnation, known_total = state.discards.node_totals.get(node, (0, 0))
-    if (incarnation, total) > (known_incarnation, known_total):
+    is_newer_report = (incarnation, total) > (known_incarnation, known_total)
+    if is_newer_report:
         state.discards.node_totals[node] = incarnation, total
         added = total - known_total if incarnation == known_incarnation else total
         state.shared[QUEUE_SUBSCRIPTION].dropped_now[OVERFLOW] += added
@@ -71,7 +72,7 @@ def purge_step(
     if shared is None:
         return 0, before, True
     before = min(before, state.next_offset)
-    dropped, until = purge.purge(shared, log_time_ms, first, before, leased)
+    dropped, resume_at = purge.purge(shared, log_time_ms, first, before, leased)
     shared.dropped_now[reason] += dropped
     # A quorum queue counts its selected records, to give low priorities a turn. As in RabbitMQ, a purge resets
     # that count.
@@ -79,7 +80,8 @@ def purge_step(
         shared.selected = 0
     if shared.garbage:  # the purged records' indexes, which are freed a chunk per step
         free_chunk(shared.garbage)
-    return dropped, until, until >= before and not shared.garbage
+    is_complete = resume_at >= before and not shared.garbage
+    return dropped, resume_at, is_complete
 
 
 @command(272, since=7)
@@ -132,7 +134,7 @@ def dead_letter(
 def evict(
     state: State, _: int, log_time_ms: int, subscription: str, ranges: Ranges, dead_letters: bool, /
 ) -> None:
-    """Drop or dead-letter the ready records in the ranges, in this order."""
+    """Drop or dead-letter the ready records in `ranges`, in the order of that list."""
     shared = state.shared[subscription]
     shared.dropped_now[OVERFLOW] += overflow.evict(shared, log_time_ms, ranges, dead_letters)
 
@@ -142,6 +144,7 @@ def _set_sizes_cost(costs: Costs, subscription: str, runs: Ranges) -> int:
         return 0
     first, _, _ = runs[0]
     _, last, _ = runs[-1]
+    # The cost of the whole span, plus one for each boundary between two runs.
     return len(runs) + costs(subscription, first, last) - 1
 
 

@@ -71,7 +71,7 @@ def configure(
 ) -> None:
     """Apply settings, unless they are older than the current ones.
 
-    Without a dead-letter queue, each call discards some pending dead letters.
+    `queue` is the dead-letter queue. Without one, each call discards some pending dead letters.
     """
     subscription = _find(state, name, subscription_id)
     if subscription is None:
@@ -79,14 +79,15 @@ def configure(
     shared = subscription.shared
     outbox = subscription.outbox
     budget = DISCARD_RUNS_MAX
-    if version > outbox.target.version:  # that field has the version of all the current settings
+    current_version = outbox.target.version  # the catalogue version of both the target and the rules
+    if version > current_version:
         shared.rules = Rules(*rules)
         state.may_be_fair = True  # makes the leader check whether the rules have `fair_by`
         outbox.set_subscription_target(queue, version)
     while outbox and not outbox.target.queue and budget > 0:
-        dropped = outbox.pop()
-        budget -= max(1, shared.cost(*dropped))
-        shared.dropped_now[DEAD_LETTER_UNSET] += shared.finish_dead_letters(*dropped)
+        offset_range = outbox.pop()
+        budget -= max(1, shared.cost(*offset_range))
+        shared.dropped_now[DEAD_LETTER_UNSET] += shared.finish_dead_letters(*offset_range)
 
 
 @command(36, since=5)
@@ -128,7 +129,7 @@ def apply_filter(
     unmatched: list[list[int]],
     /,
 ) -> bool:
-    """Mark [first, end) as filtered, and drop the ranges that do not match."""
+    """Mark [first, end) as checked against the filter, and drop the ranges that do not match."""
     subscription = _find(state, name, subscription_id)
     if subscription is None or subscription.filtered_until != first:
         return False  # a seek or trim happened after the leader scanned these records
@@ -177,4 +178,6 @@ def _clamp(state: State, offset: int) -> int:
 
     An offset past the end becomes the last stable offset, so open transactions' records are delivered on commit.
     """
-    return max(offset, state.start_offset) if offset <= state.next_offset else state.last_stable_offset
+    if offset > state.next_offset:
+        return state.last_stable_offset
+    return max(offset, state.start_offset)

@@ -72,14 +72,14 @@ class _Call(Struct):
     """What every operation needs."""
 
     state: State
-    name: bytes
+    group_name: bytes
     now_ms: int
     limits: GroupLimits
     keeps_order: bool
 
     @property
     def group(self) -> StreamGroup:
-        group = self.state.stream_groups.groups.get(self.name)
+        group = self.state.stream_groups.groups.get(self.group_name)
         if group is None:
             raise _Refused(Status.NO_GROUP)
         return group
@@ -154,11 +154,11 @@ def apply(
 def create(call: _Call, last_id: int | None, entries_read: int | None) -> bool:
     """Create a group, with its cursor set as in `set_id`. Return False if the group exists."""
     groups = call.state.stream_groups.groups
-    if call.name in groups:
+    if call.group_name in groups:
         return False
     if len(groups) >= call.limits.groups:
         raise _Refused(Status.TOO_MANY_GROUPS)
-    groups[call.name] = StreamGroup(0, None)
+    groups[call.group_name] = StreamGroup(last_id=0, entries_read=None)
     set_id(call, last_id, entries_read)
     return True
 
@@ -174,7 +174,7 @@ def set_id(call: _Call, last_id: int | None, entries_read: int | None) -> None:
 
 def destroy(call: _Call) -> bool:
     call.wake_readers()
-    return call.state.stream_groups.groups.pop(call.name, None) is not None
+    return call.state.stream_groups.groups.pop(call.group_name, None) is not None
 
 
 def create_consumer(call: _Call, consumer: bytes) -> bool:
@@ -238,17 +238,17 @@ def read(
         entry = group.pending[entry_id]
         call.put(entry_id, entry.offset, consumer, now_ms, _one_more(entry.deliveries))
         rows.append([entry_id, entry.offset, now_ms - entry.delivered_ms, entry.deliveries])
-    is_first = False  # whether the next entry is the stream's oldest
+    is_oldest = False  # whether the next entry is the stream's oldest
     if new:
         _, first_offset = new[0]
-        is_first = not state.stream.count(state.start_offset, first_offset)
+        is_oldest = not state.stream.count(state.start_offset, first_offset)
     sequence = call.next_sequence()  # the new entries can share one, since ties are broken by ID
     for entry_id, offset in new:
-        advance(state.stream, group, entry_id, is_first)
-        is_first = False
+        advance(state.stream, group, entry_id, is_oldest)
+        is_oldest = False
         if not no_ack:
-            group.pending.put(entry_id, PendingEntry(offset, consumer, now_ms, 1, sequence))
-        rows.append([entry_id, offset, 0, 0])
+            group.pending.put(entry_id, PendingEntry(offset, consumer, now_ms, 1, sequence))  # first delivery
+        rows.append([entry_id, offset, 0, 0])  # no idle time and no earlier deliveries
     if idle or (new and not no_ack):
         reader.active_ms = now_ms
     return rows
@@ -292,7 +292,7 @@ def claim(
     """Give idle pending entries to a consumer, and the `forced` ones even if they are not pending.
 
     This is XCLAIM. `idle_ms`, `delivered_ms`, `deliveries` and `last_id` are its IDLE, TIME, RETRYCOUNT and
-    LASTID.
+    LASTID. `counts_delivery` is False with JUSTID.
     """
     group = call.group
     now_ms = call.now_ms

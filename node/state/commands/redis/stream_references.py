@@ -23,7 +23,7 @@ from node.structures.ranges import Range, count, subtract
 
 STEP_ENTRIES = 200
 """Maximum entries that one command deletes by ID, and pending entries that one step of a trim examines."""
-HEAD_OFFSETS = 10_000
+START_ADVANCE_MAX = 10_000
 """How far one delete moves the start offset over deleted entries."""
 
 
@@ -55,6 +55,7 @@ class TrimStep(NamedTuple):
     pending: dict[int, int]
     """The IDs of the examined pending entries, by offset."""
     following: TrimPosition | None
+    """Where the next step begins, or None if this is the last."""
 
 
 @command(240, since=6)
@@ -74,7 +75,7 @@ def delete(
     outcomes = [int(_delete_one(state, ref, group, *entry)) for entry in entries]
     results.record(request_id, outcomes, now_ms)
     if Outcome.DELETED in outcomes:  # frees the disk space of a stream that is consumed like a queue
-        end = min(state.last_stable_offset, state.start_offset + HEAD_OFFSETS)
+        end = min(state.last_stable_offset, state.start_offset + START_ADVANCE_MAX)
         live = state.stream.live(state.start_offset, end)
         if live:
             end, _ = live[0]  # stop at the oldest entry that remains
@@ -106,7 +107,7 @@ def plan_trim(state: State, trim: Trim, position: TrimPosition, end: int) -> Tri
     if trim.limit:
         budget = min(budget, trim.limit)
     if budget <= 0:
-        return TrimStep([], {}, None)
+        return TrimStep(ranges=[], pending={}, following=None)
     # Take the lowest IDs that any group has pending. `groupby` drops the repeats.
     merged = heapq.merge(*(group.pending.ids(position.first_id) for group in groups))
     ids = [entry_id for entry_id, _ in islice(groupby(merged), STEP_ENTRIES)]
@@ -128,7 +129,7 @@ def plan_trim(state: State, trim: Trim, position: TrimPosition, end: int) -> Tri
         ranges.append((first, min(last, first + budget - 1)))
         budget -= last - first + 1
         if budget <= 0:
-            return TrimStep(ranges, pending, None)
+            return TrimStep(ranges, pending, following=None)
     return TrimStep(ranges, pending, following)
 
 
@@ -148,22 +149,22 @@ def trim(
     ranges, pending, following = plan_trim(state, rule, TrimPosition(*position), end)
     if not ranges:
         return 0, following
-    length = stream.length
+    length_before = stream.length
     _, highest = ranges[-1]
-    stop = highest + 1
-    survivors = subtract(stream.live(0, stop), ranges)
-    referenced = list(filter(stream.is_live, pending)) if rule.ref == References.DELETE else []
+    new_start = highest + 1
+    survivors = subtract(stream.live(0, new_start), ranges)
+    live_pending = list(filter(stream.is_live, pending)) if rule.ref == References.DELETE else []
     # Move the start offset up to the first entry that stays. The ranges after it become gaps in the log.
     if survivors:
-        stop, _ = survivors[0]
-    state.trim(stop)
-    inner = [(first, last) for first, last in ranges if first >= state.start_offset]
-    if inner and not state.compaction.is_full:  # before feature level 7, the number of gaps is limited
-        state.compaction.add_gaps(inner)
-    for offset in referenced:
+        new_start, _ = survivors[0]
+    state.trim(new_start)
+    gaps = [(first, last) for first, last in ranges if first >= state.start_offset]
+    if gaps and not state.compaction.is_full:  # before feature level 7, the number of gaps is limited
+        state.compaction.add_gaps(gaps)
+    for offset in live_pending:
         if not stream.is_live(offset):  # this step has removed it
             groups.drop_references(pending[offset])
-    removed = length - stream.length
+    removed = length_before - stream.length
     if removed != count(ranges):  # some could not be removed, so the trim ends here
         return removed, None
     return removed, following
