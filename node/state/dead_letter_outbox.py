@@ -37,7 +37,17 @@ from replication.machine.interface import Range
 from replication.runtime.empty_deque import EMPTY_DEQUE
 
 OUTBOX_PRODUCERS = 1 << 62
-"""The first producer id reserved for outboxes and redrives. An outbox adds its Raft group number."""
+"""The first producer id reserved for outboxes and redrives.
+
+Each such id is OUTBOX_PRODUCERS + flag + (number << GROUP_BITS) + the sender's Raft group:
+
+    sender                                        flag         number
+    a queue, to its first dead-letter queue       0            0
+    a queue, after a change of target             REDIRECTED   the target's number, from 1
+    a queue, through a dead-letter exchange       REDIRECTED   0
+    a topic's shared subscription                 0            the subscription's id
+    a redrive                                     0            the redrive's number, from 1
+"""
 REDIRECTED = 1 << 61
 """Bit set in an outbox's producer id once its dead-letter queue has been changed."""
 ROUTED_PRODUCERS = OUTBOX_PRODUCERS + REDIRECTED
@@ -157,7 +167,8 @@ class Outbox:
         A redrive needs that id to find the subscription.
         """
         self._unpin(queue)
-        if self.target.version and queue != self.target.queue:  # version 0: no target was recorded yet
+        has_recorded_target = self.target.version != 0
+        if has_recorded_target and queue != self.target.queue:
             self.epoch = (self.epoch + 1) % EPOCHS
             self.moved = 0
         self.target = DeadLetterTarget(queue, 0, version)
@@ -273,16 +284,16 @@ class Outbox:
         cancelled: list[Range] = []
         while limit > 0 and self._waiting:
             tail = self._waiting.pop()
-            first = max(tail.first, tail.last - limit + 1)
+            cancel_from = max(tail.first, tail.last - limit + 1)
             if not self._waiting and not head:  # this is the first entry, so spare its first batch
-                first = max(first, tail.first + MOVE_RECORDS)
-            if tail.first < first:  # put back the part that is not cancelled
-                self._waiting.append(tail._replace(last=min(tail.last, first - 1)))
-            if first > tail.last:
+                cancel_from = max(cancel_from, tail.first + MOVE_RECORDS)
+            if tail.first < cancel_from:  # put back the part that is not cancelled
+                self._waiting.append(tail._replace(last=min(tail.last, cancel_from - 1)))
+            if cancel_from > tail.last:
                 break
-            cancelled.append((first, tail.last))
-            self.records -= tail.last - first + 1
-            limit -= tail.last - first + 1
+            cancelled.append((cancel_from, tail.last))
+            self.records -= tail.last - cancel_from + 1
+            limit -= tail.last - cancel_from + 1
         return cancelled
 
     def snapshot(self) -> list[Any]:
@@ -325,6 +336,7 @@ class DeadLetterSource(Struct, frozen=True):
 
     queue: str
     group: int
+    """The Raft group. For a subscription, the caller adds `subscription id << GROUP_BITS` to it."""
     subscription: str = ""
     """For a topic, the subscription that dead-lettered the records."""
 
@@ -356,7 +368,7 @@ def _is_valid_header(header: tuple[str, bytes | None]) -> bool:
 def producer_of(group: int, target: DeadLetterTarget | FormerTarget) -> int:
     """Return the producer id that a Raft group's outbox uses for a target.
 
-    The group is in the low GROUP_BITS, and the target's number is in the bits above them.
+    OUTBOX_PRODUCERS shows the layout. A subscription has its id in `group`, and its target's number is always 0.
     """
     redirected = REDIRECTED + (target.number << GROUP_BITS) if target.number else 0
     return OUTBOX_PRODUCERS + redirected + group
@@ -367,7 +379,8 @@ def subscription_of(producer_id: int) -> tuple[int, int]:
 
     For any other producer id, the returned group belongs to no topic, which callers must check.
     """
-    return divmod(max(0, producer_id - OUTBOX_PRODUCERS), 1 << GROUP_BITS)
+    id_and_group = max(0, producer_id - OUTBOX_PRODUCERS)  # 0 for a client's producer id
+    return divmod(id_and_group, 1 << GROUP_BITS)
 
 
 def is_outbox_of_queue(producer_id: int) -> bool:
@@ -427,7 +440,7 @@ async def pack_dead_letters(
             return None
         headers = with_death(record, head, origin, state, unseen)
         if any(name == COUNTS for name, _ in record.headers):  # it passed through a dead-letter exchange
-            event = DeathCount(origin.queue, REASONS[head.reason], 1, head.log_time_ms)
+            event = DeathCount(origin.queue, REASONS[head.reason], count=1, time_ms=head.log_time_ms)
             headers.append(counts_header(counted(read_counts(record.headers), event)))
         return headers
 
@@ -451,9 +464,9 @@ async def pack_head(
     head = outbox.head()
     offset = head.first
     sending = True
-    numbers = outbox.former or outbox  # a former target must get the same epoch and sequence as before
+    counters = outbox.former or outbox  # a former target must get the same epoch and sequence as before
     builder = BatchBuilder(
-        producer_id=producer_id, producer_epoch=numbers.epoch, base_sequence=numbers.moved % SEQUENCES
+        producer_id=producer_id, producer_epoch=counters.epoch, base_sequence=counters.moved % SEQUENCES
     )
     while offset <= head.last and builder.size_bytes < MOVE_BYTES:
         records, first_uncached = _cached_records(source, offset, head.last)
@@ -482,8 +495,8 @@ async def pack_head(
 async def read_records(source: RecordCache, first: int, last: int) -> Iterable[Record]:
     """Return the records from `first` on: at least one, and none after `last`. Raises StorageDamaged."""
     while True:
-        records, following = _cached_records(source, first, last)
-        if following > first:
+        records, first_uncached = _cached_records(source, first, last)
+        if first_uncached > first:
             return records
         await source.load(first)
 
@@ -491,11 +504,11 @@ async def read_records(source: RecordCache, first: int, last: int) -> Iterable[R
 def _cached_records(source: RecordCache, first: int, last: int) -> tuple[Iterable[Record], int]:
     """Return (cached records from `first`, first uncached offset). Undecodable records get empty values."""
     try:
-        runs, following = source.runs(first, last)
+        runs, first_uncached = source.runs(first, last)
     except BatchInvalid:
-        following = min(last, source.end_of(first)) + 1
-        return (Record(offset, -1, None, b"") for offset in range(first, following)), following
-    return chain.from_iterable(map(_repaired_records, runs)), following
+        first_uncached = min(last, source.end_of(first)) + 1
+        return (Record(offset, -1, None, b"") for offset in range(first, first_uncached)), first_uncached
+    return chain.from_iterable(map(_repaired_records, runs)), first_uncached
 
 
 def _repaired_records(run: RecordRun) -> Iterator[Record]:

@@ -40,7 +40,10 @@ class DedupTable:
         return len(self._entries)
 
     def is_full(self, log_time_ms: int, large: bool = False) -> bool:
-        """Return whether the table is at its limit and its oldest id has not expired."""
+        """Return whether the table is at its limit and its oldest id has not expired.
+
+        `large` selects the higher limit, for a node with memory to spare.
+        """
         limit = DEDUP_IDS_LARGE_MAX if large else DEDUP_IDS_MAX
         return len(self._entries) >= limit and _expiry_ms(self._order[0], self._shifts) > log_time_ms
 
@@ -79,14 +82,14 @@ class DedupTable:
 
     def expire(self, log_time_ms: int) -> None:
         """Remove a few expired ids, oldest first, stopping at the first unexpired one."""
-        remaining = EXPIRE_IDS_MAX
+        removals_left = EXPIRE_IDS_MAX
         order = self._order
-        while remaining and order and _expiry_ms(order[0], self._shifts) <= log_time_ms:
+        while removals_left and order and _expiry_ms(order[0], self._shifts) <= log_time_ms:
             entry = order.popleft()
             dedup_id, _, _, _, _ = entry
             if self._entries.get(dedup_id) is entry:  # otherwise the id has been reused
                 del self._entries[dedup_id]
-                remaining -= 1
+                removals_left -= 1
 
     def snapshot(self) -> Steps[list[bytes]]:
         """Encode the entries, oldest first, yielding between chunks. An empty message id is omitted."""
@@ -98,7 +101,7 @@ class DedupTable:
         table = cls()
         for number, (dedup_id, offset, until_ms, *optional) in enumerate(unpack_rows(snapshot)):
             message_id = optional[0] if optional else ""
-            entry = (dedup_id, offset, until_ms, message_id, 0)
+            entry = (dedup_id, offset, until_ms, message_id, 0)  # a new table has had no time shifts
             table._entries[dedup_id] = entry
             if table._order is EMPTY_DEQUE:
                 table._order = deque()
@@ -109,6 +112,7 @@ class DedupTable:
 
 
 def _expiry_ms(entry: DedupEntry, shifts: Shifts) -> int:
+    """Return an entry's expiry, corrected by the time shifts that came after it was stored."""
     _, _, until_ms, _, earlier_shifts = entry
     for shift in shifts[earlier_shifts:]:
         until_ms = shift(until_ms)

@@ -199,9 +199,12 @@ class PartitionState:
         Records of open transactions are excluded, so that nothing is evicted for a publish that may be aborted.
         """
         backlog = self.backlog_records() - self.transactions.held_records
-        over = 0 if records is None else backlog - records
-        over_bytes = 0 if size_bytes is None else backlog - size_bytes // max(1, self.mean_record_bytes())
-        return max(0, over, over_bytes)
+        surplus_by_count = 0 if records is None else backlog - records
+        surplus_by_size = 0
+        if size_bytes is not None:
+            records_that_fit = size_bytes // max(1, self.mean_record_bytes())
+            surplus_by_size = backlog - records_that_fit
+        return max(0, surplus_by_count, surplus_by_size)
 
     def mean_record_bytes(self) -> int:
         """Return the mean size of the retained records, including batch headers, or 0 for an empty log."""
@@ -252,7 +255,7 @@ class PartitionState:
             self.producers.snapshot(),
             self.time_index.snapshot(),
             self.outbox.snapshot(),
-            _named([(name, snapshot_subscription(self.shared[name])) for name in sorted(self.shared)]),
+            _subscription_rows([(name, snapshot_subscription(self.shared[name])) for name in sorted(self.shared)]),
             self.forward_dedup.snapshot(),
             self.dedup.snapshot(),
         ]
@@ -398,9 +401,9 @@ class PartitionState:
         if envelope.forward_incarnation:  # another node forwarded this publish, and may retry it
             forward_id = envelope.forward_incarnation, envelope.forward_request
             self.forward_dedup.record(forward_id, header.base_offset, log_time_ms, keeps_senders)
-        offsets = header.last_offset_delta + 1  # more than its records, if a mirror's batch has gaps
-        self.time_index.add(header.base_offset, offsets, len(batch), log_time_ms, header.max_timestamp_ms)
-        self.next_offset += offsets
+        offset_count = header.last_offset_delta + 1  # more than its records, if a mirror's batch has gaps
+        self.time_index.add(header.base_offset, offset_count, len(batch), log_time_ms, header.max_timestamp_ms)
+        self.next_offset += offset_count
         if self.mirror.next_gaps is not None:  # a mirror announced this batch, and the offsets that it lacks
             self.compaction.add_gaps(self.mirror.next_gaps)
             self.mirror = replace(self.mirror, copied_end=self.next_offset, next_gaps=None)
@@ -486,7 +489,7 @@ def _with_offsets(base_offset: int, attributes: Iterable[RecordAttributes]) -> l
     ]
 
 
-def _named(shared: list[tuple[str, Steps[list[Any]]]]) -> Steps[list[Any]]:
+def _subscription_rows(shared: list[tuple[str, Steps[list[Any]]]]) -> Steps[list[Any]]:
     """Run each subscription's encoder, and return [[name, snapshot], ...]."""
     rows = []
     for name, steps in shared:
@@ -500,4 +503,6 @@ def _snapshot(fields: list[Any], parts: dict[str, Any]) -> Steps[bytes]:
     fields = yield from gather_steps(fields)
     values = yield from gather_steps(parts.values())
     parts = {name: part for name, part in zip(parts, values, strict=True) if part}
-    return cbor2.dumps([SNAPSHOT_VERSION, *fields, parts] if parts else [SNAPSHOT_VERSION - 1, *fields])
+    if not parts:  # write the previous version, which older nodes can read
+        return cbor2.dumps([SNAPSHOT_VERSION - 1, *fields])
+    return cbor2.dumps([SNAPSHOT_VERSION, *fields, parts])

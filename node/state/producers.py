@@ -152,22 +152,22 @@ class ProducerTable:
         `keeps_retrying` lets the table grow for producers that may still retry. `keeps_idle` treats all producers
         as recently active, because the clock has jumped forward.
         """
-        now_ms = 0 if keeps_idle else log_time_ms  # at time 0, no producer looks idle
+        eviction_time_ms = 0 if keeps_idle else log_time_ms  # at time 0, no producer looks idle
         batch = (first_sequence, last_sequence(first_sequence, count), base_offset)
         producer = self._producers.get(producer_id)
         if producer is None:
             self._producers[producer_id] = Producer(epoch, (batch,), log_time_ms)
-            self._evict(now_ms, keeps_retrying)
+            self._evict(eviction_time_ms, keeps_retrying)
         else:
             if producer.epoch != epoch:
                 producer.epoch = epoch
                 producer.batches = ()
-            newest = producer.batches[-(REMEMBERED_BATCHES - 1) :]
-            producer.batches = (*newest, batch)
+            kept_batches = producer.batches[-(REMEMBERED_BATCHES - 1) :]
+            producer.batches = (*kept_batches, batch)
             producer.last_active_ms = log_time_ms
             self._producers.move_to_end(producer_id)
         self.last_base_offset = base_offset
-        self.expire(now_ms)
+        self.expire(eviction_time_ms)
 
     def _evict(self, log_time_ms: int, keeps_retrying: bool) -> None:
         """Evict up to two producers if the table is over its limit.
@@ -175,7 +175,8 @@ class ProducerTable:
         This runs once for each new producer, so evicting two lets the table shrink again after a burst.
         """
         producers = self._producers
-        for _ in range(min(2, len(producers) - PRODUCERS_MAX)):
+        excess = len(producers) - PRODUCERS_MAX
+        for _ in range(min(2, excess)):
             oldest = next(iter(producers.values()))
             may_retry = keeps_retrying and oldest.last_active_ms > log_time_ms - RETRY_MS
             if may_retry and len(producers) <= RETRYING_PRODUCERS_MAX:
@@ -317,16 +318,16 @@ class SpeculativeProducers:
         No producer may occur twice, or have another batch in flight.
         """
         self.drop_applied()
-        seen = set(self._proposed)
+        busy_producers = set(self._proposed)
         for producer_id, epoch, sequence in records:
-            if producer_id in seen:
+            if producer_id in busy_producers:
                 return False
             known = self._table.get(producer_id)
             if known is not None:
                 _, known_last, _ = known.batches[-1]
                 if epoch != known.epoch or sequence != (known_last + 1) % SEQUENCES:
                     return False
-            seen.add(producer_id)
+            busy_producers.add(producer_id)
         return True
 
     def begin_each(self, records: Iterable[tuple[int, int, int]], base_offset: int) -> None:
@@ -349,10 +350,10 @@ class SpeculativeProducers:
         self._order.clear()
 
     def drop_applied(self) -> None:
-        applied = self._table.last_base_offset
+        last_applied_offset = self._table.last_base_offset
         while self._order:
             base_offset, producer_id = self._order[0]
-            if base_offset > applied:
+            if base_offset > last_applied_offset:
                 break
             del self._order[0]
             proposed = self._proposed[producer_id]

@@ -153,8 +153,11 @@ class Redrive(Struct):
 
     def next(self, spec: RedriveSpec, start: int, before: int, backlog: int, log_time_ms: int) -> Redrive:
         """Return the redrive that follows this one, and scans the offsets from `start` to below `before`."""
+        # A shared limit is not capped by this partition's backlog, because the next partition gets the rest.
         limit = spec.limit if spec.shared_limit else min(spec.limit, backlog)
-        following = Redrive(self.number + 1, spec._replace(limit=limit), start, before, limit)
+        following = Redrive(
+            self.number + 1, spec._replace(limit=limit), scan_offset=start, end_offset=before, remaining=limit
+        )
         following.earlier_tasks = self.tasks()
         if spec.id_header:  # a move task
             following.started_ms = log_time_ms
@@ -226,7 +229,7 @@ class Redrive(Struct):
     def status(self) -> dict[str, Any]:
         waiting: Counter[str] = Counter()
         for target, outbox in sorted(self.outboxes.items()):
-            name, *_ = target.rsplit("/", 2)
+            name, *_ = target.rsplit("/", 2)  # "orders/3/17" gives "orders"
             waiting[name] += outbox.records
         state = "running"
         if self.is_finished:
@@ -249,8 +252,10 @@ class Redrive(Struct):
         """Encode the state for a snapshot. The list is empty if no redrive has run."""
         if not self.number:
             return []
+        # Unused trailing fields are omitted, so that older nodes can read the snapshot.
         optional: list[Any] = [True] if self.passed_on else []
-        if self.spec.id_header or self.earlier_tasks:
+        has_move_tasks = bool(self.spec.id_header or self.earlier_tasks)
+        if has_move_tasks:
             optional = [self.passed_on, self.started_ms, self.total, [list(task) for task in self.earlier_tasks]]
         return [
             self.number,

@@ -57,7 +57,9 @@ class Limits:
 
 
 LIMITS = Limits(open=10_000, ranges=10_000_000, aborted_ranges=10_000_000, fences=1_000_000)
-LEVEL_6_LIMITS = Limits(1_000, 2_000, 1_000_000, 200_000, held_records=1_000_000, held_ranges=5_000)
+LEVEL_6_LIMITS = Limits(
+    open=1_000, ranges=2_000, aborted_ranges=1_000_000, fences=200_000, held_records=1_000_000, held_ranges=5_000
+)
 """For a transaction that began before LEVEL_7."""
 UNLIMITED_BUDGET = 1 << 30
 """A budget large enough to end any transaction in one step."""
@@ -98,7 +100,10 @@ class OpenTransaction(Struct):
         return len(self.records) + self.attribute_runs + sum(map(len, self.acked.values()))
 
     def next_records(self) -> tuple[int, int, int]:
-        """Return the next published offset range to commit or abort, as (first, last, delivery time)."""
+        """Return the next published offset range to commit or abort, as (first, last, delivery time).
+
+        All its records have that delivery time, which is 0 if they have no delay.
+        """
         first, last = next(iter(self.records))
         if not self.delayed:
             return first, last, 0
@@ -273,22 +278,23 @@ class Transactions:
         if transaction is None:
             return _not_open(producer_id, epoch)
         all_acked = transaction.acked.get(subscription, PackedRanges())
-        asked = normalize((first, last) for _, first, last in items)
+        requested = normalize((first, last) for _, first, last in items)
         # The new ranges merge with the acknowledged ones that they overlap or touch.
         touching: list[tuple[int, int]] = []
-        for first, last in asked:
+        for first, last in requested:
             touching += all_acked.overlapping(first - 1, last + 1)
-        acked = normalize(touching)
-        added_ranges = len(normalize((*acked, *asked))) - len(acked)
+        nearby_acked = normalize(touching)
+        added_ranges = len(normalize((*nearby_acked, *requested))) - len(nearby_acked)
         if transaction.range_count + added_ranges > transaction.limits.ranges:
             return _too_large(transaction, "this partition", "nothing was acknowledged")
         shared = self._shared.get(subscription)
         if shared is None:
-            return Settled(0, asked)
-        locked, lost = transaction_locks.lock_acked(shared, items, acked)
+            return Settled(0, requested)
+        locked, lost = transaction_locks.lock_acked(shared, items, nearby_acked)
         for first, last in locked:
             transaction.acked.setdefault(subscription, all_acked).add(first, last)
-        return Settled(0 if lost else sum(last - first + 1 for _, first, last in items), lost)
+        acked_count = 0 if lost else sum(last - first + 1 for _, first, last in items)
+        return Settled(acked_count, lost)
 
     def end(
         self,
@@ -412,9 +418,10 @@ class Transactions:
     def _deduplicate(self, log_time_ms: int, transaction: OpenTransaction, budget: int) -> int:
         """Check up to `budget` committed deduplication ids and drop duplicates. Return the unused budget."""
         while budget > 0 and transaction.committed and transaction.dedup_ids:
-            name, offset, until_ms = transaction.dedup_ids.popleft()
+            dedup_id, offset, until_ms = transaction.dedup_ids.popleft()
             budget -= 1
-            if self._dedup.record(name, offset, log_time_ms, until_ms) is not None:
+            is_duplicate = self._dedup.record(dedup_id, offset, log_time_ms, until_ms) is not None
+            if is_duplicate:
                 for shared in self._shared.values():
                     transaction_locks.finish_locked(shared, offset, offset, DUPLICATE)
         return budget

@@ -172,7 +172,7 @@ class RangeSet:
     def __init__(self, ranges: Iterable[Range] = ()) -> None:
         # A block may be empty only if it is the only block.
         self._blocks = NO_BLOCKS
-        self._starts = NO_STARTS  # the first edge of each block, but -1 for block 0
+        self._starts = NO_STARTS  # the first edge of each block, but -1 (below every offset) for block 0
         self._count = 0
         for first, last in ranges:
             self.add(first, last)
@@ -226,7 +226,7 @@ class RangeSet:
             self._starts = [-1]
             self._count = last - first + 1
             return self._count
-        block = self._block_of(first, last + 1)
+        block = self._merge_blocks_touching(first, last + 1)
         edges = self._blocks[block]
         low = bisect_left(edges, first)
         high = bisect_right(edges, last + 1, low)
@@ -252,7 +252,7 @@ class RangeSet:
 
     def remove_below(self, offset: int) -> int:
         """Like `remove(0, offset - 1)`, but faster."""
-        before = self._count
+        count_before = self._count
         while self._count:
             edges = self._blocks[0]
             if edges[0] >= offset:
@@ -266,13 +266,13 @@ class RangeSet:
             del edges[:index]
             if not edges:
                 self._changed(0)
-        return before - self._count
+        return count_before - self._count
 
     def remove(self, first: int, last: int) -> int:
         """Remove a range, and return the number of offsets removed."""
         if first > last or not self._count:
             return 0
-        block = self._block_of(first, last + 1)
+        block = self._merge_blocks_touching(first, last + 1)
         edges = self._blocks[block]
         low = bisect_left(edges, first)
         high = bisect_right(edges, last + 1, low)
@@ -287,7 +287,7 @@ class RangeSet:
             self._changed(block)
         return removed
 
-    def _block_of(self, first: int, stop: int) -> int:
+    def _merge_blocks_touching(self, first: int, stop: int) -> int:
         """Return the index of the block with all ranges that touch [first, stop), merging blocks if needed."""
         starts = self._starts
         block = bisect_right(starts, first) - 1
@@ -310,7 +310,7 @@ class RangeSet:
             pieces = [edges[start : start + half] for start in range(0, len(edges), half)]
             self._blocks[block : block + 1] = pieces
             self._starts[block + 1 : block + 1] = [piece[0] for piece in pieces[1:]]
-        elif block:
+        elif block > 0:  # the start of block 0 stays -1
             self._starts[block] = edges[0]
 
     def frozen(self) -> Ranges:
@@ -376,8 +376,8 @@ class RangeSet:
         while limit > 0 and len(taken) < ranges_max and self._count:
             edges = self._blocks[0]
             index = 0
-            end = min(len(edges), 2 * (ranges_max - len(taken)))
-            while limit > 0 and index < end:
+            index_limit = min(len(edges), 2 * (ranges_max - len(taken)))
+            while limit > 0 and index < index_limit:
                 first = edges[index]
                 stop = edges[index + 1]
                 if stop - first > limit:  # take only the beginning of this range
@@ -395,15 +395,15 @@ class RangeSet:
 
 def _covered(edges: array[int], low: int, high: int, first: int, last: int) -> int:
     """Count the set's offsets in first..last, given the range boundaries edges[low:high] that lie within it."""
-    if low == high:
+    if low == high:  # no edge lies within it, so it is wholly inside a range (odd index) or wholly outside
         return last - first + 1 if low % 2 else 0
-    inside = 0
-    opened = first
+    covered = 0
+    range_start = first
     for index in range(low, high):
         if index % 2:
-            inside += edges[index] - opened
+            covered += edges[index] - range_start
         else:
-            opened = edges[index]
+            range_start = edges[index]
     if high % 2:
-        inside += last + 1 - opened
-    return inside
+        covered += last + 1 - range_start
+    return covered

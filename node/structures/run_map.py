@@ -74,21 +74,21 @@ class FrozenRuns(Generic[V]):
     def packed(self, numbers: Callable[[V], int]) -> Steps[bytes]:
         """Encode each run as three integers: the gap since the previous run, its length and `numbers(value)`."""
         pieces: list[bytes] = []
-        stop = 0
+        previous_stop = 0
         for keys, values, end, gaps in zip(self._keys, self._values, self._ends, self._gaps, strict=True):
-            following = [*keys[1:], end]
+            next_keys = [*keys[1:], end]
             flat = array("q")
             if gaps:
-                for first, next_first, value in zip(keys, following, values, strict=True):
+                for first, next_first, value in zip(keys, next_keys, values, strict=True):
                     if value is not None:
-                        flat.extend((first - stop, next_first - first, numbers(value)))
-                        stop = next_first
+                        flat.extend((first - previous_stop, next_first - first, numbers(value)))
+                        previous_stop = next_first
             else:  # fast path for a block of contiguous runs, which is typical of large maps
                 flat.frombytes(bytes(3 * flat.itemsize * len(keys)))  # three zeros per run
-                flat[0] = keys[0] - stop  # only the first run can follow a gap
-                flat[1::3] = array("q", map(sub, following, keys))  # the lengths
+                flat[0] = keys[0] - previous_stop  # only the first run can follow a gap
+                flat[1::3] = array("q", map(sub, next_keys, keys))  # the lengths
                 flat[2::3] = array("q", map(numbers, cast("list[V]", values)))  # the values' numbers
-                stop = end
+                previous_stop = end
             pieces.append(pack(flat))
             yield
         return b"".join(pieces)
@@ -157,7 +157,7 @@ class RunMap(Generic[V]):
                 keys.append(first)
                 values.append(value)
             if len(keys) >= half:
-                self._count_last()
+                self._count_last_block()
                 keys = [last + 1]
                 values = [None]
                 self._starts.append(last + 1)
@@ -169,14 +169,15 @@ class RunMap(Generic[V]):
                 keys.append(last + 1)
                 values.append(None)
         if self._keys is not _NO_KEYS:
-            self._count_last()
+            self._count_last_block()
 
     def convert_from(self, first: int, convert: Callable[[list[V | None]], list[V | None]]) -> int:
         """Replace the values of the runs that begin at or after `first`, much faster than `assign` for each.
 
         `convert` must keep each None. Returns the offset from which values were replaced.
         """
-        if self._keys[-1][-1] <= first:
+        end_of_runs = self._keys[-1][-1]
+        if end_of_runs <= first:  # nothing to replace
             return HIGHEST_OFFSET
         block = bisect_left(self._starts, first) - 1
         keys = list(chain.from_iterable(self._keys[block:]))
@@ -203,7 +204,7 @@ class RunMap(Generic[V]):
         self._owned[block:] = [True] * len(cuts)
         self._count = sum(map(len, self._keys)) - sum(self._gaps)
 
-    def _count_last(self) -> None:
+    def _count_last_block(self) -> None:
         """Add the last block's assigned and unassigned ranges to the counts, once it has been filled."""
         values = self._values[-1]
         gaps = values.count(None)
@@ -267,15 +268,18 @@ class RunMap(Generic[V]):
         """Return the offset after the highest assigned one up to `last`, or 0 if none is assigned."""
         block = bisect_right(self._starts, last) - 1
         index = bisect_right(self._keys[block], last) - 1
-        return last + 1 if self._values[block][index] is not None else max(0, self._keys[block][index])
+        if self._values[block][index] is not None:
+            return last + 1
+        gap_start = self._keys[block][index]
+        return max(0, gap_start)  # the first gap starts at -1
 
     def changes(self, first: int, last: int) -> int:
         """Count how often the value changes within first..last."""
         block = bisect_right(self._starts, first) - 1
         end_block = bisect_right(self._starts, last) - 1
-        before = bisect_right(self._keys[block], first)
-        inside = sum(map(len, self._keys[block:end_block])) if block < end_block else 0
-        return inside + bisect_right(self._keys[end_block], last) - before
+        keys_up_to_first = bisect_right(self._keys[block], first)
+        keys_before_end_block = sum(map(len, self._keys[block:end_block])) if block < end_block else 0
+        return keys_before_end_block + bisect_right(self._keys[end_block], last) - keys_up_to_first
 
     def take_garbage(self) -> list[Garbage]:
         """Hand over the internal containers for incremental freeing. The map is unusable afterwards."""
@@ -353,7 +357,8 @@ class RunMap(Generic[V]):
     def assign(self, first: int, last: int, value: V | None) -> None:
         """Set every offset of the non-empty range first..last to `value`."""
         # `_append` looks at the last two boundaries, so both must be in the last block.
-        if first >= self._keys[-1][-1] and value is not None and len(self._keys[-1]) > 1:
+        end_of_runs = self._keys[-1][-1]
+        if first >= end_of_runs and value is not None and len(self._keys[-1]) > 1:
             self._append(first, last + 1, value)
             return
         starts = self._starts
@@ -458,7 +463,7 @@ class RunMap(Generic[V]):
         self._uncount(end_block, self._values[end_block][:high])
         del self._keys[block][low:]
         del self._values[block][low:]
-        if high == len(self._keys[end_block]):
+        if high == len(self._keys[end_block]):  # nothing of it remains, so remove it with the blocks in between
             end_block += 1
         else:
             if not self._owned[end_block]:

@@ -92,7 +92,7 @@ class MovableClock:
             self.offset_ms += step_ms
             if self._node is not None:
                 self._node.clock.set(self._system.wall_ms() + self.offset_ms)
-                if step_ms >= 0:
+                if step_ms >= 0:  # only `rewind` takes a negative step
                     for partition in self._node.replicas.all_partitions():
                         _step(partition, step_ms, pauses_delivery)
 
@@ -123,24 +123,24 @@ async def advance(node: Node, clock: MovableClock, duration_ms: int) -> None:
         raise BadRequest("time can be moved by at most 100 years")
     # After long downtime, a node suspects its clock and pauses deletion by age. End that pause.
     node.clock.status.grace_until_ns = 0
-    until_ms = clock.offset_ms + duration_ms
+    target_offset_ms = clock.offset_ms + duration_ms
     steps = 0
     try:
         clock.move(0, pauses_delivery=True)
         deadlines_ms = await _settle(node)
-        while clock.offset_ms < until_ms:
-            left_ms = until_ms - clock.offset_ms
+        while clock.offset_ms < target_offset_ms:
+            left_ms = target_offset_ms - clock.offset_ms
             step_ms = left_ms
             if deadlines_ms:
-                past_deadline_ms = min(deadlines_ms) + 1 - clock.wall_ms()
+                to_pass_deadline_ms = min(deadlines_ms) + 1 - clock.wall_ms()
                 shortest_ms = 1 if steps < EXACT_STEPS else max(1, duration_ms // EXACT_STEPS)
-                step_ms = min(left_ms, max(past_deadline_ms, shortest_ms))
+                step_ms = min(left_ms, max(to_pass_deadline_ms, shortest_ms))
             clock.move(step_ms, pauses_delivery=True)
             deadlines_ms = await _settle(node)
             steps += 1
     finally:
         clock.move(0, pauses_delivery=False)
-    await _ask_peers(node, 0)  # makes idle peers read the clock, and so resume delivery
+    await _ask_peers(node, now_ms=0)  # makes idle peers read the clock, and so resume delivery
 
 
 async def rewind(node: Node, clock: MovableClock) -> None:
@@ -159,14 +159,15 @@ async def rewind(node: Node, clock: MovableClock) -> None:
         latest_ms = max(node.metadata.catalogue.log_time_ms, strings_ms)
         return "the correction of the time" if latest_ms > node.clock.wall_ms() else ""
 
-    status.step_ms = 0  # correct even the smallest lead of a log's time
+    # Unlike this module's steps, `status.step_ms` is a tolerance. With 0, any lead of a log's time is corrected.
+    status.step_ms = 0
     try:
         await _until_done(node, find_ahead, pause_ms=5)
     finally:
         status.step_ms = STEP_MS
 
 
-def _dead_letters(partition: Partition) -> bool:
+def _may_dead_letter(partition: Partition) -> bool:
     return has_dead_letter_target(partition.topic.settings) or bool(partition.state.topic_subscriptions)
 
 
@@ -178,28 +179,28 @@ def _deadline_ms(partition: Partition) -> int | None:
 async def _settle(node: Node) -> list[int]:
     """Wait until every partition that can have a leader has caught up. Return the next dead-letter deadlines."""
     now_ms = node.clock.wall_ms()
-    nodes: list[Progress] = []
+    reports: list[Progress] = []
 
     async def find_busy() -> str:
         for _ in range(2):  # a dead letter may have moved to a node that had already responded
-            nodes[:] = [*await _ask_peers(node, now_ms), _progress(node, now_ms)]
-            if busy := _first_busy(nodes, len(node.peers.nodes_known())):
+            reports[:] = [*await _ask_peers(node, now_ms), _progress(node, now_ms)]
+            if busy := _first_busy(reports, len(node.peers.nodes_known())):
                 return busy
         return ""
 
     await _until_done(node, find_busy, pause_ms=5 if node.peers.nodes_known() else 1)
-    return [deadline_ms for progress in nodes for deadline_ms in progress.deadlines_ms]
+    return [deadline_ms for progress in reports for deadline_ms in progress.deadlines_ms]
 
 
-def _first_busy(nodes: list[Progress], peer_count: int) -> str:
+def _first_busy(reports: list[Progress], peer_count: int) -> str:
     """Return the name of a partition that is catching up or electing a leader, or "" if there is none."""
-    for progress in nodes:
+    for progress in reports:
         if progress.busy:
             return progress.busy
     if not peer_count:
         return ""
-    led = {name for progress in nodes for name in progress.led}
-    followers = Counter(name for progress in nodes for name in progress.followed)
+    led = {name for progress in reports for name in progress.led}
+    followers = Counter(name for progress in reports for name in progress.followed)
     for name, count in followers.items():
         if name not in led and 2 * count > peer_count:  # enough replicas are up to expect an election
             return name
@@ -215,10 +216,10 @@ async def _ask_peers(node: Node, now_ms: int) -> list[Progress]:
             ).wait()
             reports.append(Progress.from_head(head))
         except PlaitError:
-            reports.append(Progress(f"node {peer}", [], [], []))
+            reports.append(Progress(busy=f"node {peer}", deadlines_ms=[], led=[], followed=[]))
     # Keep the caller waiting until this node and its reachable peers are a majority. It may just have reconnected.
     if 2 * len(reports) < len(node.peers.nodes_known()):
-        reports.append(Progress("a majority of the nodes", [], [], []))
+        reports.append(Progress(busy="a majority of the nodes", deadlines_ms=[], led=[], followed=[]))
     return reports
 
 
@@ -241,7 +242,7 @@ def _progress(node: Node, now_ms: int) -> Progress:
         if deadline_ms is not None and deadline_ms <= now_ms:
             partition.post(Alarm(), always=True)
             busy = partition.name
-        elif deadline_ms is not None and _dead_letters(partition):
+        elif deadline_ms is not None and _may_dead_letter(partition):
             deadlines_ms.append(deadline_ms)
         has_writes = partition.mailbox_size > 0 or len(partition.leader.proposals) > 0
         if _moves_dead_letters(partition) or (waits_for_writes and has_writes):

@@ -80,21 +80,21 @@ class Controls:
     def _record_names(self) -> None:
         """Wrap two of the node's hooks, so that the name of every new queue and topic is recorded."""
         metadata = self.node.metadata
-        temporary = self.node.broker.temporary
-        on_change = metadata.on_change
-        defer = temporary.defer
+        temporary_queues = self.node.broker.temporary
+        original_on_change = metadata.on_change
+        original_defer = temporary_queues.defer
 
         def record_change(result: Result | None) -> None:
             if result is not None and isinstance(result.value, Topic):
                 self._names.append(result.value.name)
-            on_change(result)
+            original_on_change(result)
 
         def record_temporary(key: str, create: Callable[[], Awaitable[None]]) -> bool:
             self._names.append(key)  # it may never enter the catalogue
-            return defer(key, create)
+            return original_defer(key, create)
 
         metadata.on_change = record_change
-        setattr(temporary, "defer", record_temporary)  # noqa: B010
+        setattr(temporary_queues, "defer", record_temporary)  # noqa: B010
 
     def inject(self, fault: Fault) -> None:
         self.faults.add(fault)
@@ -123,7 +123,8 @@ class Controls:
             await clock.rewind(self.node, self.clock)
         self.journal.clear()
         self._names.truncate()
-        if namespaces is None or "" in namespaces:
+        deleted_default_namespace = namespaces is None or "" in namespaces
+        if deleted_default_namespace:
             await contents.create(self.node.broker, self._definitions)
 
     def find(self, namespace: str, name: str) -> list[str]:
@@ -163,7 +164,7 @@ class Controls:
             header="",
             value=None,
             since_ms=0,
-            until_ms=(1 << 63) - 1,
+            until_ms=(1 << 63) - 1,  # no upper bound
         )
         for number in range(partitions):
             with suppress(PlaitError):
@@ -185,11 +186,11 @@ class Controls:
         while True:
             matching = [destination for destination in await self.destinations() if destination.name in keys]
             if matching:
-                descriptions = [_left(destination, ignores_delayed) for destination in matching]
-                left = "; ".join(description for description in descriptions if description)
+                descriptions = [_describe_backlog(destination, ignores_delayed) for destination in matching]
+                undrained = "; ".join(description for description in descriptions if description)
             else:
-                left = "there is no such queue or topic"
-            if left:
+                undrained = "there is no such queue or topic"
+            if undrained:
                 previous_counts = None
             else:
                 counts = [(destination.published, destination.consumed) for destination in matching]
@@ -197,7 +198,7 @@ class Controls:
                     return ""
                 previous_counts = counts
             if self.clock.monotonic_ns() >= until_ns:
-                return left
+                return undrained
             await self.clock.sleep_ms(POLL_MS)
 
 
@@ -205,13 +206,13 @@ def _keys(namespace: str, name: str) -> list[str]:
     return [f"{namespace}.{name}", name] if namespace else [name]
 
 
-def _left(destination: Destination, ignores_delayed: bool) -> str:
+def _describe_backlog(destination: Destination, ignores_delayed: bool) -> str:
     """Describe what a queue, or each subscription of a topic, has yet to consume. Return "" if nothing."""
     if destination.backlog is None or destination.unavailable_partitions:
         return "a partition has no leader"
     if destination.kind == "topic" and destination.records and not destination.subscriptions:
         return "it has messages, but no consumer group or subscription"
-    left = []
+    descriptions = []
     readers = destination.subscriptions if destination.kind == "topic" else [destination]
     for reader in readers:
         backlog = reader.backlog or 0
@@ -221,5 +222,5 @@ def _left(destination: Destination, ignores_delayed: bool) -> str:
             figures = f"backlog {reader.backlog}, unacked {reader.leased or 0}, delayed {reader.delayed or 0}"
             waiting = f", dead letters on their way {reader.dead_letters}" if reader.dead_letters else ""
             prefix = "" if reader is destination else f"{reader.name} has "
-            left.append(f"{prefix}{figures}{waiting}, consumers {reader.consumers or 0}")
-    return "; ".join(left)
+            descriptions.append(f"{prefix}{figures}{waiting}, consumers {reader.consumers or 0}")
+    return "; ".join(descriptions)

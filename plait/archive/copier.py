@@ -102,17 +102,18 @@ class Copier:
             return True
         needs_tier_copy = not serves_nodes
         # The nodes may have started or stopped using this archive since the part was saved.
-        if saved.tier.spans and saved.has_tier_copy != needs_tier_copy:
+        has_offloaded_records = bool(saved.tier.spans)
+        if has_offloaded_records and saved.has_tier_copy != needs_tier_copy:
             return True
         return not part.has_same_state(saved.part) or part.local_retention != saved.part.local_retention
 
     async def _copy_part(self, cut: Cut, part: Part, serves_nodes: bool) -> None:
         """Copy a Raft group's new state chunks and messages, and update its entry in the index."""
-        before = self.index.get(part.group) or SavedPart(part, count=0, end=0, state=[], extents=[])
-        stored = {blob.digest: blob for blob in before.state}
+        saved = self.index.get(part.group) or SavedPart(part, count=0, end=0, state=[], extents=[])
+        blobs_by_digest = {blob.digest: blob for blob in saved.state}
         state = []
         async for chunk in state_chunks(self._cluster, cut, part):
-            blob = stored.get(digest_of(chunk.data))
+            blob = blobs_by_digest.get(digest_of(chunk.data))
             if blob is None:
                 blob = await self._packs.add(chunk.data)
             state.append(blob)
@@ -122,21 +123,21 @@ class Copier:
         start = chunk.start
         if serves_nodes:
             start = max(start, chunk.tier.end)  # this archive already has the tier's records
-        extents = await self._reusable(cut, part, chunk, before.extents, start)
+        extents = await self._reusable(cut, part, chunk, saved.extents, start)
         gaps = _uncovered(extents, start, chunk.end)
         live_counts = await self._count_live(cut, part, chunk, gaps)
         self._incomplete.add(part.group)
         try:
-            for gap, live in zip(gaps, live_counts, strict=True):
-                if live:
+            for gap, live_count in zip(gaps, live_counts, strict=True):
+                if live_count > 0:
                     await self._copy_range(cut, part, gap, extents)
         finally:  # the next attempt continues from here
             extents.sort(key=lambda extent: extent.first)
-            self.index[part.group] = replace(before, state=state, extents=extents)
+            self.index[part.group] = replace(saved, state=state, extents=extents)
 
         # An offer tells the partition which records it may drop, because they are archived. It is valid for one
         # version of the tier, and stays in the index for as long as that version is current.
-        offer = before.offer
+        offer = saved.offer
         if offer is not None and offer.version != chunk.tier.version:
             offer = None  # the partition has accepted it, or can no longer do so
         self.index[part.group] = SavedPart(
@@ -159,21 +160,21 @@ class Copier:
         live_counts = await self._count_live(cut, part, chunk, [(extent.first, extent.end) for extent in extents])
         return [
             extent
-            for extent, live in zip(extents, live_counts, strict=True)
-            if live * SPARSE_FACTOR >= extent.records
+            for extent, live_count in zip(extents, live_counts, strict=True)
+            if live_count * SPARSE_FACTOR >= extent.records
         ]
 
     async def _copy_range(self, cut: Cut, part: Part, offsets: OffsetRange, extents: list[Extent]) -> None:
         """Copy a range of offsets page by page, and append an extent for each page to `extents`."""
         first, end = offsets
-        is_busy = False  # whether the partition has enough new data to get packs of its own
+        gets_own_packs = False  # only a partition with much new data does
         async for page in batch_pages(self._cluster, cut, part, first, end):
             batches = count_batches(page.data)
             if page.end < end and len(page.data) > PAGE_BYTES // 2:
-                is_busy = True  # this page is large, and another follows
+                gets_own_packs = True  # this page is large, and another follows
             if not part.local_retention:
                 kind = UNTIERED
-            elif is_busy:
+            elif gets_own_packs:
                 kind = own_packs(part.group)
             else:
                 kind = shared_packs(len(page.data), batches)

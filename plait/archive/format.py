@@ -55,7 +55,7 @@ class SavedPart(Struct, array_like=True, frozen=True, gc=False):
 
     @property
     def spans(self) -> tuple[Span, ...]:
-        """The spans that a restore needs."""
+        """The spans that a restore needs: none if `extents` have a copy of their records."""
         return () if self.has_tier_copy else self.tier.spans
 
     @property
@@ -95,18 +95,18 @@ class Delta(Struct, array_like=True):
                 continue
             old_extents = set(before.extents if before else ())
             added = [extent for extent in saved.extents if extent not in old_extents]
-            lost = sorted(extent.first for extent in old_extents.difference(saved.extents))
-            changed.append((replace(saved, extents=added), lost))
+            removed_firsts = sorted(extent.first for extent in old_extents.difference(saved.extents))
+            changed.append((replace(saved, extents=added), removed_firsts))
         return cls(sorted(old.keys() - new.keys()), changed)
 
     def apply(self, index: Index) -> None:
         for group in self.removed:
             del index[group]
-        for saved, lost_firsts in self.changed:
+        for saved, removed_firsts in self.changed:
             group = saved.part.group
             old_extents = index[group].extents if group in index else []
-            lost = set(lost_firsts)
-            extents = [extent for extent in old_extents if extent.first not in lost] + saved.extents
+            removed = set(removed_firsts)
+            extents = [extent for extent in old_extents if extent.first not in removed] + saved.extents
             extents.sort(key=lambda extent: extent.first)
             index[group] = replace(saved, extents=extents)
 
@@ -150,7 +150,10 @@ class Checkpoint(Struct, frozen=True):
     parent_id: str = ""
     """The id of the previous checkpoint."""
     unproven_ms: int = 0
-    """The sum of all changes of `time_ms` that no monotonic clock has confirmed: jumps and downtime."""
+    """The total time that does not count toward expiry, because it may come from a wrong wall clock.
+
+    It sums the changes of `time_ms` between checkpoints that no monotonic clock confirmed: jumps and downtime.
+    """
     rewinds: list[int] = []
     """The numbers of the checkpoints whose time is earlier than their own predecessor's."""
     anchors: list[int] = []

@@ -118,23 +118,23 @@ class History:
             raise
 
     async def _admit(self, cut: Cut, index: Index) -> None:
-        is_first = not self._is_admitted
+        is_first_admission = not self._is_admitted
         # `is_node` marks the archiver that a node runs for its own --archive. Any other archiver must test whether
         # its URL leads to the same place as the nodes'.
-        if is_first and not self._settings.is_node:
+        if is_first_admission and not self._settings.is_node:
             self.serves_nodes = await self._probe(ask_node=bool(cut.archive_url))
         if not self._takes_over:
-            problem = self._rollback_problem(cut, index) or self._report_problem(cut)
+            problem = self._rollback_problem(cut, index) or self._missing_checkpoint_problem(cut)
             if problem:
                 raise await self._refusal(problem)
-        if is_first and self.serves_nodes:
+        if is_first_admission and self.serves_nodes:
             await self._check_tiers(cut)
         if cut.has_histories:
             claim = self._new_claim(cut)
             await self._ask(ClaimCheckpoint(claim))
             self.claim = claim
         # A node's archiver tests the store last, so that a refused one writes nothing into an empty mount point.
-        if is_first and self._settings.is_node:
+        if is_first_admission and self._settings.is_node:
             await self._probe(ask_node=False)
         self._is_admitted = True
 
@@ -209,7 +209,7 @@ class History:
                 is_older = True
         return written_by_another(self._settings.url, self.last.number) if is_older else ""
 
-    def _report_problem(self, cut: Cut) -> str:
+    def _missing_checkpoint_problem(self, cut: Cut) -> str:
         """Return an error message if an archive without ids lacks a checkpoint that the nodes reported, or ""."""
         has_ids = self.last is not None and bool(self.last.id)
         if has_ids or not self.serves_nodes or cut.archives is None:
@@ -260,7 +260,7 @@ class History:
             if cut.omitted:  # the tier of an unavailable partition is unknown
                 numbers.append(self._last_number)
             if numbers:
-                await store_hold(self._archive, Hold(self._last_number, max(numbers)))
+                await store_hold(self._archive, Hold(checkpoint=self._last_number, packs_up_to=max(numbers)))
 
     async def _newest_lists(self, cut: Cut) -> dict[Blob, str]:
         """Return the newest list of extents that each partition has in this folder, with its topic's name."""
@@ -280,12 +280,13 @@ class History:
         if self.last is None or cut.archives is None:
             return False
         reports = [
-            report for report in cut.archives.reports if report.url == cut.archive_url and report.checkpoint
+            report for report in cut.archives.reports if report.url == cut.archive_url and report.checkpoint != 0
         ]
         if not reports:  # a tool may have copied the checkpoints to this new URL before their packs
             return False
         if self.last.id:
             return self.last.archive_id == cut.archives.nodes_archive_id
+        # Without ids on either side, the time of the last reported checkpoint identifies the archive.
         return not cut.archives.nodes_archive_id and reports[0].time_ms == self.last.time_ms
 
     async def _probe(self, ask_node: bool) -> bool:
@@ -333,7 +334,8 @@ class History:
         """
         if self._names_another_history(problem):
             return WrongHistory(problem)
-        if await self._archive.first_number(after=self._last_number):
+        has_later_checkpoint = await self._archive.first_number(after=self._last_number) != 0
+        if has_later_checkpoint:
             return self._fenced()
         return WrongHistory(problem)
 

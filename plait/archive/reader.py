@@ -58,7 +58,9 @@ class Archive:
         """Return another cluster's archive in the same store. A restored topic may use its packs."""
         if cluster_id == self.cluster_id:
             return self
-        return Archive(self.store if self._folder else self._parent_store, cluster_id, self._key)
+        url_ends_with_cluster_id = not self._folder
+        root = self._parent_store if url_ends_with_cluster_id else self.store
+        return Archive(root, cluster_id, self._key)
 
     @cached_property
     def _parent_store(self) -> Store:
@@ -87,7 +89,7 @@ class Archive:
 
     async def numbers(self) -> list[int]:
         """List every checkpoint. The cost grows with the archive, so periodic work must not call this."""
-        numbers, has_more = await self.number_page(0)
+        numbers, has_more = await self.number_page(after=0)
         while has_more:
             more, has_more = await self.number_page(numbers[-1])
             numbers += more
@@ -124,8 +126,9 @@ class Archive:
             if upper_bound is None:
                 stride *= SEARCH_GROWTH
                 after = highest_seen + stride
-            else:  # the page in the middle of what is left
-                after = max(highest_seen, (highest_seen + upper_bound - PAGE_NAMES) // 2)
+            else:
+                middle_page_start = (highest_seen + upper_bound - PAGE_NAMES) // 2
+                after = max(highest_seen, middle_page_start)
 
     async def has_expired(self, number: int) -> bool:
         """Return whether a checkpoint is absent from the store, which normally means that it has expired."""
@@ -332,7 +335,7 @@ async def archives_in(store: Store, key: bytes) -> list[Archive]:
     if CHECKPOINTS in folders:  # the URL ends with the cluster's id
         folders = [""]
     candidates = [Archive(store, folder, key) for folder in folders]
-    archives = [archive for archive in candidates if await archive.first_number()]
+    archives = [archive for archive in candidates if await archive.first_number() != 0]
     if not archives:
         raise BackupInvalid(f"{store.url} has no checkpoint; pass the URL that the backup was written to")
     return archives

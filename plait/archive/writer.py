@@ -162,6 +162,7 @@ class Writer:
         cut, cut_s = await self._copy_cut()
         if self._history.serves_nodes:
             interval_s = self._settings.interval_ms / 1_000
+            # Optional work on the tiers may take half an interval. A one-off backup has no deadline.
             spare_s = interval_s / 2 if interval_s else math.inf
             await self._offers.prepare(cut, self._copier.index, merges_tiers, spare_s)
         await self._packs.flush()
@@ -197,10 +198,11 @@ class Writer:
 
         The operator may have replaced the disk, but it may also just not be mounted.
         """
-        if self._packs.number > 1 or cut.archives is None or self._settings.takes_over:
+        has_earlier_checkpoints = self._packs.number > 1
+        if has_earlier_checkpoints or cut.archives is None or self._settings.takes_over:
             return
         url = self._settings.url
-        if any(report.url == url and report.checkpoint for report in cut.archives.reports):
+        if any(report.url == url and report.checkpoint != 0 for report in cut.archives.reports):
             self.warnings.append(
                 f"{url} no longer has its checkpoints, so a new archive was begun; check the mount"
             )
@@ -213,8 +215,10 @@ class Writer:
         if not (is_damaged or delta.changed or delta.removed):
             return deltas
         # The first delta is a whole index. Store a whole one again once the later changes outweigh it.
-        has_doubled = bool(deltas) and sum(blob.size_bytes for blob in deltas[1:]) > deltas[0].size_bytes
-        if is_damaged or has_doubled or len(deltas) >= DELTAS_MAX:
+        changes_outweigh_index = (
+            bool(deltas) and sum(blob.size_bytes for blob in deltas[1:]) > deltas[0].size_bytes
+        )
+        if is_damaged or changes_outweigh_index or len(deltas) >= DELTAS_MAX:
             deltas = []
             delta = Delta.between({}, self._copier.index)
         deltas.append(await self._packs.add(msgpack.encode(delta)))
@@ -257,7 +261,7 @@ class Writer:
             archive_id=claim.archive_id if claim else "",
             id=claim.checkpoint_id if claim else "",
             parent_id=last.id if last else "",
-            unproven_ms=unproven_ms(last, cut.time_ms, self._steady_ms(cut, cut_s)) if last else 0,
+            unproven_ms=unproven_ms(last, cut.time_ms, self._proven_elapsed_ms(cut, cut_s)) if last else 0,
             rewinds=rewinds,
             anchors=anchors,
             packs=list(self._packs.uploaded),
@@ -265,7 +269,7 @@ class Writer:
             scrubbed=self.findings.scrubbed,
         )
 
-    def _steady_ms(self, cut: Cut, cut_s: float) -> int:
+    def _proven_elapsed_ms(self, cut: Cut, cut_s: float) -> int:
         """Return how much of the time since the last checkpoint may count toward expiry.
 
         The wall clock may jump, so this uses the process's monotonic clock. A process's first checkpoint has no

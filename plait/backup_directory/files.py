@@ -66,7 +66,7 @@ def new_backup(directory: Path) -> Iterator[None]:
     existed = directory.exists()
     if existed:
         _check_empty(directory)
-    directory.mkdir(0o700, parents=True, exist_ok=True)
+    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     try:
         _create(directory / MANIFEST)  # serves as a lock, because only one process can create it
     except FileExistsError:
@@ -90,7 +90,7 @@ def complete(directory: Path, manifest: Manifest) -> None:
     (directory / MANIFEST).write_bytes(msgspec.json.format(msgspec.json.encode(manifest)) + b"\n")
     for name in FILES:
         sync(directory / name)
-    lines = [f"{digest}  {name}\n" for name, digest in _digests(directory, "checksums")]
+    lines = [f"{digest}  {name}\n" for name, digest in _digests(directory, label="checksums")]
     _create(directory / CHECKSUMS)
     (directory / CHECKSUMS).write_bytes("".join(lines).encode())
     sync(directory / CHECKSUMS)
@@ -103,10 +103,10 @@ def verify(directory: Path) -> Manifest:
     """Read the whole backup and return its manifest. Raises BackupInvalid."""
     if not (directory / MANIFEST).is_file():
         raise BackupInvalid(_why_no_backup(directory))
-    text = (directory / MANIFEST).read_bytes()
+    manifest_json = (directory / MANIFEST).read_bytes()
     # Check the format first, because a newer one may have other files.
     with suppress(ValueError, msgspec.DecodeError):  # a damaged manifest is reported below
-        stored_format = msgspec.json.decode(text, type=_Versioned).format
+        stored_format = msgspec.json.decode(manifest_json, type=_Versioned).format
         if stored_format != FORMAT:
             raise BackupInvalid(
                 f"{directory} has backup format {stored_format}, and this version reads format {FORMAT}; "
@@ -115,18 +115,18 @@ def verify(directory: Path) -> Manifest:
     for name in (CHECKSUMS, *FILES):
         if not (directory / name).is_file():
             raise BackupInvalid(f"{directory} is a partial backup: {name} is missing; use another backup")
-    lines = (directory / CHECKSUMS).read_text("ascii", "replace")
-    expected = {name: digest for digest, name in re.findall(_CHECKSUM_LINE, lines)}
+    checksum_text = (directory / CHECKSUMS).read_text("ascii", errors="replace")
+    expected = {name: digest for digest, name in re.findall(_CHECKSUM_LINE, checksum_text)}
     missing = [name for name in FILES if name not in expected]
     if missing:
         raise BackupInvalid(
             f"{directory} is damaged: {CHECKSUMS} has no line for {missing[0]}; use another backup"
         )
-    for name, digest in _digests(directory, "verifying"):
+    for name, digest in _digests(directory, label="verifying"):
         if digest != expected[name]:
             raise BackupInvalid(f"{directory} is damaged: {name} does not match {CHECKSUMS}; use another backup")
     try:
-        return msgspec.json.decode(text, type=Manifest)
+        return msgspec.json.decode(manifest_json, type=Manifest)
     except (ValueError, msgspec.DecodeError) as error:
         raise BackupInvalid(f"{directory} is damaged: {MANIFEST} is invalid ({error}); use another backup")
 
@@ -188,7 +188,8 @@ def _check_empty(directory: Path) -> None:
     names = {path.name for path in directory.iterdir()} - {"lost+found"}
     if {MANIFEST, CHECKSUMS} <= names:
         raise BackupInvalid(f"{directory} already holds a backup; choose a new directory")
-    if names and names <= set(FILES):
+    has_only_backup_files = names.issubset(FILES)
+    if names and has_only_backup_files:
         raise BackupInvalid(
             f"{directory} holds a partial backup, from a command that was killed or still runs; "
             "delete it once no backup is running"
@@ -229,4 +230,4 @@ def _digests(directory: Path, label: str) -> list[tuple[str, str]]:
 
 
 def _create(path: Path) -> None:
-    path.touch(0o600, exist_ok=False)
+    path.touch(mode=0o600, exist_ok=False)

@@ -24,7 +24,7 @@ class _Entry(msgspec.Struct, forbid_unknown_fields=True):
 
     @property
     def label(self) -> str:
-        """Names the entry in a message, without its secrets."""
+        """Names the entry in text for the operator, without its secrets."""
         match self:
             case BindingEntry():
                 return f"binding from {self.source!r} to {self.destination!r}"
@@ -49,7 +49,7 @@ class NamespaceEntry(_Entry, tag="namespace"):
     name: str
     host: str
     fields: dict[str, Any] | msgspec.UnsetType = msgspec.UNSET
-    """The other fields of a `VirtualHost`."""
+    """The virtual host's remaining fields, by their names in the catalogue's `VirtualHost`."""
 
 
 class UserEntry(_Entry, tag="user", omit_defaults=True):
@@ -61,7 +61,7 @@ class UserEntry(_Entry, tag="user", omit_defaults=True):
     password_sha512: str = ""
     """A second hash, for Kafka clients that log in with SCRAM-SHA-512."""
     is_paired: bool | msgspec.UnsetType = msgspec.UNSET
-    """Whether both hashes were set together. Written only if true, because 0.3 refuses the field."""
+    """Whether both hashes were set together. Written only if true, because Plait 0.3 refuses the field."""
 
 
 class PermissionEntry(_Entry, tag="permission", omit_defaults=True):

@@ -139,9 +139,10 @@ class StateChunk(Struct):
     size_bytes: int
     """Of the whole state."""
     count: int
-    """The number of its messages, offsets or strings."""
+    """The number of the part's messages, committed offsets or strings, depending on its kind."""
     start: int
     end: int
+    """With `start`, the range of the partition's message offsets. `end` is exclusive."""
     records: int
     """The number of live offsets from `start` to before `end`."""
     tier: Tier = NO_TIER
@@ -172,6 +173,7 @@ class CountRecords(PartRead[list[int]]):
     """Count the records that still exist in each range of offsets."""
 
     spans: OffsetRanges
+    """Plain offset ranges, not the spans of tiered storage."""
 
 
 class FindUnreadable(Operation[str]):
@@ -298,7 +300,8 @@ class Origin(Struct, array_like=True, frozen=True):
         """
         if is_final or other.number <= self.number:
             return self.is_same(other)
-        return self.archive_id in ("", other.archive_id)
+        is_archive_unknown = self.archive_id == ""  # format 2 has no archive ids
+        return is_archive_unknown or self.archive_id == other.archive_id
 
 
 class ImportStatus(Struct):

@@ -25,7 +25,7 @@ class PendingEntry(NamedTuple):
     delivered_ms: int
     deliveries: int
     sequence: int = 0
-    """Breaks ties between entries with equal `delivered_ms`. It is 0 below feature level 9, where the ID does."""
+    """Breaks ties between entries with equal `delivered_ms`. Below feature level 9 it is 0, so IDs break ties."""
     shifts: int = 0
     """How many of the list's time shifts are already applied to `delivered_ms`. Snapshots leave this out."""
 
@@ -36,7 +36,7 @@ class PendingEntries:
     def __init__(self) -> None:
         self._entries: dict[int, PendingEntry] = {}
         self._ids = SortedInts()
-        self._owned: dict[bytes | None, SortedInts] = {}  # each consumer's IDs
+        self._ids_by_consumer: dict[bytes | None, SortedInts] = {}
         self._by_time: SortedInts | None = None  # built on first use, because most groups never need it
         self._shifts: tuple[TimeShift, ...] = ()
         self.counts: dict[bytes | None, int] = {}
@@ -62,7 +62,7 @@ class PendingEntries:
 
     def ids(self, first: int = 0, last: int = ID_MAX, consumer: bytes | None = None) -> Iterator[int]:
         """Iterate in order over an inclusive range. The list must not change during iteration."""
-        index = self._ids if consumer is None else self._owned.get(consumer)
+        index = self._ids if consumer is None else self._ids_by_consumer.get(consumer)
         return iter(()) if index is None else index.between(first, last)
 
     def longest_idle(self) -> Iterator[int]:
@@ -73,6 +73,7 @@ class PendingEntries:
         return (key & ID_MAX for key in self._by_time)  # a key's low bits are the ID
 
     def put(self, entry_id: int, entry: PendingEntry) -> None:
+        """Add or replace an entry. Its time must be current, because no earlier shift is applied to it."""
         if entry.shifts != len(self._shifts):
             entry = entry._replace(shifts=len(self._shifts))
         previous = self._entries.get(entry_id)
@@ -81,10 +82,10 @@ class PendingEntries:
         else:
             self._unindex(entry_id, previous)
         self._entries[entry_id] = entry
-        if entry.consumer not in self._owned:
-            self._owned[entry.consumer] = SortedInts()
+        if entry.consumer not in self._ids_by_consumer:
+            self._ids_by_consumer[entry.consumer] = SortedInts()
             self.counts[entry.consumer] = 0
-        self._owned[entry.consumer].add(entry_id)
+        self._ids_by_consumer[entry.consumer].add(entry_id)
         self.counts[entry.consumer] += 1
         if self._by_time is not None:
             self._by_time.add(self._time_key(entry_id, entry))
@@ -107,10 +108,10 @@ class PendingEntries:
         return _encode(self._entries.copy(), self._shifts)
 
     def _unindex(self, entry_id: int, entry: PendingEntry) -> None:
-        self._owned[entry.consumer].remove(entry_id, entry_id)
+        self._ids_by_consumer[entry.consumer].remove(entry_id, entry_id)
         self.counts[entry.consumer] -= 1
         if not self.counts[entry.consumer]:
-            del self._owned[entry.consumer], self.counts[entry.consumer]
+            del self._ids_by_consumer[entry.consumer], self.counts[entry.consumer]
         if self._by_time is not None:
             key = self._time_key(entry_id, entry)
             self._by_time.remove(key, key)
@@ -118,8 +119,8 @@ class PendingEntries:
     def _time_key(self, entry_id: int, entry: PendingEntry) -> int:
         """Pack (delivery time, sequence, ID) into one integer that sorts in that order."""
         time_ms = _delivered_ms(entry, self._shifts) if self._shifts else entry.delivered_ms
-        position = time_ms << _SEQUENCE_BITS | entry.sequence
-        return position << _ID_BITS | entry_id
+        time_and_sequence = time_ms << _SEQUENCE_BITS | entry.sequence
+        return time_and_sequence << _ID_BITS | entry_id
 
 
 def _delivered_ms(entry: PendingEntry, shifts: tuple[TimeShift, ...]) -> int:
@@ -137,7 +138,8 @@ def _shifted(entry: PendingEntry, shifts: tuple[TimeShift, ...]) -> PendingEntry
 
 def _row(entry_id: int, entry: PendingEntry) -> list[Any]:
     row = [entry_id, entry.offset, entry.consumer, entry.delivered_ms, entry.deliveries]
-    return [*row, entry.sequence] if entry.sequence else row  # as older nodes expect
+    # A sequence of 0 is left out, so that older nodes can read the row.
+    return [*row, entry.sequence] if entry.sequence else row
 
 
 def _encode(entries: dict[int, PendingEntry], shifts: tuple[TimeShift, ...]) -> Steps[list[Any]]:

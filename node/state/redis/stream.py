@@ -153,10 +153,10 @@ class StreamState:
         marks = self._log.stream_marks
         marks.last_id = stamp.last_id
         if stamp.request:
-            incarnation, number, *after = stamp.request
-            # `after` has the number of the preceding request if this one was pipelined. Otherwise the node will
-            # retry no earlier request, so their outcomes are dropped.
-            earlier = self.recent_requests(incarnation) if after else ()
+            incarnation, number, *predecessor = stamp.request
+            # A pipelined request also has the number of its predecessor. After any other request, the node
+            # retries no earlier one, so their outcomes are dropped.
+            earlier = self.recent_requests(incarnation) if predecessor else ()
             outcomes = Stamp(stamp.runs, [incarnation, number], stamp.skipped)
             node = incarnation >> NODE_BITS
             marks.requests[node] = [*earlier, outcomes][-REQUESTS_KEPT:]
@@ -165,7 +165,7 @@ class StreamState:
         # Each trim came after the first `records` of the batch, so it must ignore the entries that follow them.
         for records, trim in stamp.trims:
             later_entries = self.count(base_offset + records, self._log.next_offset)
-            self._log.trim(self.trim_point(trim, None, later_entries))
+            self._log.trim(self.trim_point(trim, before=None, later_entries=later_entries))
 
     def delete(self, entries: Iterable[Sequence[int]]) -> list[bool]:
         """Delete entries, given as (offset, ID). Return for each whether it still existed."""
@@ -186,13 +186,17 @@ class StreamState:
         return length - self.length
 
     def trim_point(self, trim: Trim, before: int | None, later_entries: int = 0) -> int:
-        """Return the start offset after a trim. The newest `later_entries` do not count toward its length."""
+        """Return the start offset after a trim. The newest `later_entries` do not count toward its length.
+
+        `before` is the offset of the trim's `min_id`, or None for a trim by length.
+        """
         end = self._log.last_stable_offset
         if before is None:
             assert trim.max_length is not None, "a trim has a length or an ID"
-            before = self._skip(self.length - later_entries - trim.max_length)
+            excess_entries = self.length - later_entries - trim.max_length
+            before = self._offset_after_oldest(excess_entries)
         if trim.limit:
-            before = min(before, self._skip(trim.limit))
+            before = min(before, self._offset_after_oldest(trim.limit))
         if trim.approximate and before < end:
             before -= before % BLOCK_ENTRIES
         return max(self._log.start_offset, min(before, end))
@@ -209,7 +213,7 @@ class StreamState:
             marks.added_surplus = entries_added - next_offset
         marks.max_deleted_id = max_deleted_id or marks.max_deleted_id
 
-    def _skip(self, entries: int) -> int:
+    def _offset_after_oldest(self, entries: int) -> int:
         """Return the offset of the entry that follows the oldest `entries`, or the end."""
         if entries <= 0:
             return self._log.start_offset

@@ -27,7 +27,7 @@ class GroupLimits(NamedTuple):
     """Maximum pending entries of one group."""
 
 
-LIMITS = GroupLimits(10_000, 1_000_000, 100_000_000)
+LIMITS = GroupLimits(groups=10_000, consumers=1_000_000, pending=100_000_000)
 """The limits while the leader has memory to spare. Otherwise the defaults apply."""
 NAME_BYTES_MAX = 512
 """Maximum length of a group or consumer name."""
@@ -78,7 +78,10 @@ class StreamGroups:
 
     @property
     def results(self) -> RequestResults:
-        """Created on first use, because most partitions are not Redis streams."""
+        """The results of recent group commands, for answering retries.
+
+        The table is created on first use, because most partitions are not Redis streams.
+        """
         if self._results is None:
             self._results = RequestResults()
         return self._results
@@ -125,7 +128,7 @@ class StreamGroups:
             group.consumers = {consumer: StreamConsumer(*times) for consumer, *times in consumers}
             for number, (entry_id, *entry) in enumerate(unpack_rows(pending)):
                 group.pending.put(entry_id, PendingEntry(*entry))
-                if not number % CHUNK_ROWS:
+                if number % CHUNK_ROWS == 0:
                     yield
         return state
 
@@ -183,5 +186,6 @@ def _position(stream: StreamState, entry_id: int, first_id: int) -> int | None:
     if entry_id == stream.last_id:
         return stream.entries_added
     if entry_id == first_id and first_id > stream.max_deleted_id:
-        return stream.entries_added - stream.length + 1
+        removed_entries = stream.entries_added - stream.length  # all of them precede the oldest entry
+        return removed_entries + 1
     return None

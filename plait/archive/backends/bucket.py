@@ -76,7 +76,8 @@ class Bucket:
                     self._client_with_checksums.put(name, data, mode="create", use_multipart=False)
                 return
             except RequestFailed as error:
-                if not error.is_unsupported and error.code not in BAD_HEADER_CODES:
+                may_be_due_to_checksum = error.is_unsupported or error.code in BAD_HEADER_CODES
+                if not may_be_due_to_checksum:
                     raise
         with _plain_errors():
             self._client.put(name, data, mode="create", use_multipart=False)
@@ -113,10 +114,10 @@ class Bucket:
     def page(self, folder: str, after: str, count: int) -> dict[str, int]:
         """Return the sizes of the first `count` objects directly in `folder` whose names sort after `after`."""
         prefix = f"{folder}/" if folder else ""
-        offset = prefix + after if after else None
+        start_after = prefix + after if after else None
         sizes: dict[str, int] = {}
         with _plain_errors():
-            for chunk in self._client.list(folder, offset=offset, chunk_size=count):
+            for chunk in self._client.list(folder, offset=start_after, chunk_size=count):
                 for entry in chunk:
                     name = entry["path"].removeprefix(prefix)
                     if entry["path"].startswith(prefix) and "/" not in name:
@@ -183,9 +184,9 @@ def _plain_errors() -> Iterator[None]:
 def _parse(error: Exception) -> RequestFailed:
     """Extract the HTTP status and the store's error from obstore's message, the only place that has them."""
     text = str(error).partition("Debug source:")[0]
-    unsent = re.search(r" (?P<endpoint>https?://[^/ ]+)/.* - HTTP error: (?P<reason>.*)", text)
-    if unsent:
-        return RequestFailed(f"no answer from {unsent['endpoint']} ({unsent['reason']})")
+    no_response = re.search(r" (?P<endpoint>https?://[^/ ]+)/.* - HTTP error: (?P<reason>.*)", text)
+    if no_response:
+        return RequestFailed(f"no answer from {no_response['endpoint']} ({no_response['reason']})")
 
     status_line = re.search(r"status code: (\d{3})", text)
     status = int(status_line[1]) if status_line else None

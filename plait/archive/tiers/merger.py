@@ -70,17 +70,17 @@ class Merger:
             else:
                 small.append(window)
         # The lists of the windows that are planned together must fit in the cache.
-        window_groups = split_by_weight(
+        plan_groups = split_by_weight(
             large + small, lambda window: self._count_extents(window.spans), CACHED_EXTENTS
         )
-        self.has_backlog = True
+        self.has_backlog = True  # stays set after either early return
         try:
-            for window_group in window_groups:
-                for batch in _batches(await self._plan(window_group)):
-                    # The deadline applies only after the first batch, so that every call makes progress.
+            for plan_group in plan_groups:
+                for download_group in _download_groups(await self._plan(plan_group)):
+                    # The deadline applies only after the first group, so that every call makes progress.
                     if replacements and trio.current_time() > until_s:
                         return replacements
-                    await self._merge_batch(batch, replacements)
+                    await self._merge_windows(download_group, replacements)
         except StoreFailed:  # give up the merge, not the checkpoint, whose own writes reveal a lasting failure
             return replacements
         self.has_backlog = False
@@ -130,13 +130,12 @@ class Merger:
             start = window.saved.tier.start
             extents = [extent for span in window.spans for extent in lists[span] if extent.end > start]
             rewrites = plan_rewrites(extents, self._findings.sparse_tier_packs, self._findings.damage)
-            # The extents may fit in fewer spans than they have now.
-            saves_a_span = len(extents) <= (len(window.spans) - 1) * SPAN_EXTENTS
-            if rewrites or saves_a_span or any(map(self._must_move_list, window.spans)):
+            fits_in_fewer_spans = len(extents) <= (len(window.spans) - 1) * SPAN_EXTENTS
+            if rewrites or fits_in_fewer_spans or any(map(self._must_move_list, window.spans)):
                 planned.append(_Window(window.saved, window.spans, extents, rewrites))
         return planned
 
-    async def _merge_batch(self, windows: list[_Window], replacements: dict[int, list[Span]]) -> None:
+    async def _merge_windows(self, windows: list[_Window], replacements: dict[int, list[Span]]) -> None:
         """Carry out the windows' rewrites, and add their new spans to `replacements`, by Raft group."""
 
         def job_bytes(job: tuple[_Window, Rewrite]) -> int:
@@ -190,21 +189,21 @@ class Merger:
         return merged
 
 
-def _batches(windows: list[_Window]) -> list[list[_Window]]:
-    """Group windows so that a batch downloads about BATCH_BYTES, from about BATCH_PACKS packs at most."""
-    batches: list[list[_Window]] = []
+def _download_groups(windows: list[_Window]) -> list[list[_Window]]:
+    """Group windows so that a group downloads about BATCH_BYTES, from about BATCH_PACKS packs at most."""
+    groups: list[list[_Window]] = []
     size_bytes = 0
     packs: set[str] = set()
     for window in windows:
         window_bytes = sum(map(_size_bytes, window.rewrites))
-        if not batches or size_bytes + window_bytes > BATCH_BYTES or len(packs) >= BATCH_PACKS:
-            batches.append([])
+        if not groups or size_bytes + window_bytes > BATCH_BYTES or len(packs) >= BATCH_PACKS:
+            groups.append([])
             size_bytes = 0
             packs = set()
-        batches[-1].append(window)
+        groups[-1].append(window)
         size_bytes += window_bytes
         packs.update(extent.blob.pack for rewrite in window.rewrites for extent in rewrite)
-    return batches
+    return groups
 
 
 def _size_bytes(rewrite: Rewrite) -> int:

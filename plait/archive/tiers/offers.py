@@ -62,19 +62,19 @@ class Offers:
         About `spare_s` seconds go to copying borrowed spans and, if `merges` is set, to merging small extents.
         """
         until_s = trio.current_time() + spare_s
-        present = (index[part.group] for part in cut.parts)
-        tiered = [saved for saved in present if saved.part.local_retention or saved.spans]
-        parts = [saved for saved in tiered if saved.offer is None]
+        in_cut = (index[part.group] for part in cut.parts)
+        tiered = [saved for saved in in_cut if saved.part.local_retention or saved.spans]
+        without_offer = [saved for saved in tiered if saved.offer is None]
 
-        copies = await self._borrowed.copy(parts, until_s)
+        copies = await self._borrowed.copy(without_offer, until_s)
         self.problem = self._borrowed.problem(tiered)
         merged: dict[int, list[Span]] = {}
         # `has_histories` shows that the cluster has feature level 9, from which one span may replace several.
         nodes_can_join_spans = cut.has_histories
         if nodes_can_join_spans and (merges or self._merger.has_backlog):
-            merged = await self._merger.merge(parts, until_s)
+            merged = await self._merger.merge(without_offer, until_s)
 
-        for saved in parts:
+        for saved in without_offer:
             group = saved.part.group
             spans = copies.get(group, []) + merged.get(group, [])
             spans += await self._extend(saved, cut.time_ms, may_replace_last=not spans)
@@ -117,14 +117,14 @@ class Offers:
         extents = _due(saved, now_ms)[:OFFER_EXTENTS_MAX]
         if not extents:
             return []
-        first = saved.tier.end
+        first_offset = saved.tier.end
         if may_replace_last and saved.spans:
-            last = saved.spans[-1]
-            listed = self._lists.cached(last)
-            if listed is not None and len(listed) < APPEND_EXTENTS:
-                first = last.first
-                extents = [extent for extent in listed if extent.end > saved.tier.start] + extents
-        return await self._lists.write(first, extents)
+            last_span = saved.spans[-1]
+            last_extents = self._lists.cached(last_span)
+            if last_extents is not None and len(last_extents) < APPEND_EXTENTS:
+                first_offset = last_span.first
+                extents = [extent for extent in last_extents if extent.end > saved.tier.start] + extents
+        return await self._lists.write(first_offset, extents)
 
     async def _read_lists(self, offers: dict[int, Offer]) -> dict[Span, ReadOutcome]:
         """Read the offered spans' lists from the store, and not from the cache."""
@@ -144,7 +144,7 @@ class Offers:
     async def _verify(self, index: Index, lists: dict[Span, ReadOutcome]) -> dict[int, DamagedObject]:
         """Read the extents that the offers add or replace. Return the damage by Raft group."""
         damage = {}
-        groups: dict[Blob, int] = {}
+        group_by_blob: dict[Blob, int] = {}
         for group, saved in index.items():
             for span in saved.offered_spans:
                 outcome = lists[span]
@@ -157,9 +157,9 @@ class Offers:
                     # was written together with this list.
                     is_rewritten = number_of(extent.blob.pack) == number_of(span.blob.pack)
                     if is_added or is_rewritten:
-                        groups[extent.blob] = group
-        for blob, damaged in (await self._archive.verify(groups)).items():
-            damage[groups[blob]] = damaged
+                        group_by_blob[extent.blob] = group
+        for blob, damaged in (await self._archive.verify(group_by_blob)).items():
+            damage[group_by_blob[blob]] = damaged
         return damage
 
     async def _send(self, group: int, offer: Offer) -> None:
@@ -178,7 +178,7 @@ def _due(saved: SavedPart, now_ms: int) -> list[Extent]:
     """
     if saved.part.local_retention is None:
         return []
-    limit_ms, limit_bytes = saved.part.local_retention
+    limit_ms, limit_bytes = saved.part.local_retention  # None or 0 means no such limit
     newer_bytes = sum(extent.blob.size_bytes for extent in saved.extents)
     due = []
     for extent in saved.extents:

@@ -104,7 +104,8 @@ class Upkeep:
             self._is_round_due = True
             self.is_merge_due = True
         try:
-            if self._settings.interval_ms:  # 0 for a command that writes only one checkpoint
+            runs_continuously = self._settings.interval_ms != 0
+            if runs_continuously:
                 await self._do_step(latest, index)
             elif self._settings.keep_ms is not None:
                 await self._do_whole_round(latest, index)
@@ -158,22 +159,22 @@ class Upkeep:
         """
         current = await self._begin_round(latest, math.inf)
         assert current is not None, "it has no deadline"
-        is_complete = current.expiry is None
+        is_complete = current.expiry is None  # a one-off backup skips a round that would delete no packs
         while not is_complete:
             is_complete = await self._continue(current, latest, index, math.inf)
         self._end_round()
 
     async def _begin_round(self, latest: Checkpoint, until_s: float) -> _Round | None:
         """Delete the expired checkpoints. Return None if that needs more time."""
-        first = await self._archive.first_number() or latest.number
+        oldest_listed = await self._archive.first_number() or latest.number
         expiry = None
         if self._settings.keep_ms is not None:
-            expiry = await find_expiry(self._archive, first, latest, self._settings.keep_ms)
+            expiry = await find_expiry(self._archive, oldest_listed, latest, self._settings.keep_ms)
         if expiry is not None:
             self._findings.oldest_kept = expiry.oldest.number
-        elif not self._findings.oldest_kept:
+        elif self._findings.oldest_kept == 0:  # not known yet
             # Only the first round trusts the listing. If it later starts higher, checkpoints were lost.
-            self._findings.oldest_kept = first
+            self._findings.oldest_kept = oldest_listed
         try:
             if expiry is not None:
                 if not await delete_checkpoints(self._archive, expiry, until_s):
@@ -185,8 +186,8 @@ class Upkeep:
 
         no_restore_after = None
         if expiry is not None:
-            target = await self._cluster.run(DescribeTarget())
-            if not target.loading:  # no queue or topic is being restored
+            cluster_status = await self._cluster.run(DescribeTarget())
+            if not cluster_status.loading:  # no queue or topic is being restored
                 no_restore_after = latest.number
         self._is_round_due = False
         return _Round(expiry, no_restore_after)
@@ -194,8 +195,8 @@ class Upkeep:
     async def _read_holds(self, expiry: Expiry) -> None:
         """Load the holds that are in force, delete the others, and warn if another cluster still renews one."""
         self._holds = await prune_holds(self._archive, expiry.oldest.number)
-        # `series` is the number of the latest full copy. A hold from before it causes no warning.
-        fresh_from = max(expiry.latest.number - FRESH_HOLD_CHECKPOINTS, expiry.latest.series)
+        latest_full_copy = expiry.latest.series  # a hold from before this checkpoint causes no warning
+        fresh_from = max(expiry.latest.number - FRESH_HOLD_CHECKPOINTS, latest_full_copy)
         self._hold_warning = ""
         if any(hold.checkpoint >= fresh_from for hold in self._holds):
             self._hold_warning = (
