@@ -133,7 +133,7 @@ class Tiers(Archives):
             await loader.put_entry(backup.topics[KEPT])
             await loader.put_messages(loader.sections)
             await loader.finish(pause_expiry=False)
-            if backup._is_shared and backup.partitions[KEPT, 0].spans:
+            if backup._tiers_stay_in_archive and backup.partitions[KEPT, 0].spans:
                 self.reached("tier restored")
 
     async def finish(self, client) -> None:
