@@ -26,7 +26,7 @@ def record_file_passwords(after: State, document: Document) -> SetOwnedItems:
         pair = parse_user(body).password_hash
         if pair and after.catalogue.accounts.has_password(place.name, pair):
             users.add(place.name)
-    return SetOwnedItems(PASSWORD_FILES, join_ids(_password_id(after, user) for user in users), 0)
+    return SetOwnedItems(PASSWORD_FILES, join_ids(_password_id(after, user) for user in users), log_time_ms=0)
 
 
 def _password_id(state: State, user: str) -> bytes:

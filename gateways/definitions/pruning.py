@@ -63,7 +63,7 @@ class Ownership:
         """
         places = [place for bodies in self._document.items.values() for place in bodies]
         places += [place for place in existing if self._owners_of(place) == [self._document.owner]]
-        return SetOwnedItems(self._document.owner, join_ids(map(item_id, places)), 0)
+        return SetOwnedItems(self._document.owner, join_ids(map(item_id, places)), log_time_ms=0)
 
     def _owners_of(self, place: Place) -> list[str]:
         if not self._owners:

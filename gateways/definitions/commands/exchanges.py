@@ -66,7 +66,7 @@ def put_binding(state: State, place: Place, body: Any) -> Iterator[Command]:
 
     if given.sns is None:
         to = "queue" if given.queue else "exchange"
-        yield Bind(host, source, to, destination, str(given.routing_key), given.arguments, 0)
+        yield Bind(host, source, to, destination, str(given.routing_key), given.arguments, log_time_ms=0)
         if may_have_attributes:
             yield from _replace_attributes(state, host, source, destination, {})
     elif may_have_attributes:

@@ -47,12 +47,12 @@ def put_user(state: State, place: Place, body: Any) -> Iterator[Command]:
             name, check_new_hash(pair), keep_password=False, tags=new.tags, log_time_ms=0
         )
     else:
-        yield PutAccountKeepingLogins(name, "", keep_password=True, tags=new.tags, log_time_ms=0)
+        yield PutAccountKeepingLogins(name, password_hash="", keep_password=True, tags=new.tags, log_time_ms=0)
         if new.keep_old_ms == 0:
             yield from _end_rotation(state, name)
         if pair and can_compare(state, name, pair) and not state.catalogue.accounts.has_password(name, pair):
             yield RotatePassword(name, pair, new.keep_old_ms, state.clock.wall_ms())
-    yield SetDefaultNamespace(name, new.namespace, 0)
+    yield SetDefaultNamespace(name, new.namespace, log_time_ms=0)
 
 
 def _end_rotation(state: State, user: str) -> Iterator[Command]:
@@ -78,4 +78,4 @@ def can_compare(state: State, user: str, pair: str) -> bool:
 def put_issuer(state: State, place: Place, given: IssuerWithKeys) -> Iterator[Command]:
     old = state.catalogue.accounts.issuers.by_name.get(place.name)
     check_keeps_mappings(old, given.issuer, given.claim_is_user)
-    yield PutIssuer(given.issuer.to_fields(), 0)
+    yield PutIssuer(given.issuer.to_fields(), log_time_ms=0)

@@ -53,12 +53,14 @@ def put_permissions(state: State, host: str, by_user: dict[str, Permissions | No
     granted = {user: new for user, new in by_user.items() if new is not None}
     cleared = [user for user in by_user if user not in granted]
     if state.catalogue.features >= LEVEL_9:
-        yield ReplacePermissions(host, {user: asdict(new) for user, new in granted.items()}, cleared, 0)
+        yield ReplacePermissions(
+            host, {user: asdict(new) for user, new in granted.items()}, cleared, log_time_ms=0
+        )
         return
     for user, new in granted.items():
         yield from _put_gradually(state, host, user, new)
     for user in cleared:
-        yield ClearPermissions(host, user, 0)
+        yield ClearPermissions(host, user, log_time_ms=0)
 
 
 def _put_gradually(state: State, host: str, user: str, new: Permissions) -> Iterator[Command]:
@@ -77,11 +79,11 @@ def _put_gradually(state: State, host: str, user: str, new: Permissions) -> Iter
     if user != EVERYONE:
         wanted = {right: getattr(new, right) for right in _LATER_RIGHTS}
         yield ChangeRights(host, user, remove=False, patterns=wanted, log_time_ms=0)
-        yield SetPermissions(host, user, new.configure, new.write, new.read, 0)
+        yield SetPermissions(host, user, new.configure, new.write, new.read, log_time_ms=0)
         unwanted = {right: removed(right) for right in _LATER_RIGHTS}
         yield ChangeRights(host, user, remove=True, patterns=unwanted, log_time_ms=0)
     if removed("acls"):
         yield ChangeAcls(host, user, remove=True, acls=removed("acls"), log_time_ms=0)
     # The file lists the user without rules. Removing the last rule has removed its entry, so add an empty one.
     if new == NO_PERMISSIONS:
-        yield SetPermissions(host, user, "", "", "", 0)
+        yield SetPermissions(host, user, configure="", write="", read="", log_time_ms=0)

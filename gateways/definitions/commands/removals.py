@@ -27,11 +27,11 @@ def remove_item(state: State, place: Place, entry: entries.Entry) -> Iterator[Co
     assert place.kind not in ("users", "namespaces", "permissions"), place
     match entry:
         case entries.SettingEntry():
-            yield ChangeClusterSettings({}, [entry.name], 0)
+            yield ChangeClusterSettings({}, [entry.name], log_time_ms=0)
         case entries.IssuerEntry():
-            yield DeleteIssuer(entry.name, 0)
+            yield DeleteIssuer(entry.name, log_time_ms=0)
         case entries.PolicyEntry():
-            yield DeletePolicy(entry.host, entry.name, entry.operator, 0)
+            yield DeletePolicy(entry.host, entry.name, entry.operator, log_time_ms=0)
         case entries.QuotaEntry() if place.kind == "user_quotas":
             yield from put_user_quotas(state, place, {})
         case entries.QuotaEntry():
@@ -39,14 +39,20 @@ def remove_item(state: State, place: Place, entry: entries.Entry) -> Iterator[Co
         case entries.GroupConfigsEntry():
             yield from put_group(state, place, {})
         case entries.TopicEntry():
-            yield DeleteTopic(entry.name, entry.id, 0)
+            yield DeleteTopic(entry.name, entry.id, log_time_ms=0)
         case entries.SubscriptionEntry():
-            yield Unsubscribe(entry.topic, entry.name, 0)
+            yield Unsubscribe(entry.topic, entry.name, log_time_ms=0)
         case entries.ExchangeEntry():
             yield DeleteExchange(entry.host, entry.name, if_unused=False, log_time_ms=0)
         case entries.BindingEntry():
             yield Unbind(
-                entry.host, entry.source, entry.to, entry.destination, entry.routing_key, entry.arguments, 0
+                entry.host,
+                entry.source,
+                entry.to,
+                entry.destination,
+                entry.routing_key,
+                entry.arguments,
+                log_time_ms=0,
             )
 
 

@@ -25,7 +25,7 @@ from plait.wire.quotas import NAMESPACE, QUOTAS, USER
 
 
 def put_setting(state: State, place: Place, value: Any) -> Iterator[Command]:
-    yield ChangeClusterSettings(with_units({place.name: value}), [], 0)
+    yield ChangeClusterSettings(with_units({place.name: value}), reset=[], log_time_ms=0)
 
 
 def put_namespace(state: State, place: Place, body: Any) -> Iterator[Command]:
@@ -35,27 +35,27 @@ def put_namespace(state: State, place: Place, body: Any) -> Iterator[Command]:
     vhost = fields.pop("vhost")
     old = state.tables.hosts.of_namespace(name)
     if name and old is not None and old.state != "deleted":
-        yield PutVirtualHost(vhost or old.vhost, name, fields, 0)
+        yield PutVirtualHost(vhost or old.vhost, name, fields, log_time_ms=0)
         return
     check_new_namespace(state.catalogue, name)
     if not vhost:  # with a `vhost`, PutVirtualHost creates the namespace under that name
-        yield CreateVirtualHost(name, name, 0)
-    yield PutVirtualHost(vhost or name, name, fields, 0)
+        yield CreateVirtualHost(name, name, log_time_ms=0)
+    yield PutVirtualHost(vhost or name, name, fields, log_time_ms=0)
 
 
 def put_quota(state: State, place: Place, limit: Any) -> Iterator[Command]:
-    yield SetQuota(NAMESPACE, place.namespace, with_units({place.name: limit}), 0)
+    yield SetQuota(NAMESPACE, place.namespace, with_units({place.name: limit}), log_time_ms=0)
 
 
 def put_user_quotas(state: State, place: Place, body: Any) -> Iterator[Command]:
     unset = dict.fromkeys(QUOTAS)
-    yield SetQuota(USER, place.user, unset | with_units(convert(body, Table)), 0)
+    yield SetQuota(USER, place.user, unset | with_units(convert(body, Table)), log_time_ms=0)
 
 
 def put_group(state: State, place: Place, body: Any) -> Iterator[Command]:
     key = state.names.key_at(place)
     unset = dict.fromkeys(state.tables.group_configs.of(key).overrides)
-    yield ChangeGroupConfigs(key, unset | as_texts(body), 0)
+    yield ChangeGroupConfigs(key, unset | as_texts(body), log_time_ms=0)
 
 
 def parse_policy(place: Place, body: Any) -> Policy:

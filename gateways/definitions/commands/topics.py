@@ -32,18 +32,18 @@ def put_topic(state: State, place: Place, body: Any) -> Iterator[Command]:
     new = state.declarations(place).settings(with_dead_letter_key(state, place, body), old)
 
     if topic is None:
-        yield CreateTopic(kind, key, without_newest_defaults(new), 0)
+        yield CreateTopic(kind, key, without_newest_defaults(new), log_time_ms=0)
     elif topic.kind != kind or new["partitions"] < old["partitions"]:
-        yield DeleteTopic(key, topic.topic_id, 0)
-        yield CreateTopic(kind, key, without_newest_defaults(new), 0)
+        yield DeleteTopic(key, topic.topic_id, log_time_ms=0)
+        yield CreateTopic(kind, key, without_newest_defaults(new), log_time_ms=0)
     else:
         changed = {name: value for name, value in new.items() if value != old[name]}
         if "partitions" in changed or "replicas" in changed:
             partitions = changed.pop("partitions", 0)  # 0 keeps the current number
             replicas = changed.pop("replicas", None) or 0
-            yield ResizeTopic(key, partitions, replicas, 0)
+            yield ResizeTopic(key, partitions, replicas, log_time_ms=0)
         if changed:
-            yield ChangeTopic(key, changed, 0)
+            yield ChangeTopic(key, changed, log_time_ms=0)
 
 
 def put_subscription(state: State, place: Place, body: Any) -> Iterator[Command]:
@@ -57,14 +57,14 @@ def put_subscription(state: State, place: Place, body: Any) -> Iterator[Command]
     old = state.catalogue.subscriptions.get(topic.topic_id, key) if topic else None
 
     if old is None:
-        yield Subscribe(topic_key, key, given, 0)
+        yield Subscribe(topic_key, key, given, log_time_ms=0)
     elif old.settings.filter != new.filter or not old.settings.durable:
-        yield Unsubscribe(topic_key, key, 0)
-        yield Subscribe(topic_key, key, given, 0)
+        yield Unsubscribe(topic_key, key, log_time_ms=0)
+        yield Subscribe(topic_key, key, given, log_time_ms=0)
     else:
         wanted = {name: getattr(new, name) for name in CHANGEABLE if name != "paused"}
         changed = {name: value for name, value in wanted.items() if value != getattr(old.settings, name)}
-        yield ChangeSubscription(topic_key, key, changed, 0)
+        yield ChangeSubscription(topic_key, key, changed, log_time_ms=0)
 
 
 def with_dead_letter_key(state: State, place: Place, body: Any) -> Table:
