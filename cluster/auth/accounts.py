@@ -7,6 +7,9 @@ These rules hold:
   such old password.
 
 A *pair* is the SCRAM-SHA-256 and the SCRAM-SHA-512 hash of one password, in one string. The second may be missing.
+Kafka's API sets each hash separately, so a user's two hashes may be of different passwords. `User.is_paired` says
+that they were set together.
+
 A *salting* is a hash's salt and iteration count. The commands that this module builds for the user table are not
 logged, so their log time is 0.
 
@@ -222,8 +225,8 @@ class Accounts:
         if not is_better or self.password_hash(name) != old_hash:
             return False
         user = self._find(name)
-        has_level_8 = self.next_epoch != 0
-        if has_level_8:  # unlike `_put`, this keeps the SHA-512 hash and the user's logins
+        has_epochs = self.next_epoch != 0  # from feature level 8
+        if has_epochs:  # unlike `_put`, this keeps the SHA-512 hash and the user's logins
             return self._users.store(replace(user, password=new_hash))
         return self._put(name, new_hash, list(user.tags))
 
@@ -262,7 +265,7 @@ class Accounts:
         return self._put(command.name, stored if is_kept else given, command.tags, keeps_logins)
 
     def _rotate(self, command: RotatePassword) -> bool:
-        """Set a new password, and keep the present one valid for `keep_old_ms`.
+        """Set a new password, and keep the current one valid for `keep_old_ms`.
 
         Setting the current password again only changes how long the old one stays valid. While the old one is
         valid, the user can return to it, but cannot get a third.
@@ -289,18 +292,27 @@ class Accounts:
                 "nothing was done: wait, or end the older one by setting the current one with --keep-old 0s"
             )
         else:
-            # The present password becomes the old one. A hash that stays current is left out: it must not expire.
-            old_hashes = {
-                MECHANISM: "" if user.password == sha256 else user.password,
-                SHA_512: "" if user.password_sha512 == sha512 else user.password_sha512,
-            }
-            # A valid old password here means that the user returns to it, so its SHA-512 hash applies again.
-            restored_sha512 = valid_old.hashes[SHA_512] if valid_old else ""
-            self._users.store(
-                replace(user, password=sha256, password_sha512=sha512 or restored_sha512, is_paired=bool(sha512))
-            )
+            old_hashes = self._replace_password(user, sha256, sha512, returns_to=valid_old)
         self.old_passwords[user.name] = OldPassword(old_hashes, command.keep_old_ms, now_ms + command.keep_old_ms)
         return True
+
+    def _replace_password(
+        self, user: User, sha256: str, sha512: str, returns_to: OldPassword | None
+    ) -> dict[str, str]:
+        """Store a rotation's new hashes, and return those that they replace, by mechanism.
+
+        `returns_to` is the user's old password, if the rotation goes back to it.
+        """
+        # If the hashes were set separately, one may be of the new password already. That one is not replaced.
+        replaced = {
+            MECHANISM: "" if user.password == sha256 else user.password,
+            SHA_512: "" if user.password_sha512 == sha512 else user.password_sha512,
+        }
+        is_paired = bool(sha512)  # an older client sends only the SHA-256 hash
+        if not is_paired and returns_to is not None:
+            sha512 = returns_to.hashes[SHA_512]
+        self._users.store(replace(user, password=sha256, password_sha512=sha512, is_paired=is_paired))
+        return replaced
 
     def _change_administrator(self, user: User, administrator: bool) -> bool:
         if administrator:
@@ -371,6 +383,7 @@ class Accounts:
             return False
         old = self.old_passwords.get(user.name)
         if old is not None and user.is_paired:
+            # End the rotation for SHA-512 only. The old password still works with SHA-256 until its deadline.
             self.old_passwords[user.name] = old._replace(hashes=old.hashes | {SHA_512: ""})
         return self._users.store(replace(user, password_sha512=sha512, is_paired=False))
 

@@ -114,10 +114,10 @@ def plan_move(
     """Return a better placement for a group, or None to leave it. `replicas` is None for the default factor."""
     # First move each replica to the right shard of its host, and then look for better hosts.
     on_shards, cluster = cluster.for_partition(assignment, first_group, partition)
-    # The loads follow both steps. If the move is unsafe, the second update undoes the first.
     _update_loads(assignment, on_shards.placements, cluster)
     move, is_safe = _best_placement(on_shards, replicas, cluster)
     placements = move.placements if is_safe else list(assignment.placements)
+    # After an unsafe plan, this counts the replicas on their original shards again.
     _update_loads(on_shards, placements, cluster)
     if placements == list(assignment.placements):
         return None
@@ -170,8 +170,8 @@ def _best_placement(assignment: Assignment, replicas: int | None, cluster: Clust
     if set(chosen) == set(current):  # nothing has to move, so the balance may be improved
         chosen, reason = _best_swap(chosen, cluster)
     voters, _ = cluster.replica_counts(replicas, len(chosen))
-    placements, leader_reason = _ordered(assignment, chosen, voters, cluster)
-    if reason is None:
+    placements, leader_reason = _assign_roles(assignment, chosen, voters, cluster)
+    if reason is None:  # `_best_swap` found no replica to move
         reason = leader_reason or default_reason
     return Move(placements, reason), _is_safe(assignment, placements, replicas, cluster)
 
@@ -358,11 +358,11 @@ def _rack_overlap_delta(recipient: NodeLoad, donor: NodeLoad, rack_counts: Mappi
 
     `rack_counts` counts the group's other replicas. A recipient without a rack gives 0.
     """
-    here = rack_counts.get(donor.rack, 0) if donor.rack else 0
+    here = rack_counts.get(donor.rack, 0) if donor.rack else 0  # the other replicas in the donor's rack
     return rack_counts.get(recipient.rack, 0) - here if recipient.rack else 0
 
 
-def _ordered(
+def _assign_roles(
     assignment: Assignment, chosen: Sequence[int], voter_count: int, cluster: ClusterLoad
 ) -> tuple[list[Placement], Reason | None]:
     """Choose the voters and the leader preference order, keeping the current ones where possible.

@@ -1,7 +1,8 @@
 """Socket I/O and timeouts for one client connection, around a protocol's `Session`.
 
-Input is processed and responses are sent within a turn (replication/runtime/turn.py). The connection's two tasks
-run only when it has to wait: the reader under backpressure, and the writer for a full socket.
+Input is processed and responses are sent within a *turn*: one pass over the node's pending work, without task
+switches (replication/runtime/turn.py). The connection's two tasks run only when it has to wait: the reader
+under backpressure, and the writer for a full socket.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ LINGER_BYTES_MAX = 64 * 1024 * 1024
 
 
 class ConnectionOwner(Protocol):
-    """What a connection needs from its listener: shared limits, counters and lifecycle callbacks."""
+    """What a connection needs from its listener: limits, counters and callbacks. See `Listener` for these."""
 
     clock: Clock
     turn: Turn
@@ -97,8 +98,8 @@ class Connection:
         self._stream = stream
         self._owner = owner
         self._session: Session | None = None
-        self._reading = trio.CancelScope()
-        self._sending = trio.CancelScope()
+        self._reading = trio.CancelScope()  # cancelled to stop reading
+        self._sending = trio.CancelScope()  # holds the timeout of the current write
         self._reader_wake: trio.Event | None = None
         self._writer_wake: trio.Event | None = None
         self._writer_idle = False

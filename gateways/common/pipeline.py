@@ -78,7 +78,7 @@ class PipelinedSession(ABC, Generic[W, R]):
         self._finishing = False
         """Whether to start no more requests, and disconnect once the running ones have responses."""
         self._pauses = 0
-        """How many writes `pause_until` is waiting for."""
+        """How many writes `pause_until` is waiting for. Unrelated to the quota pauses below."""
         # While the client is over its publish or consume quota, requests of that kind stay in `_waiting`.
         self._publish_pause: QuotaPause[None] = QuotaPause(node, self.proceed)
         self._read_pause: QuotaPause[None] = QuotaPause(node, self.proceed)

@@ -15,8 +15,10 @@ from node.structures.ranges import Range, extend, normalize, subtract
 ZERO_TTL_MS = 1
 """How a TTL of 0 is stored."""
 RANGES_MAX = 16
-"""Maximum tracked ranges, which bounds the work per publish. Records beyond them count toward the length limit. So
-they would in RabbitMQ, where a message that waits behind others does not expire.
+"""Maximum tracked ranges, which bounds the work per publish.
+
+Further records count toward the length limit. RabbitMQ counts them too, because there a message that waits behind
+others does not expire.
 """
 
 

@@ -114,7 +114,7 @@ class Cut(Struct):
 
 class TakeCut(Operation[Cut]):
     known_version: int = -1
-    """The version of the definitions that the caller has, or -1. If it is current, the cut omits their data."""
+    """The version of the definitions that the caller has, or -1. If it is current, the cut leaves them out."""
 
 
 class KeepCut(Operation[None]):

@@ -8,7 +8,7 @@ checkpoints (incremental backups) until it is promoted.
     a restore of checkpoint N     N
     a standby                     STANDBY
     a promotion that has begun    STANDBY, PROMOTING
-    and has chosen checkpoint N   STANDBY, PROMOTING, N
+    a promotion to checkpoint N   STANDBY, PROMOTING, N
 """
 
 from __future__ import annotations

@@ -93,8 +93,8 @@ def configure(log_format: str, level: str, shard: int | None = None) -> None:
     def rate_limit(_: Any, method: str, event: Event) -> Event:
         if method == "debug" or (event.get("event") in _NEVER_LIMITED and "routine" not in event):
             return event
-        written, suppressed = limiter.admits(str(event.get("event")), time.monotonic())
-        if not written:
+        is_admitted, suppressed = limiter.admits(str(event.get("event")), time.monotonic())
+        if not is_admitted:
             raise structlog.DropEvent
         if suppressed:
             event["left_out"] = suppressed

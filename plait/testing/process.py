@@ -29,7 +29,7 @@ def exit_with_parent():
         time.sleep(0.2)
     os._exit(1)
 
-# PR_SET_PDEATHSIG would end the broker with the thread that started it.
+# This polls, because PR_SET_PDEATHSIG would end the broker with the thread that started it.
 threading.Thread(target=exit_with_parent, daemon=True).start()
 from plait.cli.main import main
 sys.exit(main())
@@ -102,7 +102,7 @@ class BrokerProcess:
         return self.is_running and not self.is_paused and self._broker.ready_file.exists()
 
     def has_had(self, key: str) -> bool:
-        """Return whether a queue or topic that a fault names has existed since the last reset.
+        """Return whether the queue or topic that an injected fault targets has existed since the last reset.
 
         `key` includes any namespace prefix. The broker writes such names to a file as JSON strings, so this works
         while it is down.

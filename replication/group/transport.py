@@ -19,7 +19,7 @@ from replication.runtime.environment import NS_PER_MS
 BACKOFF_DOUBLINGS_MAX = 3
 """How often the time between a replica's failed elections doubles."""
 NO_NODE = 0
-"""Stands for the node in a wake-up that no node's return has caused."""
+"""Passed to `request_wake` when the reason is not a node coming back up."""
 
 
 class Links(Protocol):
@@ -95,7 +95,7 @@ class GroupTransport:
         self._campaigning = False  # holds or awaits a campaign slot
         self._due_ns: int | None = None  # the election deadline at which it asked for that slot
         self._holds_wake_slot = False
-        self._wake_reasons: tuple[int, ...] = ()  # see `request_wake`
+        self._wake_reasons: tuple[int, ...] = ()  # the node ids that were passed to `request_wake`
 
     def node(self, replica: int) -> int:
         """Return the node that hosts `replica`, or 0 if unknown."""
@@ -132,6 +132,7 @@ class GroupTransport:
             self._campaigning = False
             self.awaiting_slot = False
             links.end_campaign(self._group)
+
         if core.asleep is self._quiesced:  # unchanged since the last report
             return
         self._quiesced = core.asleep
@@ -140,6 +141,8 @@ class GroupTransport:
             if self._wake_reasons:  # something else woke the replica first
                 self._on_slot()
             return
+
+        # The replica has just gone idle.
         self.urgent = False
         if self._holds_wake_slot:
             self._end_wake()

@@ -125,7 +125,7 @@ class Dialer:
         self._backoff_scope.cancel()
 
     def on_closed(self, lasted: bool) -> None:
-        """Update the backoff after a connection closed. A short-lived connection counts as a failure."""
+        """Update the backoff after a connection closed. Unless it `lasted` a while, it counts as a failure."""
         self._failures = 0 if lasted else self._failures + 1
 
     # incoming connections

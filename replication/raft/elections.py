@@ -66,7 +66,8 @@ def postpone(core: RaftCore, now_ns: int, limit_ms: int) -> None:
     stalled_ns = now_ns - core.election_ns  # a late timer is this node's fault, and not the leader's silence
     core.heard_ns = min(core.heard_ns + stalled_ns, now_ns)
     if now_ns - core.heard_ns < limit_ms * NS_PER_MS:
-        # Short, in case the node turns out to be down, and random, so that the followers do not split the vote.
+        # The extension is short, in case the leader's node turns out to be down.
+        # It is random, so that the followers do not split the vote.
         core.election_ns = now_ns + 1 + core.random.randrange(core.settings.election_ms * NS_PER_MS // 2)
 
 

@@ -129,7 +129,7 @@ class SegmentCleaner:
             while chosen := self._choose(live_bytes):
                 await self._rewrite(chosen)
                 await self._remove_retired()
-                if self.is_due:  # the next pass continues, with new estimates
+                if self.is_due:  # it is time for the next pass, which continues with new estimates
                     break
                 for number in chosen:
                     del live_bytes[number]
@@ -145,9 +145,13 @@ class SegmentCleaner:
             self.compaction.removed += await self._files.remove_retired(retired)
 
     async def _survey(self) -> dict[int, int]:
-        """Mark unneeded segment files for deletion and return the estimated bytes still needed in the rest."""
+        """Mark unneeded segment files for deletion and return the estimated bytes still needed in the rest.
+
+        It also updates `_used_bytes`, plans the splits of former WAL files, and sets the time of the next pass.
+        """
         live_bytes: dict[int, int] = {}
-        dense_bytes: dict[int, int] = {}  # by file: the `wal_bytes` of the parts that are not worth rewriting
+        # A part is *dense* if so much of it is live that it is not worth rewriting.
+        dense_bytes: dict[int, int] = {}  # by file: the `wal_bytes` of its dense parts
         self._used_bytes = {}
         dense_percent = self._settings.compact_below_percent
         time_slice = TimeSlice(self._environment.clock)
@@ -196,7 +200,7 @@ class SegmentCleaner:
 
     async def _estimates(self, log: GroupLog) -> list[tuple[Part, int]]:
         """Return the estimated bytes still needed for each part of a log."""
-        count = partial(_estimates, log.parts, log.live, log.snapshot_index, damaged=bool(log.damages))
+        count = partial(_estimate_parts, log.parts, log.live, log.snapshot_index, damaged=bool(log.damages))
         if log.live is None or len(log.live) < SURVEY_RANGES:
             return count()
         return await self._environment.tasks.offload(THREAD_QUEUE, count)
@@ -390,7 +394,7 @@ def is_dead(log: GroupLog, part: Part) -> bool:
     return not overlaps(log.live, part.first_offset, part.last_offset)
 
 
-def _estimates(
+def _estimate_parts(
     parts: Sequence[Part], live: Sequence[Range] | None, snapshot_index: int, *, damaged: bool
 ) -> list[tuple[Part, int]]:
     """Return the estimated bytes still needed for each part, given the needed offsets."""
@@ -435,22 +439,22 @@ class Scrubber:
     async def scrub(self, group: int) -> None:
         """Verify all of a group's segment data and record any corruption as damage."""
         log = self._logs.get(group)
-        index = 0  # between reads: the last index that was checked
+        last_checked = 0
         while log is not None:
-            extent = log.extents.find_index(index + 1)
+            extent = log.extents.find_index(last_checked + 1)
             if extent is None:
                 return
-            index = max(index + 1, extent.first)
+            index = max(last_checked + 1, extent.first)
             try:
                 entries = await self._job.read(
                     partial(self._files.read_index, extent.part, index), SCRUB_READ_BYTES
                 )
-                index = min(entries[-1].index, extent.last) if entries else extent.last
+                last_checked = min(entries[-1].index, extent.last) if entries else extent.last
             except CorruptEntries as error:
                 if error.first_index <= extent.last:
                     log.report_corruption(extent, error)
                 entries = []
-                index = min(error.last_index, extent.last)
+                last_checked = min(error.last_index, extent.last)
             entries_bytes = sum(len(entry.payload) for entry in entries)
             self.bytes_read += entries_bytes
             # The nodes (shards) on one disk share the rate.

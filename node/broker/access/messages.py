@@ -149,6 +149,7 @@ class SessionConsumerService(MeteredService):
         guard = self._guard
         key = guard.key("read", name)
         subscription = guard.group_key(subscription)
+        metered = _MeteredReceiver(receiver, self._meter, key)
 
         def attached(promise: Promise[Attachment]) -> None:
             if promise.value is not None:
@@ -156,7 +157,6 @@ class SessionConsumerService(MeteredService):
                 self._holders.add_attachment(key, subscription, options.prefetch, promise.value)
                 guard.watch_attachment(key, promise.value, subscription)
 
-        metered = _MeteredReceiver(receiver, self._meter, key)
         promise = self._broker.consumers.attach(key, subscription, options, metered)
         promise.then(attached)
         return promise

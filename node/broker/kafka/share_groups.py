@@ -42,7 +42,7 @@ T = TypeVar("T")
 REJOIN_MS = 2_000
 """The time beyond a heartbeat interval that members are given to find a coordinator's new leader."""
 _HEARTBEAT_WAIT_MS_MAX = 15_000
-"""Caps the heartbeat interval in that wait."""
+"""The longest heartbeat interval that `describe` allows for when it waits for members to rejoin."""
 _JOINING_EPOCH = 0
 _LEAVING_EPOCH = -1
 
@@ -120,10 +120,9 @@ class ShareGroups(BrokerService):
         report = await self._call(group, DescribeShareGroupRpc(group)).wait()
         await self._metadata.read_barrier()
         topics = set(self.topics_by_group().get(group, ()))
-        rejoin_ms = (
-            min(self.configs(group).number("share.heartbeat.interval.ms"), _HEARTBEAT_WAIT_MS_MAX) + REJOIN_MS
-        )
+        heartbeat_ms = self.configs(group).number("share.heartbeat.interval.ms")
         if must_be_empty:
+            rejoin_ms = min(heartbeat_ms, _HEARTBEAT_WAIT_MS_MAX) + REJOIN_MS
             # A coordinator's new leader learns of the members from their heartbeats. So the group is known to be
             # empty only once that leader has led (`led_ms`) for long enough.
             while topics and not report.members and report.led_ms < rejoin_ms:

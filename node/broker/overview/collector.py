@@ -255,7 +255,7 @@ class ClusterOverview(BrokerService):
         survey = await self._survey_groups()
         time_ms = self.clock.wall_ms()
         partitions, silent = await self._survey_partitions(survey, up)
-        # The queues that need no consumer, such as dead-letter queues.
+        # For each queue that needs no consumer, a code for its purpose, such as "dead_letters".
         purposes = await self.dead_letter_queues.codes()
         destinations = []
         traffic = {}
@@ -265,7 +265,7 @@ class ClusterOverview(BrokerService):
         async for topic in paced(self.clock, sorted(listed, key=lambda topic: topic.name)):
             outages = [self._outage(group, silent) for group in topic.groups if group not in partitions]
             if "no_quorum" in outages and self._metadata.lacks_quorum():
-                outages.append(NO_MAJORITY)
+                outages.append(NO_MAJORITY)  # the whole cluster lacks a majority, not only this partition
             reports = [partitions.get(group) for group in topic.groups]
             topic_traffic = sum_traffic(reports)
             if topic_traffic:

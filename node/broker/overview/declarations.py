@@ -41,7 +41,7 @@ class ClientDeclarations:
     def __init__(self, catalogue: Catalogue) -> None:
         self._catalogue = catalogue
         self._by_session: dict[Hashable, set[Declared]] = {}
-        self._shared: dict[tuple[str, str], Declared] = {}  # by topic and subscription
+        self._shared: dict[tuple[str, str], Declared] = {}  # beyond PER_SESSION_MAX, by topic and subscription
         self._sharing_sessions: set[Hashable] = set()
         self._prune_at_size = PER_SESSION_MAX
 

@@ -62,7 +62,7 @@ class StreamWriter:
     def add(self, append: Append, on_added: OnAdded) -> None:
         """Queue an entry, and call `on_added` with its outcome later. Raises PlaitError if it is refused at once.
 
-        Its trim, if any, must be one that the same command can apply (`Trim.is_atomic`).
+        `append.trim`, if set, must be a trim that is atomic with the append (`Trim.is_atomic`).
         """
         if append.id is not None:
             _check_ids_left(self._topic, append.id)

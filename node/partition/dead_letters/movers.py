@@ -1,6 +1,9 @@
 """Owns the background tasks that move a queue's records to other queues: dead-lettering and redrive.
 
 It also starts the size backfill, which measures the stored messages once a queue gets a limit on their bytes.
+
+Dead letters wait in the partition's replicated *outbox*. They are *routed* once a dead-letter exchange has chosen
+their queues.
 """
 
 from __future__ import annotations
@@ -74,8 +77,9 @@ class Movers:
         """Update the dead-letter target, creating the mover when one is first configured."""
         target = settings.dead_letter
         context = self._context
-        if limits_bytes(settings, context.features()) != self._limits_bytes:
-            self._limits_bytes = not self._limits_bytes
+        has_byte_limit = limits_bytes(settings, context.features())
+        if has_byte_limit != self._limits_bytes:
+            self._limits_bytes = has_byte_limit
             self._backfill_sizes(wanted=self._limits_bytes)
         if self._dead_letters is not None:
             self._dead_letters.target = target or ""
@@ -160,8 +164,8 @@ class Movers:
         outbox = self._state.outbox
         if not outbox.records:
             return
-        # A dead-letter queue that was replaced may have the next batch already, and must still store or refuse it.
-        # Its mover takes that queue's name from the outbox.
+        # `former` is the previous dead-letter queue, if the setting changed while a batch was on its way there.
+        # To avoid a duplicate, that batch must go to the same queue. The mover reads its name from the outbox.
         if outbox.former and self._dead_letters is None:
             self._start_dead_letters(target="")
         if self._exchange is not None:

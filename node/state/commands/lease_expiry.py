@@ -1,8 +1,10 @@
 """Command handlers that requeue records after a deadline, a consumer disconnect or a node restart.
 
-The `_step` variants do a bounded amount of work and return True if more may remain. `step=` gives a variant's
-number, and the leader proposes it in place of the unbounded command. An "incarnation" identifies one run of a
-node's process, and rises with each restart.
+The `_step` variants do a bounded amount of work and return True if more may remain. `@command(6, step=65)` means
+that the leader proposes the bounded command 65 in place of command 6. A variant's `*step` holds its last
+arguments, which `_loss_and_budget` decodes.
+
+An "incarnation" identifies one run of a node's process, and rises with each restart.
 
 Each handler takes (state, lease id, log time, *arguments), and `since` is its feature level; see declaration.py.
 """
@@ -92,7 +94,7 @@ def _loss_and_budget(step: tuple[Any, ...]) -> tuple[Loss, int]:
     if len(step) == 1:
         (budget,) = step
         return Loss(), budget
-    loss, *_, budget = step
+    loss, *_, budget = step  # the budget is always last
     return Loss(*loss), budget
 
 

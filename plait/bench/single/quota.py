@@ -28,8 +28,9 @@ INTERVAL_S = 0.004
 WARM_UP_S = 1.5
 """Lets the flood spend the burst that a quota allows."""
 RECORD_BYTES = 100
-FLOODS = {"quiet": 0, "flood under a quota": WORKLOAD.quota_bytes_per_s, "flood without a quota": None}
-"""The flooding user's quota in each kind of round, in bytes per second. 0 means no flood, and None no limit."""
+NO_FLOOD = 0
+FLOODS = {"quiet": NO_FLOOD, "flood under a quota": WORKLOAD.quota_bytes_per_s, "flood without a quota": None}
+"""The flooding user's quota in each kind of round, in bytes per second. None means no limit."""
 
 
 def measure_quota(folder: Path, scale: float) -> Iterator[Measurement]:
@@ -51,7 +52,7 @@ def measure_quota(folder: Path, scale: float) -> Iterator[Measurement]:
         rounds += ["flood without a quota"] * WORKLOAD.quota_rounds
         for label in rounds:
             limit = FLOODS[label]
-            has_flood = limit != 0
+            has_flood = limit != NO_FLOOD
             admin.set_quota("user", "flood", publish_bytes_per_s=limit or None)
             flooded = admin.topic("flood")
             with _flooding(broker.address, password, has_flood):
@@ -62,7 +63,7 @@ def measure_quota(folder: Path, scale: float) -> Iterator[Measurement]:
                 rates[label].append((_records(admin) - before) / (time.perf_counter() - began_s))
             admin.delete(flooded.name)
     for label, results_ms in p99s_ms.items():
-        note = f"the flood stored {median(rates[label]):,.0f} records/s" if FLOODS[label] != 0 else ""
+        note = f"the flood stored {median(rates[label]):,.0f} records/s" if FLOODS[label] != NO_FLOOD else ""
         yield Measurement(what=f"publish p99, {label}", measured=median(results_ms), unit="ms", note=note)
     yield Measurement(
         what="p99 with the flood under a quota / quiet",

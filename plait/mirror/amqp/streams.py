@@ -33,6 +33,7 @@ EMPTY_S = 1.0
 The reported count alone is not enough, because RabbitMQ updates it late.
 """
 PROBE_S = 30.0
+"""Timeout for reading the first and last messages of a stream."""
 
 
 class _Reader:
@@ -166,7 +167,7 @@ def _offset(delivery: Delivery) -> int:
 
 
 def _returned(record: Record, stream: str) -> Returned:
-    """Convert a record back into the AMQP message that it was made from."""
+    """Convert a record back into the AMQP message that it was made from. This is unrelated to `basic.return`."""
     assert isinstance(record.headers, bytes), "`record_headers` has packed them"
     headers = dict(read_headers(record.headers))
     return Returned(headers.get(ROUTING_KEY, stream) or "", headers[AMQP_PROPERTIES] or b"", record.value or b"")
