@@ -12,6 +12,7 @@ from plait.wire.errors import SettingInvalid
 
 PATTERN_CHARACTERS_MAX = 1_000
 SIZE_MAX = 5_000
+"""The most atoms and groups in a pattern, once its repetitions are unrolled."""
 
 _BODY = r"""
     (?: \\.                    # an escape
@@ -97,6 +98,7 @@ def is_known_at_level_7(pattern: str) -> bool:
     They know only RE2's syntax, and lookaround at the ends of a name.
     """
     with suppress(ValueError):
+        # Remove the lookaround that level 7 supports. Any that remains is unsupported.
         structure = Structure(_LEVEL_7_LOOKAROUND.sub("", pattern), is_python=False)
         return not (structure.has_lookaround or structure.needs_backtracking or _BEYOND_RE2.search(pattern))
     return False

@@ -1,4 +1,8 @@
-"""Shows a catalogue as the items of a file. It starts from the entries that a backup would have."""
+"""Shows a catalogue as the items of a file. It starts from the entries that a backup would have.
+
+An *item* is one definition, such as a queue. Its *place* is the path of keys that leads to it in the file, and its
+*body* is the value there.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +43,7 @@ def items_of(state: State) -> Items:
 
 
 def export_file(state: State) -> tuple[Table, list[str]]:
-    """Return the file and warnings. Empty sections are included, because only those present are pruned."""
+    """Return the file and warnings. Empty sections are included, because `--prune` skips a missing section."""
     file = _empty_sections(schema.IN_NAMESPACE + schema.IN_CLUSTER)
     unregistered = set()  # namespaces that clients use, but that nobody has created
     for place, item in sorted(items_of(state).items()):  # so each follows the item that contains it

@@ -144,9 +144,9 @@ class _Client:
         if plaintext is not None and split_target(request.target)[0] not in PROBE_PATHS:
             plaintext.report()
             self._refuse(request, "this port requires TLS, so use https://")
-        elif not request.is_http_10 and (host is None or b"," in host):
+        elif not request.is_http_10 and (host is None or b"," in host):  # commas join repeated headers
             self._refuse(request, "an HTTP/1.1 request must have exactly one Host header")
-        elif self._number in self._gateway.clients:
+        elif self._number in self._gateway.clients:  # it has not been evicted
             self._gateway.clients.move_to_end(self._number)
             self._gateway.handle(request)
 

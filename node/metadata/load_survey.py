@@ -84,7 +84,7 @@ class LoadSurvey:
     async def _take(self, previous: Survey, percent: int) -> Survey:
         hosts = [host.node_id for host in self._catalogue.hosts()]
         reports = await self._ask(hosts, whole_host=True)
-        reports |= await self._report(whole_host=True)
+        reports |= await self._report(whole_host=True)  # this host, which `_ask` skips
         active = {node.node_id for node in self._catalogue.nodes() if node.state == "active"} & reports.keys()
         disks = await self._disks(reports, active, Margin(percent, *DISK_MARGIN))
         cores = await self._cores(reports, active, Margin(percent, *TRAFFIC_MARGIN))
@@ -136,7 +136,7 @@ class LoadSurvey:
                 goals = self._catalogue.leader_goals(group)
                 if goals is None:
                     continue
-                used[choose_leader(goals, lambda node: True)] += rate
+                used[choose_leader(goals, is_healthy=lambda node: True)] += rate
                 # The controller moves traffic by changing preferred leaders. A `home` (a host near the clients)
                 # or a pinned rack overrides those, so it cannot move such a partition's traffic.
                 if goals.home is None and goals.pinned_rack is None:

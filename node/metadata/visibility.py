@@ -1,8 +1,10 @@
 """Makes a change of the catalogue take effect on every node before its client gets the confirmation.
 
-The catalogue is the cluster's replicated metadata. Because of this wait, a node can trust what it finds in its own
-copy without asking the leader (a read barrier), unless the wait may have skipped it as unreachable. A name that
-it does not find still needs the barrier, because the creation of a topic or queue does not wait for all nodes.
+The catalogue is the cluster's replicated metadata. The node that makes a change waits until the others have
+applied it. So a node can read its own copy without asking the leader (a read barrier), except in two cases:
+
+- It has been unreachable or slow, so a change may have been confirmed without it.
+- It does not find a name. The creation of a topic or queue does not wait for all nodes.
 """
 
 from __future__ import annotations
@@ -113,4 +115,4 @@ class CatalogueVisibility:
         if self._catalogue.version >= request.version:
             return acknowledged()
         self.awaited_version = max(self.awaited_version, request.version)
-        return self._reach_version(request.version).map(lambda _: ([], []))
+        return self._reach_version(request.version).map(lambda _: ([], []))  # an empty response

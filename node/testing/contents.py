@@ -1,6 +1,6 @@
 """Creates the definitions of a test broker, and deletes what tests have added.
 
-A *namespace* holds the names of one AMQP virtual host, which `hosts` refers to here.
+A *namespace* holds the names of one AMQP virtual host, which `hosts` refers to here. The default one is "".
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ async def create(broker: Broker, definitions: Definitions) -> None:
             await broker.exchanges.declare("", ExchangeInfo(name, exchange.type)).wait()
             for bound in exchange.bindings:
                 binding = BindingInfo(name, bound.queue, "queue", bound.routing_key, bound.arguments)
-                await broker.exchanges.bind("", binding, "").wait()
+                await broker.exchanges.bind("", binding, client="").wait()
     except PlaitError as error:
         raise type(error)(f"{what} of --testing-definitions was not created: {error.message}") from None
 
@@ -104,7 +104,7 @@ async def _empty_default_namespace(broker: Broker) -> None:
     for exchange in await broker.exchanges.names("").wait():
         if exchange.name and not exchange.name.startswith("amq."):  # which are built in
             with suppress(NotFound):
-                await broker.exchanges.delete("", exchange.name, False).wait()
+                await broker.exchanges.delete("", exchange.name, if_unused=False).wait()
     for policy in tables.policies.all(tables.hosts.name_of("")):
         await broker.policies.delete("", policy.name, policy.operator).wait()
     for holder, limits in list(tables.quotas.limits.items()):

@@ -2,6 +2,8 @@
 
 Reads are batched into numbered heartbeat rounds, each recording the commit index at its start. A round starts
 after all of its reads arrived, because a response to an earlier heartbeat proves nothing about a later read.
+
+A *ticket* is the id of a read.
 """
 
 from __future__ import annotations
@@ -22,7 +24,7 @@ class PendingReads:
     def __init__(self) -> None:
         self.round = 0
         """Number of the latest heartbeat round sent to confirm leadership for a batch of reads."""
-        self._tickets = 0
+        self._tickets = 0  # how many have been issued
         self.queued: list[int] = []
         """The reads that still need heartbeats sent to confirm leadership for them."""
         self._rounds: list[_Round] = []  # unconfirmed, oldest first

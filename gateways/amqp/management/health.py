@@ -1,4 +1,7 @@
-"""The health checks. One that fails answers with 503 and the reason. Any user may run them."""
+"""The health checks. One that fails answers with 503 and the reason. Any user may run them.
+
+`call.around` has the rest of the server: its broker, listeners and health.
+"""
 
 from __future__ import annotations
 
@@ -69,9 +72,12 @@ async def _quorum_critical(call: Call) -> Status:
             namespace, name = call.cluster.names.owner(key)
             shown.append({"name": name, "virtual_host": namespace or ROOT})
     del shown[NAMES_SHOWN:]
-    what = "There are queues that would lose their" if shown else "The cluster would lose a"
-    reason = f"{what} quorum if this node is shut down"
-    return _result(reason if critical or is_critical(METADATA_GROUP) else "", queues=shown)
+    reason = ""
+    if shown:
+        reason = "There are queues that would lose their quorum if this node is shut down"
+    elif critical or is_critical(METADATA_GROUP):
+        reason = "The cluster would lose a quorum if this node is shut down"
+    return _result(reason, queues=shown)
 
 
 async def _port(call: Call, port: str) -> Status:

@@ -37,7 +37,7 @@ class Figures(NamedTuple):
     rates: tuple[float, ...] | None
     """The change of `counts` per second, in the same order.
 
-    A new leader restarts the other counters, so after a change of leader this has only the publish rate.
+    A new leader restarts every counter but `publish`, so after a change of leader this has only that rate.
     """
 
 
@@ -86,6 +86,7 @@ class Rates:
         """Take a sample, compute the rates since an earlier one, and drop the samples before that one."""
         sample = _Sample(self._overviews.collected_ns, {})
         old_enough = [older for older in self._samples if sample.time_ns - older.time_ns >= SPAN_MS * 1_000_000]
+        # Compare with the newest sample that is old enough, or else with the oldest, if there is one.
         earlier = old_enough[-1] if old_enough else next(iter(self._samples), None)
         figures = {}
         async for row in paced(self._clock, overview.destinations):
@@ -96,8 +97,9 @@ class Rates:
                 sample.counts[row.name] = traffic.term, counts
                 rates = _rates(row.name, traffic, counts, earlier, sample.time_ns) if earlier else None
                 figures[row.name] = Figures(row, traffic, counts, rates)
-        while old_enough and self._samples[0] is not earlier:
-            self._samples.popleft()
+        if old_enough:
+            while self._samples[0] is not earlier:
+                self._samples.popleft()
         self._samples.append(sample)
         return figures
 

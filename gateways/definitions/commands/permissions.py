@@ -20,7 +20,7 @@ from gateways.definitions.schema import convert
 from gateways.definitions.state import State
 from plait.wire.errors import BadRequest, NotFound
 
-_LATER_RIGHTS = ("view", "group", "create")
+_EXTRA_RIGHTS = ("view", "group", "create")
 """The rights that `SetPermissions` does not set, besides the ACLs."""
 
 
@@ -76,11 +76,11 @@ def _put_gradually(state: State, host: str, user: str, new: Permissions) -> Iter
 
     if new.acls:
         yield ChangeAcls(host, user, remove=False, acls=new.acls, log_time_ms=0)
-    if user != EVERYONE:
-        wanted = {right: getattr(new, right) for right in _LATER_RIGHTS}
+    if user != EVERYONE:  # the stored name of the file's EVERY_USER, which has only ACLs
+        wanted = {right: getattr(new, right) for right in _EXTRA_RIGHTS}
         yield ChangeRights(host, user, remove=False, patterns=wanted, log_time_ms=0)
         yield SetPermissions(host, user, new.configure, new.write, new.read, log_time_ms=0)
-        unwanted = {right: removed(right) for right in _LATER_RIGHTS}
+        unwanted = {right: removed(right) for right in _EXTRA_RIGHTS}
         yield ChangeRights(host, user, remove=True, patterns=unwanted, log_time_ms=0)
     if removed("acls"):
         yield ChangeAcls(host, user, remove=True, acls=removed("acls"), log_time_ms=0)

@@ -2,6 +2,9 @@
 
 The web console uses this to disable buttons. Each action has a *check*: a function without arguments that raises
 if the user lacks the right.
+
+Many checks are methods such as `key`, `delete_key` or `read_keys`. Those change nothing: they check the right to
+an action, and return the *key* (the stored name) that it would act on. The key is not needed here.
 """
 
 from __future__ import annotations
@@ -33,7 +36,8 @@ class Denials:
             return partial(guard.require_administrator, action)
 
         # From the default namespace, a name with a prefix reaches any other namespace.
-        create = partial(guard.require_some, "create", anywhere=not guard.names.name)
+        in_default_namespace = not guard.names.name
+        create = partial(guard.require_some, "create", anywhere=in_default_namespace)
         return self._refusals(
             create_queue=create,
             create_topic=create,
@@ -52,14 +56,16 @@ class Denials:
         session = self._session
         read = self._right_check("read", name)
         write = self._right_check("write", name)
-        delete = partial(session.admin.delete_key, name)
+        check_delete = partial(session.admin.delete_key, name)
         denied = self._refusals(
-            publish=write, bind=write, browse=read, edit=self._right_check("configure", name), delete=delete
+            publish=write, bind=write, browse=read, edit=self._right_check("configure", name), delete=check_delete
         )
         if kind == "topic":
             return denied | self._refusals(create_subscription=read)
-        purge = partial(session.queues.purge_key, name)
-        return denied | self._refusals(pause=self._right_check("alter_configs", name), purge=purge, redrive=read)
+        check_purge = partial(session.queues.purge_key, name)
+        return denied | self._refusals(
+            pause=self._right_check("alter_configs", name), purge=check_purge, redrive=read
+        )
 
     def subscription(self, topic: str, name: str) -> Denied:
         service = self._session.subscriptions
@@ -73,15 +79,16 @@ class Denials:
         )
 
     def group(self, name: str, topics: Sequence[str]) -> Denied:
-        def delete() -> None:
+        def check_delete() -> None:
             key = self._guard.used_group_key(name, "delete")
+            # Unless an ACL allows the deletion, the user needs the right to read all the group's topics.
             if not self._guard.acl("group", "delete", key):
                 for topic in topics:
                     self._guard.key("read", topic)
 
         read_keys = self._session.subscriptions.read_keys
         reset_refusals = [self._refusals(reset=partial(read_keys, topic, name)) for topic in topics]
-        denied = self._refusals(delete=delete)
+        denied = self._refusals(delete=check_delete)
         # Offsets can be reset for a single topic, so the action is refused only if every topic refuses it.
         if reset_refusals and all(reset_refusals):
             denied |= reset_refusals[0]

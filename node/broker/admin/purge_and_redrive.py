@@ -97,6 +97,7 @@ class QueueAdmin(BrokerService):
         queue = await self._queue(name)
         if spec.target == queue.name:
             raise BadRequest(f"cannot redrive {name} into itself; name another queue")
+        # Without a target, each message returns to its source, so there is nothing to look up.
         target = self._catalogue.topic(spec.target) if spec.target else queue
         if target is None or target.internal:
             raise NotFound(f"there is no queue or topic {spec.target!r}; nothing was moved")
@@ -108,24 +109,23 @@ class QueueAdmin(BrokerService):
         # only, and each partition hands it over to the next.
         is_limited = spec.limit < NO_LIMIT or spec.rate_per_s > 0
         spec = spec._replace(shared_limit=is_limited and len(queue.groups) > 1)
-        # A redrive with an `id_header` is an SQS message move task. It records a Raft group of its target, and
-        # stops moving if that is deleted. In any other redrive into a queue, the messages that are not dead
-        # letters keep their schedule (their delay and TTL).
         if spec.id_header and spec.target:
+            # This is an SQS message move task. It stops moving if this Raft group of its target is deleted.
             spec = spec._replace(target_group=target.groups[0])
         elif spec.target and isinstance(target.settings, QueueSettings) and self._catalogue.features >= LEVEL_9:
+            # The messages that are not dead letters keep their schedule (their delay and TTL).
             spec = spec._replace(keeps_schedule=True, target_has_delay=bool(target.settings.delay_ms))
         if spec.shared_limit:
             await self._check_no_redrive(queue, spec.token)
         command = redrive.redrive(QUEUE_SUBSCRIPTION, spec.to_list())
         starting_groups = queue.groups[:1] if spec.shared_limit else queue.groups
-        for begun, group in enumerate(starting_groups):
+        for started_count, group in enumerate(starting_groups):
             try:
                 await self._rpc.call(group, IdempotentCommandRpc(command)).wait()
             except PlaitError as error:
-                if not begun:
+                if started_count == 0:
                     raise
-                where = f"the redrive started in only {begun} of {len(queue.groups)} partitions"
+                where = f"the redrive started in only {started_count} of {len(queue.groups)} partitions"
                 raise type(error)(f"{where}: {error.message}", **error.details)
         return await self._statuses(queue)
 

@@ -105,6 +105,7 @@ class HostAdmin(BrokerService):
         host = self._hosts.of_namespace(name)
         if host is not None and host.state != "deleted":
             return []
+        # If a virtual host with another namespace has this name, the command below fails with AlreadyExists.
         if not adopt and not self._hosts.named(name):
             check_new_namespace(self._catalogue, name)
         await self._submit(CreateVirtualHost(name, name, log_time_ms=0))
@@ -123,10 +124,12 @@ class HostAdmin(BrokerService):
                 if host is None:
                     await self.create_namespace(vhost.removeprefix("/"), adopt=False).wait()
                 return host is None
-            if host is not None or not create:
+            if host is not None and host.changed(fields) == host:  # nothing to change
+                return False
+            must_create = host is None and create
+            if not must_create:
                 # A command without a namespace only updates. If the host is missing, it fails with NotFound.
-                if host is None or host.changed(fields) != host:
-                    await self._submit(PutVirtualHost(vhost, "", fields, log_time_ms=0))
+                await self._submit(PutVirtualHost(vhost, "", fields, log_time_ms=0))
                 return False
             # Create the host, with the namespace of its own name if that is free.
             for namespace in (vhost.removeprefix("/"), _derived_namespace(vhost, attempt)):
@@ -156,7 +159,8 @@ class HostAdmin(BrokerService):
     async def delete(self, namespace: str, force: bool = False) -> None:
         """Delete a namespace and its definitions. `force` also deletes its queues and closes its connections."""
         host = await self.check_delete(namespace)
-        can_mark_host = self._catalogue.features >= LEVEL_8  # as closed or deleted
+        # Older nodes cannot mark a host as "closed" or "deleted". They can only remove its record.
+        can_mark_host = self._catalogue.features >= LEVEL_8
         escaped_prefix = f"{ESCAPE}{namespace}."
         has_escaped_groups = can_mark_host and await self._has_groups(escaped_prefix)
         if force:
@@ -166,8 +170,7 @@ class HostAdmin(BrokerService):
         keys = [topic.name for topic in self.topics(namespace)]
         if keys:
             raise InUse(f"namespace {namespace!r} was not deleted: delete {_listing(keys)} first")
-        has_escaped_names = has_escaped_groups or (can_mark_host and _adoptable(self._catalogue, escaped_prefix))
-        if has_escaped_names:
+        if can_mark_host and (has_escaped_groups or _adoptable(self._catalogue, escaped_prefix)):
             # Escaped names are found only while the namespace is known, so keep its record.
             await self._submit(PutVirtualHost(host.vhost, "", {"state": "deleted"}, log_time_ms=0))
         else:
@@ -267,7 +270,8 @@ def _adoptable(catalogue: Catalogue, prefix: str) -> list[str]:
 
 
 def _check_registrable(name: str) -> None:
-    if not check_namespace(name) or f"{name}." == REPLY_PREFIX:
+    check_namespace(name)
+    if not name or f"{name}." == REPLY_PREFIX:
         raise NameInvalid(f"namespace {name!r} is reserved; choose another one")
 
 

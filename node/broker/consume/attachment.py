@@ -157,6 +157,7 @@ class Attachment:
         """
         if not 0 <= partition < len(self._proxies):
             return rejected(NotFound(f"there is no partition {partition}; nothing was settled"))
+        # Nodes below LEVEL_6 know neither "release" nor the error text of "reject".
         if action == "release" and (self._attachments.catalogue.features < LEVEL_6 or self._has_uncounted_claims):
             action = "return"
         try:
@@ -248,6 +249,7 @@ class Attachment:
             else:
                 search_ms = PARTITION_SEARCH_MS
             # All partitions use the first one's attach time, so that they agree on the order of the consumers.
+            # Until one has attached, each proxy uses its own.
             proxy.copy_attach_time(first_attached or proxy)
             try:
                 await proxy.attach(search_ms)
@@ -423,7 +425,7 @@ class Attachments:
             subscription_id = attachment.subscription_id
             if subscription_id and self.catalogue.subscriptions.by_id(subscription_id) is None:
                 attachment.close(NotFound("the subscription was deleted"))
-            elif topic is None:  # at once: a queue recreated under its name issues the same lease ids
+            elif topic is None:  # close now, because a new queue of that name would issue the same lease ids
                 attachment.close(NotFound("the queue was deleted"))
             else:
                 attachment.grow(topic.groups)

@@ -37,13 +37,13 @@ DEFERRED_MAX = 256
 SETTLED_MAX = 20_000
 """How many names of other nodes' queues are remembered as settled."""
 _NAME = re.compile(r"amq\.gen-[\w-]{22}-([0-9]{1,9})\Z")
-_OPTION_HEADERS = sorted(ONCE - {TTL})
+_OPTION_HEADERS = sorted(ONCE - {TTL})  # delay, expiry time and deduplication
 """The headers of delivery options that only a partition can apply. A TTL has no effect on a direct delivery."""
 _NEEDS_PARTITION = re.compile("|".join(re.escape(header) for header in _OPTION_HEADERS).encode())
 _DEFAULT_SETTINGS = QueueSettings()
 
 Receive = Callable[[bytes | None, bytes | None, bytes], bool]
-"""Delivers a value, key and encoded headers at once, or returns False."""
+"""Delivers a message's value, message key and encoded headers at once, or returns False."""
 
 
 class AnnounceSettled(Message):
@@ -229,7 +229,7 @@ class TemporaryQueues(BrokerService):
             case DeliverDirectly():
                 return resolved(DeliveredDirectly(self._deliver_once(node, request, payload)).to_response())
             case CreateDeferred(queue):
-                return self._create(queue).map(lambda _: ([], ()))
+                return self._create(queue).map(lambda _: ([], ()))  # an empty response
             case AnnounceSettled():
                 for key in msgpack.decode(payload, type=list[str]):
                     self.note_settled(key)

@@ -108,11 +108,11 @@ class QuotaAdmin(BrokerService):
         """Return the quotas that a queue or topic has reached, as codes of node/broker/overview/stuck.py."""
         if not self._table.limits:
             return []
-        full = self._usage.full
+        reached_limits = self._usage.full  # of stored bytes, by holder
         causes = [
-            holder.exceeded(STORED_BYTES, full[holder], "publishes are refused").message
+            holder.exceeded(STORED_BYTES, reached_limits[holder], "publishes are refused").message
             for holder in self._table.holders_of(key)
-            if holder in full
+            if holder in reached_limits
         ]
         return [f"quota {cause}" for cause in [*await self._ask_all(AskReached(key)), *causes]]
 
@@ -129,6 +129,7 @@ class QuotaAdmin(BrokerService):
         return rows
 
     def _local(self, head: list[Any]) -> list[Any]:
+        """Answer an encoded request with this node's own list."""
         usage = self._usage
         now_ns = self._clock.monotonic_ns()
         match parse(head, AskUse, AskReached):

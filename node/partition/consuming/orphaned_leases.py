@@ -36,10 +36,12 @@ def _lease_owners(state: PartitionState) -> list[str]:
     for shared in state.shared.values():
         leases = shared.window.leases
         for owner in leases.connected():
-            if not connection_of(owner):
+            if not connection_of(owner):  # its id names no node
                 continue
             oldest_id = leases.lease_ids(owner, limit=1)[0]
-            for _, _, record_state in shared.window.runs_of_lease(leases.by_id[oldest_id], limit=1):
+            # The lease's first run of records, if it has any, tells its duration.
+            runs = shared.window.runs_of_lease(leases.by_id[oldest_id], limit=1)
+            for _, _, record_state in runs:
                 if record_state.until_ms - record_state.leased_ms >= NO_DEADLINE_MS:
                     owners.append(owner)
     return owners

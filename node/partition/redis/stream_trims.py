@@ -18,26 +18,30 @@ from replication.runtime.coroutines import move_to_task
 
 async def trim_with_references(state: PartitionState, reader: StreamReader, trim: Trim, before: int | None) -> int:
     """Return the number of removed entries. `before` is the offset of the trim's `min_id`."""
+    # An exact MAXLEN trim may have to skip entries that groups still need, so it can go up to the stream's end.
+    # `plan_trim` stops it at the wanted length.
     end = state.last_stable_offset
+    is_exact_maxlen = before is None and not trim.approximate
+    if not is_exact_maxlen:
+        without_limit = trim._replace(limit=0)  # the loop below applies the limit
+        end = state.stream.trim_point(without_limit, before)
     read_id = 0  # the last ID that every group has read
-    if before is not None or trim.approximate:
-        end = state.stream.trim_point(trim._replace(limit=0), before)
     if trim.ref == References.ACKED:
         read_id = min((group.last_id for group in state.stream_groups.groups.values()), default=ID_MAX)
         if read_id < ID_MAX:
             end = min(end, await reader.seek(read_id + 1))
-    first = await reader.read(0, ID_MAX, 1)
-    position = TrimPosition(first[0].id, first[0].offset) if first else None
+    entries = await reader.read(first_id=0, last_id=ID_MAX, count=1)
+    position = TrimPosition(entries[0].id, entries[0].offset) if entries else None
     removed = 0
     while position is not None:
-        rest = trim
+        remaining_trim = trim
         if trim.limit:  # 0 means no limit
             if removed >= trim.limit:
                 break
-            rest = trim._replace(limit=trim.limit - removed)
-        step = plan_trim(state, rest, position, end)
+            remaining_trim = trim._replace(limit=trim.limit - removed)
+        step = plan_trim(state, remaining_trim, position, end)
         if step.ranges:
-            command = stream_references.trim(list(rest), list(position), end, read_id)
+            command = stream_references.trim(list(remaining_trim), list(position), end, read_id)
             count, position = await reader.submit(command)
             removed += count
         else:  # this step removes nothing, so only let other work run

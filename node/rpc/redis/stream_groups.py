@@ -1,8 +1,6 @@
 """RPCs for the consumer groups of a Redis stream.
 
 Those that change a group carry a request id, which makes a retry safe. Most results are [Status, value].
-
-`partition.failure` is None exactly while the local replica leads and serves.
 """
 
 from __future__ import annotations
@@ -100,6 +98,7 @@ class WaitForGroupRpc(StreamRpc[None]):
         state = partition.state
         changed = trio.Event()
         current = state.last_stable_offset, state.stream_groups.version
+        # `partition.failure` is None exactly while the local replica leads and serves.
         if current != (self.end_offset, self.version) or partition.failure is not None:
             return
         partition.fetches.watchers[changed.set] = None  # an ordered set of callbacks

@@ -41,7 +41,7 @@ def as_published(properties: bytes) -> bytes:
     # The search in the raw bytes spares most messages the decoding of their headers.
     if b"x-" not in properties or headers_of(properties).keys().isdisjoint(_ADDED_ON_DELIVERY):
         return properties
-    decoded = decode_properties(with_headers(properties, {}, _ADDED_ON_DELIVERY))
+    decoded = decode_properties(with_headers(properties, added={}, removed=_ADDED_ON_DELIVERY))
     if not decoded["headers"]:
         del decoded["headers"]
     return encode_properties(decoded)

@@ -106,8 +106,10 @@ def _pending_changes(key: bytes, name: bytes, group: Group, old: Group, copied_i
             claims[pending.consumer, pending.deliveries, idle_ms].append(format_id(entry_id))
     for (consumer, deliveries, idle_ms), entry_ids in claims.items():
         for part in in_parts(entry_ids):
-            if consumer in group.consumers or idle_ms >= 0:
+            # An entry that was released with XNACK has no consumer, and a negative idle time.
+            has_consumer = consumer in group.consumers or idle_ms >= 0
+            if has_consumer:
                 options = ("IDLE", idle_ms, "RETRYCOUNT", deliveries, "FORCE", "JUSTID")
-                yield "XCLAIM", key, name, consumer, 0, *part, *options
-            else:  # an entry that was released with XNACK has no consumer, and a negative idle time
+                yield "XCLAIM", key, name, consumer, 0, *part, *options  # 0 is the minimum idle time
+            else:
                 yield "XNACK", key, name, "FAIL", "IDS", len(part), *part, "RETRYCOUNT", deliveries, "FORCE"

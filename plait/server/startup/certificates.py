@@ -23,7 +23,7 @@ _DER_UTC_TIME = 0x17
 class Contexts:
     accept: ssl.SSLContext
     dial: ssl.SSLContext | None
-    """For outgoing connections, which only the certificate for peers is used for."""
+    """For outgoing connections to other nodes. None for the certificate of the client ports."""
     expires_s: float
     """The Unix time at which the certificate expires."""
 

@@ -38,7 +38,10 @@ class Listener:
 def native_listener(
     address: Address, tls: bool = False, authenticated: bool = False, setting: str = "native"
 ) -> Listener:
-    """Describe the client listener of any protocol. It counts as protected only with both TLS and logins."""
+    """Describe the client listener of any protocol. It counts as protected only with both TLS and logins.
+
+    The argument `authenticated` says only whether logins are required.
+    """
     if authenticated and not tls:
         return Listener(
             setting,
