@@ -99,6 +99,7 @@ KEYS = {
     "queue-leader-locator": _Key(_LOCATORS, _QUEUES_AND_STREAMS),
     "queue-master-locator": _Key(_LOCATORS, ("classic",), for_operators=True),
 }
+"""Every key that a definition may have. The tables below, and the native settings, are added to it."""
 RETRY_KEYS = {
     "delayed-retry-type": _Key(_one_of("disabled", *RETRY_TYPES), ("quorum",), for_operators=True),
     "delayed-retry-min": _Key(_integers(1, "milliseconds"), ("quorum",), for_operators=True),
@@ -201,9 +202,11 @@ def combine(policy: Policy | None, operator: Policy | None) -> AppliedPolicies:
     imposed = {}
     for key, value in operator.definition.items():
         is_limit = isinstance(value, int | None) and key not in IMPORTED_KEYS
-        ordinary_is_stricter = is_limit and key in ordinary and _stricter(key, value, ordinary[key]) != value
-        if not ordinary_is_stricter:
-            imposed[key] = value
+        if is_limit and key in ordinary:
+            stricter_value = _stricter(key, value, ordinary[key])
+            if stricter_value != value:
+                continue  # the ordinary policy's limit stays
+        imposed[key] = value
     return AppliedPolicies(policy.name if policy else None, operator.name, ordinary | imposed, tuple(imposed))
 
 
@@ -227,10 +230,11 @@ def _limit_order(limit: Any) -> tuple[bool, int]:
 def feature_of_policy(policy: Policy) -> int:
     """Return the feature level that the cluster needs to store a policy."""
     native = native_settings(policy.definition)
-    if RETRY_KEYS.keys() & policy.definition or any(NATIVE[name].metadata["since"] == LEVEL_9 for name in native):
+    retry_keys = RETRY_KEYS.keys() & policy.definition
+    if retry_keys or any(NATIVE[name].metadata["since"] == LEVEL_9 for name in native):
         return LEVEL_9
-    has_new_keys = native or IMPORTED_KEYS.keys() & policy.definition
-    return LEVEL_8 if has_new_keys or not is_known_at_level_7(policy.pattern) else LEVEL_7
+    level_8_keys = native or IMPORTED_KEYS.keys() & policy.definition
+    return LEVEL_8 if level_8_keys or not is_known_at_level_7(policy.pattern) else LEVEL_7
 
 
 def check_policy(policy: Policy) -> None:
@@ -252,9 +256,9 @@ def check_fields(policy: Policy) -> None:
     known = [name for name, key in KEYS.items() if key.for_operators or not policy.operator]
     for name, value in policy.definition.items():
         if name not in known:
-            known = [key_name for key_name in known if key_name not in IMPORTED_KEYS]
-            close = get_close_matches(name, known, n=1, cutoff=0.8)
-            hint = f"did you mean {close[0]}?" if close else f"use {', '.join(known)}"
+            suggestions = [key_name for key_name in known if key_name not in IMPORTED_KEYS]
+            close = get_close_matches(name, suggestions, n=1, cutoff=0.8)
+            hint = f"did you mean {close[0]}?" if close else f"use {', '.join(suggestions)}"
             kind = "operator policy" if policy.operator else "policy"
             raise SettingInvalid(f"{name!r} is not a recognised {kind} setting; {hint}")
         values = KEYS[name].values

@@ -98,16 +98,16 @@ class _Chooser:
             return None
         dead_letter = chosen.definition.get("dead_letter")
         # No queue gets its own dead letters.
-        dead_letter = key_of(dead_letter) if dead_letter and dead_letter != name else None
+        dead_letter_key = key_of(dead_letter) if dead_letter and dead_letter != name else None
         attributes = repr(declared.attributes)  # unlike ==, this tells 1 from True
-        cache_key = (chosen.policy, chosen.operator_policy, dead_letter, attributes)
+        cache_key = (chosen.policy, chosen.operator_policy, dead_letter_key, attributes)
         cached = self._overlays.get(cache_key)
         # `cache_key` has only part of the declaration, so a cached overlay may belong to other settings.
         # The identity test is for speed: most queues share one object for their declaration.
         if cached is None or (cached.declared is not declared and cached.declared != declared):
             if len(self._overlays) >= CACHED_MAX:
                 self._overlays.clear()
-            cached = overlay(declared, chosen, dead_letter)
+            cached = overlay(declared, chosen, dead_letter_key)
             self._overlays[cache_key] = cached
         return cached
 
@@ -161,9 +161,11 @@ class Policies:
 
     def patterns_changed_by(self, command: PutPolicy | PutPolicies | DeletePolicy) -> list[str]:
         """Return the present and the future patterns of the policies that a command names."""
-        new = [] if isinstance(command, DeletePolicy) else _policies_of(command)
-        named = [command] if isinstance(command, DeletePolicy) else new
-        old = [self.get(command.host, policy.name, policy.operator) for policy in named]
+        if isinstance(command, DeletePolicy):
+            deleted = self.get(command.host, command.name, command.operator)
+            return [] if deleted is None else [deleted.pattern]
+        new = _policies_of(command)
+        old = [self.get(command.host, policy.name, policy.operator) for policy in new]
         return [policy.pattern for policy in (*old, *new) if policy is not None]
 
     def _key(self, host: str, name: str) -> str:

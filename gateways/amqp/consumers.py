@@ -167,12 +167,13 @@ class Consumers(ChannelState):
                 self.held -= 1
                 freed[source] = None
         self.unacked.settle(taken.values(), action)
-        # Under a shared limit, any consumer may use the freed room. If there are several, they take turns.
-        if self.shared_prefetch and len(self.by_tag) > 1:
-            self.poll()
+        if not self.shared_prefetch:
+            for consumer in freed:
+                consumer.poll()
+        elif len(self.by_tag) > 1:
+            self.poll()  # under a shared limit, any consumer may use the freed room, so they take turns
         else:
-            with_room = self.by_tag.values() if self.shared_prefetch else freed
-            for consumer in with_room:
+            for consumer in self.by_tag.values():
                 consumer.poll()
 
     def poll(self) -> None:
@@ -211,7 +212,7 @@ class Consumers(ChannelState):
         closed: Promise[None] = Promise()
 
         def requeue(_: Promise[None]) -> None:
-            with self.channel.session.env.turn:
+            with self.channel.session.env.turn:  # batches the work that this block triggers
                 self.unacked.settle(from_basic_get, "return")
                 ends = [consumer.stop() for consumer in consumers]
                 all_of([self.unacked.settled(), *ends]).then(closed.complete_from)

@@ -27,19 +27,19 @@ def choose_replica(request: Request, topic: TopicView, fetch: PartitionFetch, cu
     rack = request.body.rack_id
     check_partition(topic, fetch.partition)
     leader, epoch = topics.leader(topic, fetch.partition)
-    is_near = topology.is_in_rack(rack)
+    is_in_client_rack = topology.is_in_rack(rack)
     if leader == NO_NODE:
         others = [node for node in topology.replicas(topic, fetch.partition) if node != topology.node_id]
         # If only this node has lost contact with the cluster, another replica will know the leader.
-        if is_near and others and topics.seems_cut_off():
+        if is_in_client_rack and others and topics.seems_cut_off():
             raise ReadElsewhere(request.session.env.random.choice(others))
         raise KafkaError(Code.NOT_LEADER_OR_FOLLOWER, f"{topic.name}-{fetch.partition} has no leader")
     check_epoch(epoch, current_leader_epoch)
     if leader != topology.node_id:
-        if not (is_near and topology.has_current_follower(topic, fetch.partition)):
+        if not (is_in_client_rack and topology.has_current_follower(topic, fetch.partition)):
             raise ReadElsewhere(leader)
         fetch.nearest = True  # read this follower's own copy
-    elif not is_near:
+    elif not is_in_client_rack:
         listener = request.session.options.listener
         follower = topology.read_replica(topic, fetch.partition, rack, fetch.offset, listener)
         if follower:

@@ -61,6 +61,7 @@ async def create_topics(request: Request) -> Response:
             ],
         }
         if not broker.topology.rights(name, ["describe_configs"]):
+            # The user may still create the topic, but does not see its settings.
             result = {"topic_config_error_code": Code.TOPIC_AUTHORIZATION_FAILED}
         if not body.validate_only:
             try:
@@ -117,12 +118,15 @@ def _check_partitions(count: int, low: int) -> None:
 def _check_assignments(request: Request, assignments: Sequence[Any], replicas: int) -> None:
     """Accept only the assignment that Plait's own placement is sure to produce: a replica on every host."""
     host_of = request.broker.topology.active_nodes()
-    nodes = sorted(set(host_of.values()))
-    named = (sorted(host_of.get(node, 0) for node in assignment.broker_ids) for assignment in assignments)
-    if replicas != len(nodes) or any(hosts != nodes for hosts in named):
+    all_hosts = sorted(set(host_of.values()))
+
+    def hosts_of(assignment: Any) -> list[int]:
+        return sorted(host_of.get(node, 0) for node in assignment.broker_ids)  # 0 for an unknown or inactive node
+
+    if replicas != len(all_hosts) or any(hosts_of(assignment) != all_hosts for assignment in assignments):
         raise KafkaError(
             Code.INVALID_REPLICA_ASSIGNMENT,
-            f"Plait places replicas itself; omit the assignment, or list all of the nodes {nodes}",
+            f"Plait places replicas itself; omit the assignment, or list all of the nodes {all_hosts}",
         )
 
 

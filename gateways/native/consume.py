@@ -43,6 +43,7 @@ class _Consumer:
         self._consumers = consumers
         self.tag = tag
         self.promise: Promise[Attachment] | None = None
+        """Completes when the broker accepts or refuses the consumer, and then calls `attached`."""
         self.attachment: Attachment | None = None
         self.closed = False
         self.supports_probes = False
@@ -50,7 +51,7 @@ class _Consumer:
 
     def attached(self, promise: Promise[Attachment]) -> None:
         attachment = promise.value
-        if attachment is None:
+        if attachment is None:  # attaching failed
             self.closed = True
             self._consumers.forget(self)
         elif self.closed:
@@ -222,9 +223,11 @@ class SessionConsumers:
             return
         for consumer in list(self._stalled):
             # A consumer that got a probe must respond under its own tag. For the others, any request counts.
-            if not consumer.supports_probes or (
-                isinstance(request, core.Settle | Claim) and request.tag == consumer.tag
-            ):
+            if consumer.supports_probes:
+                is_alive = isinstance(request, core.Settle | Claim) and request.tag == consumer.tag
+            else:
+                is_alive = True
+            if is_alive:
                 self._stalled.pop(consumer).alive()
 
     def may_reattach(self) -> bool:

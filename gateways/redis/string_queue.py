@@ -96,17 +96,18 @@ class _StringQueue:
             batch = list(islice(self._waiting, COMMANDS_PER_REQUEST))
             try:
                 await Keys(self._session).refresh()
-                batch = self._together(batch)
+                batch = self._first_that_fit(batch)
                 if batch:
                     await self._send(batch)
                 else:
                     await self._run_alone(self._waiting[0])
-            except Exception as error:  # the session logs a bug
+            except Exception as error:  # if the error is a bug, the session logs it
+                # Fail the commands of this request or, if none were chosen yet, all the candidates.
                 for _ in batch:
                     self._waiting.popleft().reply.reject(error)
         self._is_running = False
 
-    def _together(self, batch: list[_Waiting]) -> list[_Waiting]:
+    def _first_that_fit(self, batch: list[_Waiting]) -> list[_Waiting]:
         """Return the first commands that fit one request, up to one that is refused or must run alone."""
         keys = self._session.broker.keys
 
@@ -114,7 +115,10 @@ class _StringQueue:
             names = waiting.operation.names
             try:
                 keys.check(waiting.operation)
-                return len(names) <= NAMES_MAX and not any(map(keys.peek, names))
+                if len(names) > NAMES_MAX:
+                    return False
+                names_a_topic = any(map(keys.peek, names))  # `peek` finds topics and queues, not strings
+                return not names_a_topic
             except PlaitError:
                 return False
 
@@ -135,7 +139,7 @@ class _StringQueue:
             self._waiting.popleft()
             try:
                 waiting.reply.resolve(waiting.to_reply(_checked(outcome), outcomes.now_ms))
-            except Exception as error:  # the session logs a bug
+            except Exception as error:  # if the error is a bug, the session logs it
                 waiting.reply.reject(error)
 
     async def _run_alone(self, waiting: _Waiting) -> None:

@@ -40,7 +40,7 @@ def ordering_headers(
         _check_id("MessageDeduplicationId", dedup_id)
     elif attributes.get("ContentBasedDeduplication") == "true":
         dedup_id = sha256(body).hexdigest()
-        headers.append((DEDUP_ID, dedup_id.encode()))
+        headers.append((DEDUP_ID, dedup_id.encode()))  # an id from the client already has this header
     else:
         raise AwsError(
             "InvalidParameterValue",
@@ -74,17 +74,19 @@ async def match_earlier_scope(
         group_id = (values[delivery.GROUP] or b"").decode()
         dedup_id = (values[DEDUP_ID] or b"").decode()
         # The id that the message would have had under the other scope.
-        earlier = dedup_id if queue.deduplicates_by_group else _id_in_group(group_id, dedup_id)
-        candidates.append((group_id, earlier))
-    remembered = await session.publisher.originals(queue.name, [earlier for _, earlier in candidates]).wait()
-    for headers, (group_id, earlier) in zip(unsent, candidates, strict=True):
-        if earlier not in remembered:
+        earlier_id = dedup_id if queue.deduplicates_by_group else _id_in_group(group_id, dedup_id)
+        candidates.append((group_id, earlier_id))
+    remembered = await session.publisher.originals(queue.name, [earlier_id for _, earlier_id in candidates]).wait()
+    for headers, (group_id, earlier_id) in zip(unsent, candidates, strict=True):
+        if earlier_id not in remembered:
             continue
-        _, message_id = remembered[earlier]
+        _, message_id = remembered[earlier_id]
         # Tagging an id again leaves it unchanged only if it already has this group's hash.
         is_same_group = message_id == tagged_message_id(message_id, group_id)
         if is_same_group:
-            headers[:] = [(name, earlier.encode() if name == delivery.DEDUP else value) for name, value in headers]
+            headers[:] = [
+                (name, earlier_id.encode() if name == delivery.DEDUP else value) for name, value in headers
+            ]
 
 
 async def originals(

@@ -208,7 +208,7 @@ class BrokerTransactions(BrokerService):
     async def open_in_groups(
         self, key: TransactionKey, groups: Sequence[int], begin: Callable[[int], Rpc[Any]], until_ms: int
     ) -> None:
-        """Send `begin(deadline_ms)` to each of the registered participants `groups`, to open the transaction.
+        """Open the transaction in the registered participants `groups`. `begin(deadline_ms)` builds the request.
 
         If clock skew makes a group reject the deadline as past, confirm with the coordinator that the transaction
         is still open, then retry with a deadline based on that group's clock.

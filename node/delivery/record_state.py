@@ -1,4 +1,7 @@
-"""The states of in-flight records in a shared subscription, and the rules for dead-lettering them."""
+"""The states of in-flight records in a shared subscription, and the rules for dead-lettering them.
+
+A subscription's *window* is the range of offsets for which it tracks these states.
+"""
 
 from __future__ import annotations
 
@@ -210,7 +213,7 @@ class Summary(NamedTuple):
     consumers: int
 
 
-# The caches let the scattered records of one command share a state object, which is half of a run's memory.
+# Cached so that the ranges of records that one command changes share a RecordState. That halves their memory.
 @lru_cache(maxsize=64)
 def with_deadline(state: RecordState, until_ms: int) -> RecordState:
     return state._replace(until_ms=until_ms)

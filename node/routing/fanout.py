@@ -54,7 +54,7 @@ class Fanout(Actor):
         if len(self._waiting) >= BATCH_RECORDS or 2 * self._size_bytes >= BATCH_BYTES:
             self.send()
         elif not self._mailbox:  # `handle` is not scheduled yet
-            self.post(None, always=True)
+            self.post(None, always=True)  # schedules `handle`
 
     def handle(self, _: list[Any]) -> None:
         if not self._waiting:
@@ -85,7 +85,7 @@ class Fanout(Actor):
             # Expect one new message for each that is now confirmed.
             self._send_at_count = len(self._waiting) + ended.header.count
             self._due_ns = now_ns + min(now_ns - ended.sent_ns, ROUND_NS_MAX) // LINGER_DIVISOR
-            self.post(None, always=True)
+            self.post(None, always=True)  # schedules `handle`
 
 
 class _Round:

@@ -1,7 +1,7 @@
 """RPCs that export a partition and import it into an empty one.
 
 Backups and restores use them. An export is a series of *pages*, with the partition's record batches and then its
-snapshot. `partition.failure` is None exactly while the local replica leads and serves.
+snapshot.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class TransferRpc(PartitionRpc[T]):
         raise NotImplementedError
 
     def serve(self, partition: Partition, promise: Promise[T]) -> None:
-        if partition.failure is not None:
+        if partition.failure is not None:  # the local replica does not lead, or does not serve
             promise.reject(partition.refusal())
         else:
             partition.tasks.spawn(f"{partition.name}/transfer", self._run_task, partition, promise)

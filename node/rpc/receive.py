@@ -37,7 +37,7 @@ _EVENTS = {
     leases.release.number: (REQUEUED,),
     leases.reject.number: (REJECTED, DISCARDED + REJECTED),  # dead-lettered, or else discarded
 }
-"""The history events that each settle command leaves."""
+"""The history events that each settle command leaves. A discard's event is DISCARDED plus its reason code."""
 
 
 @rpc(110, HEADER, since=6, traffic=True)
@@ -135,7 +135,7 @@ class SettleReceivedRpc(SettleLeasesRpc):
             """Remove from the lost leases those that an earlier attempt has settled, or whose records are gone."""
             partition = replicas.partition_of(group)
             shared = partition.state.shared.get(subscription) if partition is not None else None
-            if done.value is None or not done.value.lost:
+            if done.value is None or not done.value.lost:  # the command failed, or no lease was lost
                 promise.complete_from(done)
                 return
             if partition is None or shared is None:  # deleted meanwhile, so there is no history to check
@@ -143,7 +143,7 @@ class SettleReceivedRpc(SettleLeasesRpc):
                 return
             lease_ids = {lease_id for lease_id, *_ in items}
             gone = shared.history.ranges_of(_EVENTS[kind], lease_ids)
-            gone += shared.history.ranges_of((DROPPED,), lease_ids, SHARE_REQUEST)
+            gone += shared.history.ranges_of((DROPPED,), lease_ids, SHARE_REQUEST)  # purged from a share consumer
             settled = done.value._replace(lost=subtract(done.value.lost, normalize(gone)))
             promise.resolve(leases.without_trimmed(partition.state, subscription, settled))
 

@@ -2,6 +2,8 @@
 
 The client hashes passwords, so they never cross the network. It also generates access keys itself, so that a
 retried request stores the same key.
+
+Each request's first argument, 0, is a placeholder for its correlation id.
 """
 
 from __future__ import annotations
@@ -59,9 +61,12 @@ async def put_user(
     if isinstance(tags, str):
         raise BadRequest(f"Expected a list of tags, got {tags!r:.100}; nothing was changed.")
     # A password overrides `rabbitmq_hash`. An empty one leaves the hash empty, which disables password login.
-    password_hash = import_hash(*rabbitmq_hash) if rabbitmq_hash and password is None else ""
     if password:
         password_hash = await _hash(connection, password)
+    elif password is None and rabbitmq_hash:
+        password_hash = import_hash(*rabbitmq_hash)
+    else:
+        password_hash = ""
     keep_password = password is None and rabbitmq_hash is None
     await connection.request(lambda: PutUser(0, name, password_hash, keep_password, list(tags)), Empty)
     if password:

@@ -158,8 +158,8 @@ class Loader:
 
     async def put_messages(self, sections: Sequence[Section]) -> None:
         """Import partitions whose queues and topics are loading."""
-        # The archiver's deletion rule relies on this order: create the loading topics, check that the checkpoint
-        # has not expired, and only then refer to its tiered records.
+        # The archiver may delete an expired checkpoint's tiered records. So keep this order: create the loading
+        # topics, check that the checkpoint has not expired, and only then refer to those records.
         if await self._backup.has_lost_tiers(sections):
             raise Damaged("the checkpoint has expired")
         with Progress("messages", sum(section.size_bytes for section in sections), "bytes") as progress:

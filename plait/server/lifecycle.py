@@ -79,10 +79,12 @@ async def serve_node(settings: Settings, plan: StartupPlan, link: SupervisorLink
             tls = BrokerTls(environment, plan.client_certificate, plan.peer_certificate, settings.tls_client_user)
             await nursery.start(tls.reload_forever)
             metrics.sources.append(tls.put_metrics)
+            # Start HTTP first, so that health checks are answered while the node opens.
             has_tls = plan.client_certificate is not None
             http_host = (plan.addresses.http or plan.addresses.native)[0]
             routes = http_routes(environment, settings, http_host, has_tls, metrics)
-            http = await _open_http(tls.for_clients("http"), settings, plan, routes)
+            http_address = await _open_http(tls.for_clients("http"), settings, plan, routes)
+            # Open the node, which may wait for its peers.
             peer_environment = tls.for_peers(settings.peer_tls_mode or "require")
             while_waiting = partial(explain_wait, tls.for_clients("native"), health, *plan.addresses.native)
             node_config = node_settings(settings, plan)
@@ -90,7 +92,7 @@ async def serve_node(settings: Settings, plan: StartupPlan, link: SupervisorLink
                 node_config = replace(node_config, shard=link.shard)
             if testing is not None:
                 peer_environment = testing.for_peers(peer_environment)
-                node_config = replace(node_config, tap=testing.controls)
+                node_config = replace(node_config, tap=testing.controls)  # partitions report to the tap
             node = await _open_node(peer_environment, node_config, health, signals, while_waiting)
             if node is None:
                 nursery.cancel_scope.cancel()
@@ -100,16 +102,17 @@ async def serve_node(settings: Settings, plan: StartupPlan, link: SupervisorLink
             nursery.start_soon(CatchUpCheck(environment.clock, health, node.peers, node.groups).run)
             logging.set_node(node.node_id)
             check_authentication(settings, plan, node.broker.auth.required)
+            # Start the gateways, and announce that the broker is ready.
             gateways = Gateways(settings, plan, tls, node.broker, metrics)
             listening = await gateways.start(nursery, health)
             _add_node_metrics(metrics, node)
             garbage_collection.enable()
             nursery.start_soon(garbage_collection.collect_large_heap, trio.sleep, node.peers.announce_busy)
-            warn_if_open(settings, listening | {"http": http}, node.broker.auth.required)
+            warn_if_open(settings, listening | {"http": http_address}, node.broker.auth.required)
             routes.broker = node.broker
             scheme = "https" if has_tls else "http"
-            console = routes.console_url(scheme, http) if http else ""
-            ready = Ready(node.broker.cluster_id, node.node_id, listening | {"http": http}, console)
+            console = routes.console_url(scheme, http_address) if http_address else ""
+            ready = Ready(node.broker.cluster_id, node.node_id, listening | {"http": http_address}, console)
             if testing is not None:
                 testing.serve(routes, gateways.listeners, ready)
             health.is_listening = True
@@ -118,6 +121,7 @@ async def serve_node(settings: Settings, plan: StartupPlan, link: SupervisorLink
                 print_banner(settings, ready)
             else:
                 _report_to_supervisor(link, ready, node, metrics, environment)
+            # Serve, with the continuous backup in the background, and then shut down.
             await _run_until_signal(signals, node.removed.wait, partial(run_archive, node, metrics))
             nursery.start_soon(_force_exit_on_sigint, signals)
             await _shut_down(settings, node, routes, gateways, link)

@@ -212,7 +212,7 @@ class SegmentWriter:
                 last_term = entry.term
                 part.terms.append((entry.index, entry.term))
             kept = payloads.get((part.group, entry.index, entry.term)) if payloads else None
-            if kept is None:
+            if kept is None:  # the payload is not in the file's WAL blocks, so write it
                 record_type = ENTRY
                 body = entry.payload
                 crc = crc32c(entry.payload)
@@ -256,7 +256,7 @@ class SegmentWriter:
         self._file.sync()
 
     def finish(self, origin: int | None = None) -> list[Part]:
-        """Complete and sync the file and return its per-group sections, setting their `origin` if given."""
+        """Complete and sync the file and return its parts, setting their `origin` if given."""
         self._end_part()
         if origin is not None:
             for part in self._parts:
@@ -330,7 +330,7 @@ def encode_part(part: Part) -> bytes:
 
 
 def decode_parts(directory: memoryview, rows: int, number: int) -> list[Part]:
-    """Decode the metadata of each group's section from a segment file's table of contents."""
+    """Decode the metadata of each part from a segment file's directory."""
     parts: list[Part] = []
     at = 0
     for _ in range(rows):
@@ -344,7 +344,7 @@ def decode_parts(directory: memoryview, rows: int, number: int) -> list[Part]:
         part.number = number
         part.visible = [(part.first_index, part.last_index)]
         parts.append(part)
-    # Only a segment that was a WAL file has anything left in its directory.
+    # Only a segment that was a WAL file has anything left in its directory: each part's `wal_bytes`.
     for part, (wal_bytes,) in zip(parts, UINT64.iter_unpack(directory[at:]), strict=False):
         part.wal_bytes = wal_bytes
     return parts

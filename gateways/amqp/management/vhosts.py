@@ -23,7 +23,7 @@ async def search(call: Call) -> object:
 
 
 async def describe(call: Call, name: str) -> Json:
-    await call.host(name)
+    await call.host(name)  # raises 401 or 404
     select = selector(call)
     (row,) = await _rows(call, [name], only=name)
     return select(row)
@@ -47,14 +47,17 @@ async def delete(call: Call, name: str) -> None:
 
 
 async def protect(call: Call, name: str) -> None:
-    await call.host(name)
+    await call.host(name)  # raises 401 or 404
     await call.cluster.hosts.put(name, {"protected_from_deletion": call.http.method == b"POST"}).wait()
 
 
 async def limits(call: Call, vhost: str | None = None) -> list[Json]:
     hosts = call.cluster.hosts
     scopes = await call.scopes(vhost)
-    by_vhost = {scope.virtual_host: hosts.limits(hosts.of(scope.broker.names.name)) for scope in scopes}
+    by_vhost = {}
+    for scope in scopes:
+        namespace = scope.broker.names.name
+        by_vhost[scope.virtual_host] = hosts.limits(hosts.of(namespace))
     return [{"vhost": name, "value": value} for name, value in by_vhost.items() if value]
 
 
@@ -65,6 +68,7 @@ async def set_limit(call: Call, vhost: str, name: str) -> None:
 
 
 def declaration(call: Call, name: str) -> Json:
+    # A namespace that is not registered as a virtual host is listed too. `of` gives it default settings.
     host = call.cluster.hosts.named(name) or call.cluster.hosts.of(name)
     fields: Json = {
         "description": host.description,

@@ -33,8 +33,8 @@ async def put_user(session: BrokerSession, user: User) -> bool:
     password = None
     hashed = None
     verifiers = {}
-    if user.password or user.password_hash is None:
-        password = user.password
+    if user.password or user.password_hash is None:  # a non-empty password overrides a hash
+        password = user.password  # None keeps the current one
     elif user.hashing_algorithm == SCRAM:
         verifiers = _verifiers(user.password_hash)
     else:
@@ -49,10 +49,10 @@ async def put_user(session: BrokerSession, user: User) -> bool:
 def _verifiers(encoded: str) -> dict[str, str]:
     """Decode the `password_hash` of `exported_login` into SCRAM verifiers by mechanism. Raises BadRequest."""
     try:
-        first, _, second = b64decode(encoded).decode().partition(" ")
+        sha256_verifier, _, sha512_verifier = b64decode(encoded).decode().partition(" ")
     except ValueError:
         raise BadRequest("the password hash is not the base64 that an export has") from None
-    verifiers = {MECHANISM: first, SHA_512: second}
+    verifiers = {MECHANISM: sha256_verifier, SHA_512: sha512_verifier}
     for mechanism, verifier in verifiers.items():
         if verifier:
             parse_hash(verifier, mechanism)
@@ -69,9 +69,11 @@ def grant_of(session: BrokerSession, namespace: str, permission: Permission) -> 
     rules = {}
     for right in RIGHTS:
         expression = getattr(permission, right)
-        stored = [*getattr(held, right, ())]
-        is_same = expression_of(stored) == expression
-        rules[right] = stored if is_same else rules_of(expression, session.topology.features >= LEVEL_8)
+        stored = [] if held is None else list(getattr(held, right))
+        if expression_of(stored) == expression:
+            rules[right] = stored
+        else:
+            rules[right] = rules_of(expression, as_given=session.topology.features >= LEVEL_8)
     # Monitoring users often have a permission that matches nothing, which only admits them to the virtual host.
     # Plait stores no permission without rules, so they get NO_NAME, a rule that gives no right on any name.
     matches_nothing = all(getattr(permission, right) in ("", "^$") for right in RIGHTS)

@@ -42,7 +42,7 @@ async def page_of(
     """
     query = call.query(ListQuery)
     clock = call.env.clock
-    # Reads a field of a row, as in get(row, name, default).
+    # The rows are all dicts or all objects. Either way, get(row, name, default) reads a field.
     get: Any = dict.get if rows and isinstance(rows[0], dict) else getattr
     field = query.sort.removeprefix("-")
     if field and rows and not _is_sortable(field, get(rows[0], field, _MISSING)):
@@ -65,7 +65,7 @@ async def page_of(
     if field:
         unknown = [row async for row in paced(clock, ordered) if get(row, field) is None]
         known = [row async for row in paced(clock, ordered) if get(row, field) is not None]
-        known = await paced_sorted(clock, known, lambda row: get(row, field), query.sort.startswith("-"))
+        known = await paced_sorted(clock, known, lambda row: get(row, field), reverse=query.sort.startswith("-"))
         ordered = unknown + known  # rows with an unknown figure come first, since they need attention
     return {
         "items": ordered[query.offset : query.offset + query.limit],

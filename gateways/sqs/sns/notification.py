@@ -90,6 +90,7 @@ class Notification:
             "SigningCertURL": f"{endpoint}/SimpleNotificationService-unsigned.pem",
         }
         quoted_arn = quote(subscription_arn, safe=":")
+        is_fifo = self.dedup_id is not None
         fields = {
             "Type": "Notification",
             "MessageId": self.message_id,
@@ -98,7 +99,7 @@ class Notification:
             "Subject": self.subject,
             "Message": self.text,
             "Timestamp": format_time(self.time_ms),
-            **({} if self.dedup_id else signature),
+            **({} if is_fifo else signature),
             "UnsubscribeURL": f"{endpoint}/?Action=Unsubscribe&SubscriptionArn={quoted_arn}",
             "MessageAttributes": {
                 name: {

@@ -70,6 +70,7 @@ class IdAssigner:
         return self._state.stream_marks.last_id is not None or bool(self._proposed or self.proposed_id)
 
     def withdraw(self, end: int) -> None:
+        """Forget the proposed batches that reach beyond `end`."""
         while self._proposed and self._proposed[-1].end > end:
             self._proposed.pop()
 
@@ -121,6 +122,7 @@ class IdAssigner:
         for batch in self._proposed:
             for producer, token, entry_id in batch.stamp.tokens:
                 uncommitted_ids[producer, token] = entry_id
+
         for position, append in enumerate(request.appends):
             original_id = self._find_repeated(append, uncommitted_ids, log_time_ms) if append.producer else None
             if original_id:
@@ -145,6 +147,7 @@ class IdAssigner:
                     if previous_trim == append.trim:
                         trims.pop()  # the later trim removes the same entries, and more
                 trims.append((stored, append.trim))
+
         # The stamp names its request, so that a retry is recognized. A pipelined one also names its predecessor.
         identity = (*request.request, request.after) if request.after else request.request
         stamp = Stamp(runs, identity, skipped, trims, tokens)

@@ -74,8 +74,8 @@ def purge_step(
     before = min(before, state.next_offset)
     dropped, resume_at = purge.purge(shared, log_time_ms, first, before, leased)
     shared.dropped_now[reason] += dropped
-    # A quorum queue counts its selected records, to give low priorities a turn. As in RabbitMQ, a purge resets
-    # that count.
+    # A quorum queue counts the records selected for delivery, to give low priorities a turn. As in RabbitMQ, a
+    # purge resets that count.
     if shared.selected and reason == PURGED:
         shared.selected = 0
     if shared.garbage:  # the purged records' indexes, which are freed a chunk per step
@@ -106,8 +106,8 @@ def drop(
 ) -> None:
     """Drop the oldest unleased records below `before` until the queue is within `limits`.
 
-    Log entries from before level 5 have no `limits`, and drop a fixed number, `records`. For them, `before` does
-    not protect the records with a delay, TTL, priority or group.
+    Log entries from before level 5 have no `limits`, and drop a fixed number, `records`. They may also drop
+    records at or above `before` that have a delay, TTL, priority or group.
     """
     shared = state.shared[subscription]
     surplus, before = _surplus(state, subscription, records, before, limits)

@@ -1,11 +1,5 @@
 """Prepares the tiered partitions' offers before a checkpoint, and commits them after it.
 
-A partition drops its records when it accepts an offer. So an offer is committed only after:
-
-1. a stored and confirmed checkpoint has it, which protects its packs from deletion;
-2. its new blobs were read back from the store;
-3. every reachable node has read one of those blobs from its own archive.
-
 A *pack* is a stored object that holds many compressed *blobs*. An *extent* is a blob with the messages of one
 range of offsets. A partition's *tier* is its old records, which only the archive has. It is divided into *spans*,
 and each span has a stored *list* of its extents. An *offer* proposes new or replacement spans to a partition.
@@ -13,6 +7,12 @@ and each span has a stored *list* of its extents. An *offer* proposes new or rep
 A *checkpoint* is one numbered, incremental backup. It is made from a *cut*, a snapshot of the cluster with one
 *part* per Raft group, and its *index* has a `SavedPart` for each. A *borrowed* span is one that a restored topic
 still reads from the source cluster's folder.
+
+A partition drops its records when it accepts an offer. So an offer is committed only after:
+
+1. a stored and confirmed checkpoint has it, which protects its packs from deletion;
+2. its new blobs were read back from the store;
+3. every reachable node has read one of those blobs from its own archive.
 """
 
 from __future__ import annotations

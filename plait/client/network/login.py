@@ -119,7 +119,7 @@ class Exchange:
         """Process a message from the broker, and return the reply or "". Raises AuthenticationFailed."""
         if len(fields) != 1 or not isinstance(fields[0], str):
             raise _untrusted()
-        if not self._server_final:
+        if not self._server_final:  # the broker's first message is its challenge, and its second is its proof
             return await self._answer(fields[0])
         self._verified = hmac.compare_digest(fields[0].encode(), self._server_final)
         self.finish()

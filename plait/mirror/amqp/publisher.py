@@ -33,7 +33,7 @@ class Publisher:
         self._connection = connection
         self._queue = queue
         self._is_unroutable = False
-        self._open(may_reject)
+        self._open(confirms_each=may_reject)
 
     def _open(self, confirms_each: bool) -> None:
         self._confirms_each = confirms_each
