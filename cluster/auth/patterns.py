@@ -20,7 +20,7 @@ NO_NAME = "re:^$"
 """A rule that makes its user a member of a namespace without a right on any name."""
 _SEARCH = "re:.*(?:{}).*"
 """The template of the rule for a RabbitMQ expression, which may match anywhere in a name."""
-_EVERYTHING = (".*", "^.*", "^.*$")
+_RABBITMQ_EVERY_NAME = (".*", "^.*", "^.*$")
 EVERY_NAME = (
     "*",
     "re:.*",
@@ -33,7 +33,7 @@ EVERY_NAME = (
 """The usual ways to write a rule that matches every name."""
 _ANY_CHARACTER = "\0"
 _ANY_TEXT = _ANY_CHARACTER * 256
-"""Stands for a "*" in a sample name. A glob needs a "*" of its own to match this long run of NULs."""
+"""Stands for a "*" in a `sample_name`. A glob needs a "*" of its own to match this long run of NULs."""
 _GLOB_PART = re.compile(r"\[([^!])\]|(.)", re.DOTALL)
 """Matches one character of a glob. The first group has it if it is escaped, as in "[*]", and else the second."""
 
@@ -99,8 +99,8 @@ def shown_name(sample: str) -> str:
 def rules_of(expression: str, as_given: bool) -> list[str]:
     """Convert a permission expression of RabbitMQ to rules. Raises BadRequest.
 
-    With `as_given`, `expression_of` returns the same text again. Otherwise the expressions for no name and for
-    every name are shortened, which nodes below feature level 8 need.
+    With `as_given`, the rule keeps the exact text, so that `expression_of` can return it. Otherwise "^$" becomes
+    no rule, and "^.*" and "^.*$" become "*", as nodes below feature level 8 require.
     """
     if not expression:
         return []
@@ -109,7 +109,7 @@ def rules_of(expression: str, as_given: bool) -> list[str]:
     if not as_given:
         if expression == "^$":
             return []
-        if expression in _EVERYTHING:
+        if expression in _RABBITMQ_EVERY_NAME:
             return ["*"]
     _compile(REGEX_PREFIX + expression)  # raises if it is invalid
     return [_SEARCH.format(expression)]

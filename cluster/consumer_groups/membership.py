@@ -375,7 +375,7 @@ class GroupMembership:
         limits = self.limits
         members_max = limits.group_members if kafka else limits.native_group_members
         topics_max = KAFKA_MEMBER_TOPICS_MAX if kafka else MEMBER_TOPICS_MAX
-        for total, limit, what, reason in (
+        checks = (
             (len(self._groups) + new_groups, limits.groups, "groups", "groups"),
             (len(group.members) + new_members, members_max, "members per group", "group_members"),
             (self._members + new_members, limits.members, "members per coordinator", "group_members"),
@@ -399,7 +399,8 @@ class GroupMembership:
                 "partitions per coordinator",
                 "group_partitions",
             ),
-        ):
+        )
+        for total, limit, what, reason in checks:
             if total > limit:
                 raise LimitReached(
                     f"{command.member} did not join {command.group}: there are at most {limit:,} {what}",

@@ -18,7 +18,10 @@ Parsed = tuple[int, Command, int]
 IMPATIENT_CLIENT = "py-amqp"
 """Celery's client. Its socket fails, and drops what it holds, if the broker reads nothing for one second."""
 OVERFLOW_BYTES_PER_TICK = 1024 * 1024
-"""What that client may publish beyond its quota in each tick while its deferred publishes are at their limit."""
+"""Bytes that such a client may publish beyond its quota, per tick of the connection's timer.
+
+A connection stops reading when its buffer of deferred commands is full. This allowance makes room in the buffer.
+"""
 
 
 class Throttle:
@@ -31,7 +34,7 @@ class Throttle:
         self._by_channel: Counter[int] = Counter()
         """The number of deferred commands, by channel number."""
         self.overflow_bytes: float = 0
-        """How much may run in spite of the pause."""
+        """Bytes of deferred commands that may run in spite of the pause. The connection sets this allowance."""
 
     def next(self, received: deque[Parsed]) -> Parsed | None:
         """Return the next command that may run, and defer those of `received` that must wait."""
@@ -41,7 +44,10 @@ class Throttle:
             parsed = pause.pop()
             number, _, size_bytes = parsed
             self._by_channel[number] -= 1
-            self.overflow_bytes = max(0, self.overflow_bytes - size_bytes) if pause.deferred else 0
+            if pause.deferred:
+                self.overflow_bytes = max(0, self.overflow_bytes - size_bytes)
+            else:
+                self.overflow_bytes = 0  # an unused allowance is not saved for later
             return parsed
         while received:
             parsed = received.popleft()

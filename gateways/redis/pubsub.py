@@ -60,6 +60,7 @@ class Subscriber:
         return Push([_PREFIXES[kind] + verb, name, count])
 
     def _deliver(self, kind: SubscriptionKind, name: bytes, channel: bytes, message: bytes) -> bool:
+        """Push a message to the client. Return False if its connection is closing."""
         session = self._session
         if session.write_buffer.size_bytes + len(session.deferred) + len(message) > UNSENT_BYTES_MAX:
             reason = f"the subscriber is more than {UNSENT_BYTES_MAX} bytes behind"
@@ -116,6 +117,7 @@ async def count_patterns(request: Request) -> Reply:
     return len(await request.broker.pubsub.count(PATTERN, None).wait())
 
 
+# The numbers are Redis arities, which count the command's name. -2 means at least two.
 HANDLERS: Handlers = {
     "SUBSCRIBE": Command(partial(subscribe, CHANNEL), -2),
     "PSUBSCRIBE": Command(partial(subscribe, PATTERN), -2),

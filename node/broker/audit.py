@@ -5,8 +5,8 @@ A request is logged before it runs, so that a crash cannot hide it. Its outcome 
 
 from __future__ import annotations
 
+import itertools
 from collections import deque
-from itertools import count
 from typing import Self, TypeVar
 
 import structlog
@@ -19,7 +19,7 @@ from replication.runtime.promise import Promise
 
 T = TypeVar("T")
 REFUSALS_LOGGED = 10
-"""Maximum refusals of one kind that a node logs in REFUSALS_WINDOW_S. The next entry counts the others."""
+"""Maximum refusals of one kind logged in REFUSALS_WINDOW_S. A later entry says how many were left out."""
 REFUSALS_WINDOW_S = 10
 KINDS_MAX = 10_000
 """Maximum kinds that are tracked. Denials have one kind per user, and failed logins one per client and reason."""
@@ -99,7 +99,7 @@ class AuditedRequest:
 class AuditLog:
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._numbers = count(1)
+        self._numbers = itertools.count(1)
         self._requests: deque[AuditEntry] = deque(maxlen=REQUESTS_KEPT)
         self._refusals: deque[AuditEntry] = deque(maxlen=REFUSALS_KEPT)
         self._windows: dict[object, tuple[int, int]] = {}  # by kind: (end of the window in ns, refusals in it)

@@ -151,12 +151,11 @@ class AttributeIndex:
         else:
             self._orderings.assign(first, last, None)
         for low, high, ordering in before:
-            if ordering.group:  # restore the message group, which was overwritten above
+            self.records -= high - low + 1  # this run was overwritten above
+            if ordering.group:  # restore its message group
                 self._orderings.assign(low, high, Ordering(priority, ordering.group))
-            # `records` counted these before the call. With a priority, they have now been counted twice. With
-            # priority 0, they must stop counting unless they are in a group.
-            if priority or not ordering.group:
-                self.records -= high - low + 1
+                if not priority:  # with a priority, the whole range is already counted
+                    self.records += high - low + 1
 
     def grouped(self, first: int, last: int) -> list[tuple[str, int, int]]:
         """Return (group, first, last) for the ranges in first..last that have a message group."""

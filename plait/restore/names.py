@@ -36,23 +36,28 @@ def meanings(name: str, definitions: Iterable[Entry]) -> list[str]:
 
 def matching(names: Iterable[str], patterns: Sequence[str], definitions: Sequence[Entry]) -> list[str]:
     """Return the names that equal or match any meaning of the patterns."""
-    keys = [key for pattern in patterns for key in meanings(pattern, definitions)]
-    return [name for name in names if name in keys or any(fnmatchcase(name, key) for key in keys)]
+    stored_names = [stored for pattern in patterns for stored in meanings(pattern, definitions)]
+    return [
+        name for name in names if name in stored_names or any(fnmatchcase(name, stored) for stored in stored_names)
+    ]
 
 
 def select(
     backup: Backup, patterns: Sequence[str], new_name: str | None, existing: Sequence[Entry] = ()
 ) -> dict[str, str]:
-    """Map each queue and topic that is named, or matches a pattern, to its new name. Raises PlaitError."""
+    """Map each queue and topic that is named, or matches a pattern, to its new name. Raises PlaitError.
+
+    `existing` has the definitions of the target cluster, whose virtual hosts `new_name` may also use.
+    """
     names = {name: name for pattern in patterns for name in _find(backup, pattern)}
     if not new_name:
         return names
     if len(names) > 1:
         raise BadRequest(f"--as renames one queue or topic, and --only selects {abridged(list(names))}")
     (name,) = names
-    keys = meanings(new_name, [*backup.definitions, *existing])
-    in_same_namespace = [key for key in keys if namespace_of(key) == namespace_of(name)]
-    candidates = in_same_namespace or keys
+    stored_names = meanings(new_name, [*backup.definitions, *existing])
+    in_same_namespace = [stored for stored in stored_names if namespace_of(stored) == namespace_of(name)]
+    candidates = in_same_namespace or stored_names
     return {name: candidates[0]}
 
 
@@ -61,9 +66,9 @@ def _find(backup: Backup, pattern: str) -> list[str]:
 
     An exact name takes precedence, because names can contain wildcards.
     """
-    for key in (pattern, *meanings(pattern, backup.definitions)):
-        if key in backup.topics:
-            return [key]
+    for stored in (pattern, *meanings(pattern, backup.definitions)):
+        if stored in backup.topics:
+            return [stored]
     matches = matching(backup.topics, [pattern], backup.definitions)
     if matches:
         return matches

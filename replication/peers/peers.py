@@ -5,7 +5,8 @@ runs. The `Host` that `Peers` takes is something else: it runs this node's actor
 
 A connection is used only after a handshake, which proves the cluster secret if there is one. A removed node is
 refused. To *watch* a peer is to exchange heartbeats with it. An idle link between shards can be *quiet*, without
-heartbeats (host_watch.py). A *quiesced* Raft group is idle, and has stopped its own heartbeats.
+heartbeats (host_watch.py). A peer is *late* if it is down or its heartbeats are overdue, which makes other shards
+watch it too. A *quiesced* Raft group is idle, and has stopped its own heartbeats.
 """
 
 from __future__ import annotations
@@ -208,7 +209,7 @@ class Peers:
         return link.up if link is not None else node_id == self.identity.node_id
 
     def is_slow(self, node_id: int, since_ns: int) -> bool:
-        """Return whether a node is connected, but what it sent after a time may not have been read yet."""
+        """Return whether a node is connected, but what it sent after `since_ns` may not have been read yet."""
         link = self._links.get(node_id)
         return link is not None and link.is_slow(since_ns)
 
@@ -227,8 +228,8 @@ class Peers:
     def interrupted_ns(self, node_id: int) -> int:
         """Return the last time at which a peer may have taken this node to be down.
 
-        For a node without a link, such as this one, return the earliest such time among the links that are never
-        quiet.
+        `node_id` may have no link, as when it is this node's own id. Each link that always has heartbeats then
+        gives its time, and the result is the earliest of them.
         """
         if node_id not in self._links:
             watched = [link for node, link in self._links.items() if self.hosts.always_watches(node)]
@@ -269,9 +270,10 @@ class Peers:
         """After the `with` block, tell the groups which nodes have left replication (down) or rejoined it (up)."""
         before = {node: self._replicates_with(node) for node in self._links}
         yield
-        for node, replicated in before.items():
-            if self._replicates_with(node) != replicated:
-                self._events.node_changed(node, not replicated)
+        for node, was_replicating in before.items():
+            is_replicating = self._replicates_with(node)
+            if is_replicating != was_replicating:
+                self._events.node_changed(node, is_replicating)
 
     def _replicates_with(self, node: int) -> bool:
         return self.is_up(node) and not self._is_excluded(node)
@@ -349,7 +351,7 @@ class Peers:
             sets = [self._quiesced_with(leader_node).led_there]
         for quiesced in sets:
             quiesced.add(group, term)
-            if self.hosts.is_on:
+            if self.hosts.is_on:  # the link may be quiet, and the nodes compare their records through heartbeats
                 self._watch(quiesced.peer)
         self._quiesced_by_group[group] = sets
 
@@ -357,7 +359,7 @@ class Peers:
         """Record that an idle replica resumed its heartbeats and timers. Must be called on every wake-up."""
         for quiesced in self._quiesced_by_group.pop(group, ()):
             quiesced.discard(group)
-            if self.hosts.is_on:
+            if self.hosts.is_on:  # as in `on_quiesced`
                 self._watch(quiesced.peer)
 
     def may_campaign(self, group: int, on_granted: Callable[[], None], urgent: bool = False) -> bool:
@@ -419,8 +421,8 @@ class Peers:
             return
         saved: Promise[None] = Promise()
         self.environment.tasks.spawn(f"peer/{node}/save", self._save, node, identity.incarnation, saved)
-        half_handshake_s = self.settings.handshake_ms / 2_000
-        with trio.move_on_after(half_handshake_s):
+        handshake_s = self.settings.handshake_ms / 1_000
+        with trio.move_on_after(handshake_s / 2):
             await saved.wait()
         if not saved.done:
             with self._notifying_groups():

@@ -67,14 +67,14 @@ class SalvagedStore:
     def __init__(self, environment: Environment) -> None:
         """Read the directory (blocking). Raises OSError, or StorageFailed for a newer format."""
         self.problems: dict[str, None] = {}
-        """The damage found so far. Reading entries may find more."""
+        """The damage found so far, as an ordered set. Reading entries may find more."""
         self.may_lack_end = False
         """Whether the newest writes of any log may be lost without a trace."""
         self._disk = _UnchangedDisk(environment.disk)
         environment = replace(environment, disk=self._disk)
         settings = StorageSettings()
         recovered = self._read(environment)
-        # GroupLog needs a WAL writer. This one is never started.
+        # GroupLog needs a WAL writer. This one is never started, so its callbacks are only placeholders.
         writer = Wal(
             environment,
             settings,
@@ -105,8 +105,16 @@ class SalvagedStore:
         for log in builder.logs.values():
             damages += log.damages
         damages += [damage for _, damage in recovered.lost_segments]
-        # Snapshot file N replaces the WAL files up to N. If that snapshot file is gone, recovery reports those WAL
-        # files as missing, although a flush has deleted them. Such reports are left out.
+        deleted_by_flush = self._deleted_by_flush(recovered)
+        for damage in damages:
+            if damage.file not in deleted_by_flush:
+                self.problems[f"{damage.file}: {damage.reason}"] = None
+
+    def _deleted_by_flush(self, recovered: RecoveredFiles) -> set[str]:
+        """Return the WAL files that recovery reports as lost, although a flush deleted them on purpose.
+
+        Snapshot file N replaces the WAL files up to N. If that snapshot file is gone, recovery expects them again.
+        """
         snapshot_numbers = list(self._snapshots.unreadable)
         manifest = read_manifest(self._disk)
         if manifest is not None:
@@ -117,9 +125,7 @@ class SalvagedStore:
             is_wal_damage = wal_number != 0  # damage to a segment has no WAL file number
             if is_wal_damage and damage.file <= last_flushed_name:
                 deleted_by_flush.add(damage.file)
-        for damage in damages:
-            if damage.file not in deleted_by_flush:
-                self.problems[f"{damage.file}: {damage.reason}"] = None
+        return deleted_by_flush
 
     def _read(self, environment: Environment) -> RecoveredFiles:
         """Run crash recovery. When it refuses, retry without the manifest, and then without the file at fault."""

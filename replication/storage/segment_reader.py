@@ -42,6 +42,7 @@ class PartReader:
     def __init__(
         self, pread: Read, seed: int, part: Part, points: SparseIndex, pread_cached: Read | None = None
     ) -> None:
+        """`seed` starts the checksum of each row. `pread_cached` raises OSError rather than wait for the disk."""
         self._pread_cached = pread_cached
         self._prefetched_end = 0  # the payloads of the entries before this position were requested from the disk
         self._pread = pread
@@ -81,29 +82,33 @@ class PartReader:
                 record_type, kind, record_count, _, index, term, base_offset, length, payload_crc = row
                 body_bytes = UINT64.size if record_type == POINTER else length
                 reaches_offset = offset is None or (record_count > 0 and base_offset + record_count > offset)
-                if index >= first_index and reaches_offset:
-                    if entries and offset is not None and length > max_bytes:
-                        break  # in a read by offset, only the first entry may exceed the limit
-                    payload = self._bytes(position + RECORD_BYTES, body_bytes, index - 1)
-                    payload_position = position
-                    if record_type == POINTER:
-                        # A pointer has no checksum of its own. `min` keeps a corrupt one within the file,
-                        # where it then fails the payload's checksum.
-                        (pointer,) = UINT64.unpack(payload)
-                        payload_position = min(pointer, self._part.position)
-                        cached = self._cached_payload(payload_position, length)
-                        if cached is None:
-                            self._prefetch_payloads(position, min(max_bytes, READ_BYTES_MAX))
-                        payload = cached or self._wal_payload(payload_position, length, index)
-                    if crc32c(payload) != payload_crc:
-                        raise CorruptEntries(
-                            payload_position, f"the payload of entry {index} is corrupt", index, index
-                        )
-                    entries.append(Entry(index, term, kind, base_offset, record_count, payload))
-                    max_bytes -= length
-                    self._read_ahead_bytes = min(self._read_ahead_bytes, max(max_bytes, READ_BYTES_MIN))
+                row_position = position
                 position += RECORD_BYTES + body_bytes
                 previous_index = index
+                if index < first_index or not reaches_offset:
+                    continue
+                if entries and offset is not None and length > max_bytes:
+                    break  # in a read by offset, only the first entry may exceed the limit
+                body = self._bytes(row_position + RECORD_BYTES, body_bytes, index - 1)
+                if record_type == POINTER:
+                    # A pointer has no checksum of its own. `min` keeps a corrupt one within the file, where it
+                    # then fails the payload's checksum.
+                    (pointer,) = UINT64.unpack(body)
+                    payload_position = min(pointer, self._part.position)
+                    cached = self._cached_payload(payload_position, length)
+                    if cached is None:
+                        self._prefetch_payloads(row_position, min(max_bytes, READ_BYTES_MAX))
+                    payload = cached or self._wal_payload(payload_position, length, index)
+                else:
+                    payload_position = row_position
+                    payload = body
+                if crc32c(payload) != payload_crc:
+                    raise CorruptEntries(
+                        payload_position, f"the payload of entry {index} is corrupt", index, index
+                    )
+                entries.append(Entry(index, term, kind, base_offset, record_count, payload))
+                max_bytes -= length
+                self._read_ahead_bytes = min(self._read_ahead_bytes, max(max_bytes, READ_BYTES_MIN))
         except CorruptEntries:
             if not entries:
                 raise
@@ -133,10 +138,10 @@ class PartReader:
             return
         with suppress(CorruptEntries):  # reported when the read gets there
             while position < self._part.end and max_bytes > 0:
-                record_type, *_, length, _ = self._row(position, 0)
+                record_type, *_, length, _ = self._row(position, previous_index=0)
                 position += RECORD_BYTES
                 if record_type == POINTER:
-                    (pointer,) = UINT64.unpack(self._bytes(position, UINT64.size, 0))
+                    (pointer,) = UINT64.unpack(self._bytes(position, UINT64.size, previous_index=0))
                     self._cached_payload(min(pointer, self._part.position), length)  # only to start the fetch
                     position += UINT64.size
                 else:
@@ -174,6 +179,7 @@ class PartReader:
                     raise self._corruption(position, f"the disk refuses to read ({error})", previous_index)
             # A bad sector lies ahead. Use small reads so that the entries before it can be served.
             self._read_ahead_bytes = SECTOR_BYTES
+            # Retry with one sector's worth. If that fails too, ask for only the bytes that are needed.
             attempt_bytes = min_bytes if attempt_bytes <= SECTOR_BYTES else max(SECTOR_BYTES, min_bytes)
         self._window_start = position
         if len(self._window) < min_bytes:

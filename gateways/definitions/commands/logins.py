@@ -1,6 +1,7 @@
 """Commands for users and token issuers.
 
 A changed password is *rotated*: the old one stays valid for `keep_old_ms`, so that running programs can switch.
+A command with `log_time_ms=0` does not advance the time of the cluster's metadata log.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from plait.wire.errors import NotFound
 class IssuerWithKeys(NamedTuple):
     issuer: Issuer
     claim_is_user: bool
+    """Confirms that a token's claim names its user directly. Needed to remove the issuer's last user mapping."""
 
 
 def parse_user(body: Any) -> schema.User:

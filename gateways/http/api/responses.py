@@ -19,7 +19,7 @@ T = TypeVar("T")
 def _variant(name: str, base: Any, without: tuple[str, ...] = (), **more: Any) -> Any:
     """Return a struct type with the fields of `base`, minus those in `without`, plus `more` (name=type).
 
-    A field stays optional only if its default is UNSET, because a response always has the others.
+    Only a field whose default is UNSET can be missing from a response, so all other fields become required.
     """
     kept: list[Any] = []
     for field in fields(base):

@@ -143,6 +143,7 @@ class SessionExchanges(MeteredService):
         rejects with NotFound for a missing exchange, PermissionDenied (also for an internal exchange),
         RecordTooLarge, BadRequest or BatchInvalid if nothing was stored, OutcomeUnknown if only some copies were.
         With `flow`, each copy waits for its own destination through any overload or failover.
+        `key` is the message's own key, as in Kafka.
         """
         publisher = self._broker.exchange_publisher
         try:
@@ -153,9 +154,9 @@ class SessionExchanges(MeteredService):
                 # A message without destinations may only lack a binding that this node has not seen yet.
                 # Such a message is routed again below, unless this node's catalogue is known to be current.
                 is_route_final = plan.targets or not publisher.may_be_behind()
-                if is_route_final and self._meter.limits:
-                    return self._store_within_quotas(plan, value, key, headers, client, flow)
                 if is_route_final:
+                    if self._meter.limits:
+                        return self._store_within_quotas(plan, value, key, headers, client, flow)
                     return publisher.publish(plan, value, key, headers, client, flow)
         except PlaitError as error:
             return rejected(error)
@@ -289,7 +290,7 @@ class SessionExchanges(MeteredService):
         return key
 
     def check_binding(self, binding: BindingInfo) -> BindingInfo:
-        """Check a change of a binding, and return it with a destination queue's key."""
+        """Authorize a bind or unbind. Return the binding, with a destination queue's name replaced by its key."""
         self.require("read", binding.source)
         if binding.to == "queue":
             binding = replace(binding, destination=self._guard.key("write", binding.destination))

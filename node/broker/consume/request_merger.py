@@ -26,7 +26,7 @@ MERGED_DELETES_MAX = 200
 Item = tuple[int, int, int]
 """(lease id, first offset, last offset)"""
 Target = tuple[str, str, tuple[str, int], int]
-"""The name, subscription, source and partition of `Receiver.settle`."""
+"""What a delete applies to: (queue or topic name, subscription, (cluster id, topic id), partition)."""
 _Receive = tuple[ReceiveOptions, Promise[ReceivedRecords]]
 _Delete = tuple[Sequence[Item], Promise[Settled]]
 
@@ -108,7 +108,7 @@ class RequestMerger(Actor):
     ) -> None:
         """Divide the records evenly among the callers that still wait. Requeue the rest as never delivered."""
         received = done.value
-        if received is None:
+        if received is None:  # the merged receive failed
             _complete_all(requests, done)
             return
         waiting = [(options, promise) for options, promise in requests if not promise.abandoned]

@@ -42,7 +42,7 @@ class TemporarySender(BrokerService):
         self.waiting: dict[str, deque[WaitingMessage]] = {}
         self._waiting_bytes: dict[str, int] = {}
         self._number = self._metadata.incarnation << 40
-        """The last request number. It begins with the node's start count, so it also grows across restarts."""
+        """The last request number. Its high bits are the node's start count, so it grows across restarts."""
         self._unanswered: dict[int, dict[int, None]] = {}
         """By node: the numbers of the requests in flight, as an ordered set."""
 
@@ -115,7 +115,7 @@ class TemporarySender(BrokerService):
         payload = msgpack.encode([(message.body, message.key, message.headers) for message in sent])
         self._number += 1
         number = self._number
-        taken: int | None = None  # stays None if the queue ends with its node
+        taken: int | None = None  # stays None if the node is lost, and its temporary queues with it
         unanswered = self._unanswered.setdefault(node, {})
         unanswered[number] = None
         while not self._queues.is_lost(node):

@@ -21,7 +21,7 @@ MEASURE_MS = 1_000
 """Interval between measurements of stored bytes, while a quota limits them."""
 LOGS_MAX = 10_000
 """Maximum queues and topics for which a node remembers the quotas that they reached."""
-RECORD_NS = 1_000_000_000
+SLOWDOWN_LOG_INTERVAL_NS = 1_000_000_000
 """How often a rate quota that keeps slowing clients is recorded for one queue or topic."""
 
 
@@ -96,7 +96,7 @@ class QuotaUsage(BrokerService):
         return error
 
     def record_slowdown(self, holder: Holder, quota: str, key: str, now_ns: int) -> None:
-        if now_ns >= self._recorded_ns + RECORD_NS:
+        if now_ns >= self._recorded_ns + SLOWDOWN_LOG_INTERVAL_NS:
             self._recorded = set()
             self._recorded_ns = now_ns
         if (holder, quota, key) not in self._recorded:
@@ -115,8 +115,8 @@ class QuotaUsage(BrokerService):
         overview = await self._overview.get().wait()
         async for destination in paced(self.clock, overview.destinations):
             if self._catalogue.topic(destination.name) is not None:
-                known = self._sizes.get(destination.name, 0) if destination.unavailable_partitions else 0
-                sizes[destination.name] = max(known, destination.size_bytes or 0)
+                min_bytes = self._sizes.get(destination.name, 0) if destination.unavailable_partitions else 0
+                sizes[destination.name] = max(min_bytes, destination.size_bytes or 0)
                 for holder in self.table.holders_of(destination.name):
                     stored[holder] += sizes[destination.name]
                     archived[holder] += destination.archived_bytes

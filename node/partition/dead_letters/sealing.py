@@ -25,8 +25,10 @@ async def seal(queue: Topic, submit: Callable[[int, list[Any]], Promise[Any]]) -
     cluster must be at LEVEL_8: in older releases, any partition that expires deletes the whole queue at once.
     Raises PlaitError.
     """
-    for group in queue.groups:
-        is_expired = await submit(group, usage.unused(0, 0)).wait()  # an idle limit of 0 expires it at once
+    served_ms = 0
+    idle_limit_ms = 0  # expires a partition at once
+    for group in queue.groups:  # one Raft group per partition
+        is_expired = await submit(group, usage.unused(served_ms, idle_limit_ms)).wait()
         if not is_expired:
             raise Unavailable(f"{queue.name} still has consumers; try again")
         await submit(group, lease_expiry.due()).wait()  # processes the TTLs that have ended

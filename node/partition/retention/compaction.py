@@ -7,7 +7,8 @@ where the last pass ended. The work is throttled and runs in a thread, for one p
 Rule: a pass removes a record only if a newer committed record has its key, if it is a tombstone that a pass saw at
 least `tombstone_ms` ago, or if its transaction was aborted. It keeps the last stable record and all after it.
 
-Each range of removed offsets is a "gap". Before feature level 7, a partition may have only GAPS_MAX of them.
+Each range of removed offsets is a "gap". Before feature level 7, a partition may have only GAPS_MAX of them. Once
+the cluster has that level, the leader *lifts* the limit by setting a flag in a `compact` command.
 """
 
 from __future__ import annotations
@@ -48,6 +49,7 @@ _logger = structlog.get_logger("plait.compaction")
 
 THREAD_QUEUE = "cleaning"
 GAPS_LIMIT = "compaction_gaps"
+_LIFT_GAP_LIMIT = True  # the last argument of `retention.compact`, which takes no keywords
 KEYS_MAX = 5_000_000
 """Maximum keys in a compaction pass's offset map, about 35 bytes each. Later records wait for the next pass."""
 CHUNK_BYTES = 256 * 1024
@@ -248,7 +250,7 @@ class LogCleaner:
         """Lift the gap limit and start a compaction pass, if they are due."""
         if self._can_lift_limit and self._lift_not_before_ms <= log_time_ms:
             self._lift_not_before_ms = log_time_ms + PASS_INTERVAL_MS
-            self._post(Submit(retention.compact(b"", True)))  # removes nothing, and only lifts the limit
+            self._post(Submit(retention.compact(b"", _LIFT_GAP_LIMIT)))  # removes no records
         due_ms = self._pass_due_ms(log_time_ms)
         if due_ms is not None and due_ms <= log_time_ms:
             self._running = True
@@ -262,7 +264,7 @@ class LogCleaner:
 
     @property
     def _can_lift_limit(self) -> bool:
-        """Whether the cluster no longer needs GAPS_MAX, but this partition has gaps and has yet to log that.
+        """Whether the cluster no longer needs GAPS_MAX, but this partition has gaps and is still limited.
 
         Such gaps come from before an upgrade, or from deleted Redis stream entries.
         """
@@ -342,20 +344,20 @@ class LogCleaner:
         """Compact the log once. Return False if GAPS_MAX, the limit on offset gaps, kept it from finishing."""
         state = self._state
         pass_settings = self._settings
-        expired_before_ms = log_time_ms - pass_settings.tombstone_ms
+        tombstone_cutoff_ms = log_time_ms - pass_settings.tombstone_ms
         # Tombstones below this offset were seen by a pass at least `tombstone_ms` ago.
-        expired_before = state.compaction.compacted_by(expired_before_ms)
+        expired_before = state.compaction.compacted_by(tombstone_cutoff_ms)
         # Always keep the last record, so that readers can reach the end of the log.
-        last = state.last_stable_offset - 1
-        keys, until = await self._build_offset_map(term, self._cleanable_end(log_time_ms))
+        last_offset = state.last_stable_offset - 1
+        offset_map, until = await self._build_offset_map(term, self._cleanable_end(log_time_ms))
         offset = state.start_offset
         tombstones = 0
         skipped = 0
         while (chunk := await self._read(term, offset, until)) is not None:
             offset = chunk.end
-            swept = await self._run_throttled(keys.sweep, chunk, until, min(expired_before, last))
+            swept = await self._run_throttled(offset_map.sweep, chunk, until, min(expired_before, last_offset))
             tombstones += swept.tombstones
-            aborted = [(low, high) for low, high in chunk.aborted if high < min(last, until)]
+            aborted = [(low, high) for low, high in chunk.aborted if high < min(last_offset, until)]
             obsolete = normalize((*swept.removable, *aborted))
             removable = self._within_gap_limit(obsolete, chunk.kept)
             skipped += len(obsolete) - len(removable)
@@ -363,7 +365,7 @@ class LogCleaner:
                 _, highest = removable[-1]
                 assert highest < until, "a pass must not remove a record beyond its offset map"
                 if self._features() >= LEVEL_7:
-                    command = retention.compact(pack_ranges(removable), True)  # also lifts the gap limit
+                    command = retention.compact(pack_ranges(removable), _LIFT_GAP_LIMIT)
                 else:
                     command = retention.compact(pack_ranges(removable))
                 await self._submit(term, pass_settings, command)
@@ -372,7 +374,7 @@ class LogCleaner:
             self._limits.paused(GAPS_LIMIT, f"compaction stops at {GAPS_MAX:,} gaps until every node is upgraded")
             return False
         self._limits.resumed(GAPS_LIMIT)
-        await self._submit(term, pass_settings, retention.compacted(until, tombstones, expired_before_ms))
+        await self._submit(term, pass_settings, retention.compacted(until, tombstones, tombstone_cutoff_ms))
         self._tombstones_removed_before = expired_before
         await self._trim_to_size(term, pass_settings, until)
         return True

@@ -4,7 +4,8 @@ Log time is the leader's clock as recorded in log entries. Lease deadlines, dela
 they are shifted with it. The times of producers, forwarded requests and transaction fences are not: their tables
 are bounded by size, and remembering an entry for longer is safe.
 
-Each handler takes (state, lease id, log time, *arguments), and `since` is its feature level; see declaration.py.
+Each handler takes (state, lease id, log time, *arguments). In `@command`, `since` is the feature level that the
+command needs; see declaration.py.
 """
 
 from __future__ import annotations
@@ -50,8 +51,8 @@ def undo_rewind(state: Shiftable, _: int, log_time_ms: int) -> None:
 
 
 def _shift(state: Shiftable, shift: TimeShift) -> None:
-    # Find the first record stored at or after `since_ms`, which is where a retention of 0 would have trimmed just
-    # before that time. Earlier records were stored at a correct time, and keep their delays and TTLs.
+    # Find the first record stored at or after `since_ms`. Earlier ones were stored at a correct time, and keep
+    # their delays and TTLs. With a retention of 0, `trim_point` gives the first offset stored after a time.
     first_offset = state.time_index.trim_point(shift.since_ms - 1, retention_ms=0, retention_bytes=None)
     state.log_time_ms = shift.of(state.log_time_ms)
     state.time_index.shift_times(shift.of)

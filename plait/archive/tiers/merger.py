@@ -1,4 +1,4 @@
-"""Merges the small extents and short spans of tiers, and empties sparse (mostly unused) packs.
+"""Defragments archived records: merges small pieces, and empties sparse (mostly unused) objects.
 
 The nodes no longer have these records, so the merger downloads them. It works on many partitions at once, because
 they share packs: one request then serves them all. It deletes nothing. The old packs go when the last checkpoint
@@ -34,9 +34,9 @@ SHORT_SPAN_EXTENTS = SPAN_EXTENTS // 2
 """Neighbouring spans with fewer extents are joined."""
 WINDOW_EXTENTS = 4 * SPAN_EXTENTS
 """The most extents in a `_Window`."""
-BATCH_BYTES = 16 << 20
-BATCH_PACKS = 1_024
-"""This and `BATCH_BYTES` bound the downloads between two checks of the deadline."""
+DOWNLOAD_BYTES = 16 << 20
+DOWNLOAD_PACKS = 1_024
+"""This and `DOWNLOAD_BYTES` bound the downloads between two checks of the deadline."""
 
 
 class _Window(Struct):
@@ -143,7 +143,7 @@ class Merger:
             return _size_bytes(rewrite)
 
         all_jobs = [(window, rewrite) for window in windows for rewrite in window.rewrites]
-        for jobs in split_by_weight(all_jobs, job_bytes, BATCH_BYTES):
+        for jobs in split_by_weight(all_jobs, job_bytes, DOWNLOAD_BYTES):
             data = await self._download([extent.blob for _, rewrite in jobs for extent in rewrite])
             for window, rewrite in jobs:
                 if all(extent.blob in data for extent in rewrite):
@@ -190,13 +190,13 @@ class Merger:
 
 
 def _download_groups(windows: list[_Window]) -> list[list[_Window]]:
-    """Group windows so that a group downloads about BATCH_BYTES, from about BATCH_PACKS packs at most."""
+    """Group windows so that a group downloads about DOWNLOAD_BYTES, from about DOWNLOAD_PACKS packs at most."""
     groups: list[list[_Window]] = []
     size_bytes = 0
     packs: set[str] = set()
     for window in windows:
         window_bytes = sum(map(_size_bytes, window.rewrites))
-        if not groups or size_bytes + window_bytes > BATCH_BYTES or len(packs) >= BATCH_PACKS:
+        if not groups or size_bytes + window_bytes > DOWNLOAD_BYTES or len(packs) >= DOWNLOAD_PACKS:
             groups.append([])
             size_bytes = 0
             packs = set()

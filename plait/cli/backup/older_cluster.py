@@ -76,7 +76,8 @@ async def copy_older_cluster(connection: Connection, directory: Path, *, skip_un
                 if _topic_of(entry) not in deleted:
                     write_item(file, item)
                     counts[entry.type] += 1
-            # Redis strings live in the only partition of an internal topic.
+            # Redis strings live in the only partition of an internal topic. Version 0.1.0 lists them among the
+            # definitions, and later versions list them separately.
             if strings_are_separate and (STRINGS_TOPIC, 0) not in copier.omitted:
                 async for item in list_pages(connection, BackupStrings):
                     write_item(file, item)

@@ -91,6 +91,7 @@ def peek(
     return show_scan(lambda client: client.topic(name, create=False), None, flags, options)
 
 
+# Add the commands that topics share with queues. The keyword arguments are fragments of their help texts.
 add_commands(
     app,
     "topic",

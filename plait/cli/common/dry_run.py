@@ -41,7 +41,7 @@ async def try_request(client: Client, request: Request) -> dict[str, Any]:
     """Ask the broker what `request` would do, without running it, and return the report."""
     # A request's head is the list of its fields. The broker parses it, so it needs a valid correlation id.
     encoded = encode_plain(replace(request, correlation=1).head())
-    return await long_request(client, PreviewRequest(0), encoded)
+    return await long_request(client, PreviewRequest(correlation=0), encoded)
 
 
 async def preview(client: Client, options: Options, request: Request) -> None:

@@ -32,7 +32,10 @@ _FIXES = {
 def tls_context(
     scheme: str, ca: FilePath | None, cert: FilePath | None, key: FilePath | None, context: ssl.SSLContext | None
 ) -> ssl.SSLContext | None:
-    """Return the context for the TLS arguments of `connect`, or None for plaintext. Raises BadRequest."""
+    """Return the context for the TLS arguments of `connect`, or None for plaintext. Raises BadRequest.
+
+    `scheme` is empty if the address has none. Any TLS argument then turns TLS on.
+    """
     if scheme != TLS_SCHEME and not (ca or cert or key or context):
         return None
     if scheme == SCHEME:

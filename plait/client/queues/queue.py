@@ -36,7 +36,7 @@ class Backlog:
 class Queue(Destination, Browsable, Receivable):
     """A work queue: each message goes to one consumer and is removed when acknowledged. See `Client.queue`."""
 
-    group_by_priority = True
+    group_by_priority = True  # a published batch may be reordered by priority
     arranged = group_by_priority  # compatibility alias
 
     def __init__(self, client: DestinationClient, description: Description, replies: Replies) -> None:
@@ -72,8 +72,17 @@ class Queue(Destination, Browsable, Receivable):
         lease_ms = int(self.settings["lease_ms"]) if lease_s is None else max(1, round(seconds(lease_s) * 1000))
         requested = {"priority": priority, "exclusive": exclusive}
         options = {name: value for name, value in requested.items() if value}
-        attach = partial(Attachment, self._connection, self.name, prefetch, lease_ms, auto_extend, options)
-        return Consumer(partial(attach, prefetch_bytes=prefetch_bytes), prefetch, self.partitions, idle_timeout_s)
+        attach = partial(
+            Attachment,
+            self._connection,
+            self.name,
+            prefetch,
+            lease_ms,
+            auto_extend,
+            options,
+            prefetch_bytes=prefetch_bytes,
+        )
+        return Consumer(attach, prefetch, self.partitions, idle_timeout_s)
 
     async def request(
         self,
