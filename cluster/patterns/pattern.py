@@ -29,7 +29,10 @@ _LITERAL = re.compile(r"\\[^A-Za-z0-9]|[^.^$]")
 
 
 class Pattern:
-    """Searches a name, or matches the `whole` name. Raises ValueError."""
+    """Searches a name, or matches the `whole` name. Raises ValueError.
+
+    Where the syntax of Python and RE2 differs, `is_python` selects Python's.
+    """
 
     def __init__(self, text: str, *, whole: bool = False, is_python: bool = False) -> None:
         import regex  # only clusters that use patterns need it
@@ -102,7 +105,7 @@ class Pattern:
             with suppress(TimeoutError):  # the machine may just be busy, so counted steps decide then
                 return self._run(name, concurrent=False, timeout=TIMEOUT_S) is not None
             return Backtracking(self.structure, name).matches(self._whole)
-        except TimeoutError:
+        except TimeoutError:  # `Positions` or `Backtracking` has used up its steps
             return None
 
 

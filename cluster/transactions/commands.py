@@ -38,7 +38,7 @@ class BeginAttempt(BeginTransaction, frozen=True):
     """Like BeginTransaction, but refused if a newer request of the same client has overtaken it."""
 
     attempt: int = 0
-    """The low ATTEMPT_BITS number the client's requests, retries included. The bits above identify the client."""
+    """The low ATTEMPT_BITS count the client's requests, retries included. The bits above identify the client."""
 
 
 @command(TRANSACTION_COMMANDS, 2)

@@ -86,7 +86,8 @@ class AmqpGateway(Listener):
 
     def encode_refusal(self, error: PlaitError) -> bytes:
         failure = translate(error)
-        return frames.frame(frames.METHOD, 0, encode_method(ConnectionClose(failure.code, failure.text, 0, 0)))
+        close = ConnectionClose(failure.code, failure.text, class_id=0, method_id=0)
+        return frames.frame(frames.METHOD, 0, encode_method(close))  # channel 0 is the connection itself
 
     def on_closed(self, connection: Connection) -> None:
         session = self._sessions.pop(connection.number, None)

@@ -1,4 +1,7 @@
-"""Splits a parsed file into items, and collects its errors."""
+"""Splits a parsed file into items, and collects its errors.
+
+A *place* is the path of keys to an item or section, such as ("namespaces", "shop", "queues", "orders").
+"""
 
 from __future__ import annotations
 
@@ -25,7 +28,7 @@ class Document:
         self.owner = ""
         self.errors: list[Note] = []
         self._binding_positions: dict[Place, Place] = {}
-        """For each binding's place, which ends in its label, the place that ends in its index in the list."""
+        """Maps (..., "bindings", label) to (..., "bindings", index), where the binding's errors are reported."""
         with self.errors_at(Place()):
             self._add_top_level(parsed)
 
@@ -93,6 +96,7 @@ class Document:
             position = section.child(str(index))
             with self.errors_at(position):
                 place = section.child(convert(body, Binding).label)
-                if self.items["bindings"].setdefault(place, body) != body:
+                first_body = self.items["bindings"].setdefault(place, body)
+                if first_body != body:
                     raise BadRequest("an earlier binding has the same destination, key and arguments")
                 self._binding_positions[place] = position

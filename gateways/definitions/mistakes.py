@@ -81,6 +81,7 @@ def _check_item(plan: Plan, place: Place, item: Item) -> Iterator[str]:
         case PolicyEntry() if "leader_rack" in entry.definition:
             yield from unknown_rack_warnings(entry.definition["leader_rack"], catalogue.hosts())
         case BindingEntry() if entry.attributes and catalogue.topic(entry.destination) is None:
+            # A binding with attributes is an SNS subscription.
             yield "its queue does not exist"
         case UserEntry():
             for tag in entry.tags:

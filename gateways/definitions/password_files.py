@@ -23,8 +23,8 @@ def record_file_passwords(after: State, document: Document) -> SetOwnedItems:
     """Return the command that records every current password which this or an earlier file has set."""
     users = users_with_file_passwords(after)
     for place, body in document.items["users"].items():
-        pair = parse_user(body).password_hash
-        if pair and after.catalogue.accounts.has_password(place.name, pair):
+        hashes = parse_user(body).password_hash
+        if hashes and after.catalogue.accounts.has_password(place.name, hashes):
             users.add(place.name)
     return SetOwnedItems(PASSWORD_FILES, join_ids(_password_id(after, user) for user in users), log_time_ms=0)
 

@@ -137,7 +137,8 @@ async def scan(request: Request) -> Reply:
     pattern = compile_glob(given.get(b"MATCH", b"*"))
     wanted_type = given.get(b"TYPE", b"any").lower()
     next_cursor, page = await _page(request, [request.session.database], start, max(count, SCAN_COUNT_MIN))
-    page = [entry for entry in page if wanted_type in (b"any", b"stream" if entry.stream else b"string")]
+    if wanted_type != b"any":
+        page = [entry for entry in page if wanted_type == (b"stream" if entry.stream else b"string")]
     return [b"%d" % next_cursor, [entry.key for entry in page if pattern.fullmatch(entry.key)]]
 
 
@@ -181,6 +182,7 @@ async def _page(request: Request, databases: Container[int], cursor: int, count:
     states: list[tuple[str, KeyState | None]] = []
 
     def in_databases() -> Iterator[_Key]:
+        """Yield the keys collected in `states` that belong to the wanted databases."""
         for name, state in states:
             database, key = key_of(name)
             if key is not None and database in databases:
@@ -217,6 +219,7 @@ async def _delete(request: Request, entries: list[_Key]) -> int:
     return deleted
 
 
+# The numbers are Redis arities, which count the command's name. -2 means at least two.
 HANDLERS: Handlers = {
     "DEL": Command(delete, -2, OverlapKind.STRINGS),
     "UNLINK": Command(delete, -2, OverlapKind.STRINGS),

@@ -17,6 +17,7 @@ TRACE_HEADER = "AWSTraceHeader"
 
 _DECIMAL = re.compile(rb"(-?)(\d+)(\.\d*)?")
 _NUMBER = re.compile(r"[+-]?(?=\.?\d)(\d*)(?:\.(\d*))?(?:[eE]([+-]?\d{1,9}))?", re.ASCII)
+"""Captures the whole part, the fraction and the exponent. One of the first two must have a digit."""
 
 
 class AttributeValue(Params):
@@ -67,9 +68,9 @@ def checked_system_attributes(values: Mapping[str, AttributeValue]) -> dict[str,
 
 
 def checked_attribute(name: str, value: AttributeValue, service: str = SQS) -> Attribute:
-    shape = "ParameterValueInvalid" if service == SNS else "InvalidParameterValue"
+    error_name = "ParameterValueInvalid" if service == SNS else "InvalidParameterValue"
     if not ATTRIBUTE_NAME.fullmatch(name):
-        raise AwsError(shape, _name_problem(name))
+        raise AwsError(error_name, _name_problem(name))
     data_type = value.data_type
     text = value.string_value or ""
     is_binary = data_type.startswith("Binary")
@@ -84,7 +85,7 @@ def checked_attribute(name: str, value: AttributeValue, service: str = SQS) -> A
         problem = f"with type '{data_type}' must use field '{'Binary' if is_binary else 'String'}'."
     elif not content and service == SQS:
         message = f"Message (user) attribute '{name}' must contain a non-empty value of type '{data_type}'."
-        raise AwsError(shape, message)
+        raise AwsError(error_name, message)
     elif not content:
         problem = f"must contain non-empty message attribute value for message attribute type '{data_type}'."
     elif forbidden := FORBIDDEN_CHARACTER.search(data_type + text):
@@ -93,7 +94,7 @@ def checked_attribute(name: str, value: AttributeValue, service: str = SQS) -> A
         problem = f"must be a number of at most 38 digits, from 10^-128 to 10^126 in magnitude, not '{text:.100}'."
     else:
         return Attribute(data_type, content)
-    raise AwsError(shape, f"The message attribute '{name}' {problem}")
+    raise AwsError(error_name, f"The message attribute '{name}' {problem}")
 
 
 def _name_problem(name: str) -> str:
@@ -135,7 +136,7 @@ def _is_number(text: str) -> bool:
     digits = (whole + fraction).lstrip("0")
     magnitude = len(digits) - len(fraction) - 1 + int(exponent or 0)  # the power of ten of the first digit
     digits = digits.rstrip("0")
-    in_range = -128 <= magnitude < 126 or (magnitude, digits) == (126, "1")
+    in_range = -128 <= magnitude < 126 or (magnitude == 126 and digits == "1")  # 10^126 itself is allowed
     return not digits or (len(digits) <= NUMBER_DIGITS_MAX and in_range)
 
 

@@ -71,8 +71,8 @@ class Consumer(Struct):
     attached_ms: int = 0
     """The log time at which the consumer attached, or 0 for a receive request."""
     stored_before: int = 0
-    """An offset above every record with a TTL that was stored before the consumer attached. It tells which records
-    with AMQP's TTL of 0 the consumer came too late for.
+    """The end offset of the subscription's window when the consumer attached. If a record below it has AMQP's TTL
+    of 0, the consumer came too late for that record.
     """
     reserved: int = 0
     """The number of records picked for it whose leases are not replicated yet. They count against `prefetch`."""

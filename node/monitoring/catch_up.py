@@ -37,7 +37,7 @@ TARGETS_MAX = 1_000
 
 
 class AskTargets(Message):
-    """Asks a leader where the sender lags. The response's head is a list of Target, in the order of the groups."""
+    """Asks a leader where the sender lags. The response is a list of Target, in the order of the groups."""
 
     IGNORES_EXTRA = True
     after_group: int = -1
@@ -84,7 +84,9 @@ class CatchUpCheck:
         await self._wait_until_reached(targets)
         self._rounds += 1
         is_fast = not targets or self._clock.monotonic_ns() <= deadline_ns
-        return "" if is_fast or self._rounds >= ROUNDS_MAX else self._health.catching_up
+        if is_fast or self._rounds >= ROUNDS_MAX:
+            return ""
+        return self._health.catching_up  # keep the current reason for another round
 
     async def _wait_until_reached(self, targets: dict[int, int]) -> None:
         while True:

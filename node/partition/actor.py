@@ -5,7 +5,8 @@ mailbox to a `PartitionLeader`; otherwise it redirects clients to the leader. A 
 which processes every message in the mailbox.
 
 A replica is "fenced" when it has been taken out of service after an error. `retention.release_pending` says that
-some log entries may no longer be needed, so storage should be told which ones it can free.
+some log entries may no longer be needed, so storage should be told which ones it can free. "Log time" is the
+clock of replicated deadlines, which follows wall time without jumping (log_clock.py).
 """
 
 from __future__ import annotations
@@ -198,7 +199,9 @@ class Partition(Actor):
     def apply_settings(self, topic: Topic) -> None:
         self.topic = topic
         if has_dead_letter_target(topic.settings):
-            self.log.defers = False  # from now on, every append waits for its sync
+            # An exclusive queue may defer its disk syncs, because a crash deletes it anyway. Dead letters outlive
+            # the queue, so from now on every append waits for its sync.
+            self.log.defers = False
         self.policy.apply_settings(topic.settings)
         self.lifecycle.apply_settings(topic)
         self.publishes.is_loading = topic.is_loading
@@ -219,8 +222,8 @@ class Partition(Actor):
         """
         if self.leader is not None:
             self.leader.upgrade_priorities()
-            # Fairness by SQS group and delayed retry need LEVEL_9, so the leader may only now be able to replicate
-            # those rules.
+            # The feature level may just have reached 9, which fairness by SQS group and delayed retry need.
+            # If the queue uses either, make the leader look at its settings again.
             if self.publishes.has_sqs_groups or self.topic.settings.rules.delayed_retry.type:
                 self.post(SettingsChanged(), always=True)
         length = length_limit_of(self.topic.settings, self._context.features())
@@ -406,8 +409,9 @@ class Partition(Actor):
                 if length.limit is not None and length.must_evict(self.publishes.leasable_next):
                     self.schedule_turn()
                 return
-        # The correction of the log time is applied, so the leader role, which it had suspended, starts again.
-        if is_log_time_corrected:
+
+        # The rest is for a replica that was not leading, or whose leadership ended during this call.
+        if is_log_time_corrected:  # resume the leader role, which the correction had suspended
             self.role_changed(RoleChange(self.publishes.term, Role.LEADER, ready=True))
         if has_new_records:
             self.fetches.wake()
@@ -442,6 +446,7 @@ class Partition(Actor):
 
     def role_changed(self, change: RoleChange) -> None:
         """End the current leadership, if any, and start a new one if this replica is now a ready leader."""
+        # A leader is not ready while this node's metadata is behind. The barrier calls back once it has caught up.
         change = self._settings_barrier.effective_role(change, self.group, self.role_changed)
         now_ns = self._context.clock.monotonic_ns()
         self._correction_index = 0
@@ -464,6 +469,11 @@ class Partition(Actor):
             self.settled = set_and_share(self.settled)
 
     def _not_serving_error(self, change: RoleChange) -> PlaitError:
+        """Return the value for `failure`.
+
+        A NotLeader is a placeholder, which `refusal` replaces with one that names the current leader. A fenced
+        replica's error gives the cause, and is of another type if no other replica could serve.
+        """
         if change.role is not Role.FENCED:
             return NotLeader(f"this node is not the leader of {self.name}; nothing was done; try again")
         return self._context.leader_hints.refusal(self.name, self.group)

@@ -68,7 +68,7 @@ class MirroredPartition:
 
     async def plan_return(self, step: PlanStep) -> None:
         """Store the next step of a mirror that copies this partition back to the other broker."""
-        if len(step.plan.anchors) > RECORDS_MAX + 1:
+        if len(step.plan.anchors) > RECORDS_MAX + 1:  # an offset gap may precede each record, and follow the last
             raise BadRequest(f"a step has at most {RECORDS_MAX} records; nothing was stored")
         async with self._exclusive() as leader:
             self._check_epoch(step.epoch)

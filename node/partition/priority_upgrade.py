@@ -38,6 +38,7 @@ RETRY_MS = 100
 
 
 def needs_upgrade(state: PartitionState, settings: QueueSettings, features: int) -> bool:
+    # Level 7 ended the scaling, but the commands that correct old priorities need level 8.
     is_due = features >= LEVEL_8 and not state.has_exact_priorities and not state.imported.is_active
     # A queue whose priorities fit into the ten levels never had them scaled.
     return is_due and settings.rules.highest_priority > PRIORITY_MAX

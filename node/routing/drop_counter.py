@@ -32,7 +32,7 @@ class DropCounter(Actor):
 
     def add(self, count: int) -> None:
         if count and self._total == self._committed:  # otherwise a report is under way, and another will follow
-            self.post(None, always=True)
+            self.post(None, always=True)  # schedules `handle`, even if the mailbox is full
         self._total += count
 
     def handle(self, messages: list[Any]) -> None:

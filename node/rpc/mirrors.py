@@ -1,7 +1,8 @@
 """RPCs to the leader of a partition that `plait mirror` copies from or to another broker.
 
 A mirror claims the partition under an *epoch*, which fences earlier mirrors. It then copies pages of records, and
-finishes. Each RPC calls the method of `partition.mirror` that documents it.
+finishes. Each RPC calls the method of `partition.mirror` that documents it. `since` is the cluster feature level
+that an RPC needs.
 """
 
 from __future__ import annotations

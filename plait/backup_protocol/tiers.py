@@ -59,8 +59,10 @@ class Span(Struct, array_like=True, frozen=True, gc=False):
     blob: Blob
     stored_ms: int
     timestamp_ms: int
+    """The highest record timestamp in its extents."""
     stored_bytes: int
     largest_bytes: int
+    """The uncompressed size of the largest extent."""
     last_id: bytes
 
 

@@ -211,7 +211,7 @@ class Restore:
         return {old: new for old, new in names.items() if new not in live}
 
     async def _mark_as_loading(self, names: Collection[str], source: str) -> dict[str, str]:
-        """Mark finished queues and topics as loading again, because a restore may delete only those.
+        """Mark finished queues and topics as loading again, because a restore may delete only loading ones.
 
         Return the source id of every loading queue and topic, by name.
         """

@@ -1,4 +1,7 @@
-"""The overview and the nodes. A host that runs several shards (processes) appears as one node."""
+"""The overview and the nodes. A host that runs several shards (processes) appears as one node.
+
+`call.cluster` is the caller's broker session for cluster-wide operations. `call.around` describes this node.
+"""
 
 from __future__ import annotations
 

@@ -257,7 +257,7 @@ class Importer:
         )
         if not new.source or (new.to == "queue" and new.destination.startswith(RESERVED_PREFIX)):
             return None
-        old = new if session.exchanges.is_bound(new) else None
+        old = new if session.exchanges.is_bound(new) else None  # an existing binding has nothing to update
         return await self._store(old, new, lambda: session.exchanges.bind(new))
 
     async def _user(self, user: file.User, definitions: file.Definitions) -> Outcome:
@@ -268,26 +268,15 @@ class Importer:
             self._note("user", None, name, "its limits were left out; see `plait quota set`")
         if old is not None and self._keep:
             return "existing"
-        # The note's kind decides how serious a missing password is. The management API answers with an error for
-        # the kind "login", and only logs the kind "user".
-        kind = "user" if _wants_no_password(user, definitions) else "login"
-        try:
-            if user.hashing_algorithm != accounts.SCRAM and not user.password:
-                import_hash(user.hashing_algorithm or "", user.password_hash or "")  # raises if it is unusable
-            may_have_password = old or user.password or user.password_hash
-            password_problem = "" if may_have_password else "it has no password"
-        except BadRequest as error:
-            # The hash is unusable, so a new user is created without a password. For an existing user that is an
-            # error, unless it has no password and the same tags, as after an earlier import of this file.
-            if old is not None and (old.password or [*old.tags] != user.tag_list):
-                raise
-            password_problem = error.message
-            user = msgspec.structs.replace(user, password_hash=None)
+        wants_no_password = _wants_no_password(user, definitions)
+        user, password_problem = _check_password(user, old)
         if old is not None and name == self._principal.user:  # a file must not lock out its importer
             if not await self._is_same(old, user):
                 self._note("user", None, name, "it runs the import, so its password and tags were kept")
             return "existing"
         if password_problem:
+            # The management API answers with an error for a note of the kind "login", and only logs a "user" note.
+            kind = "user" if wants_no_password else "login"
             self._note(kind, None, name, f"{password_problem}; set a password with `plait user passwd`")
         missing = [detail for detail in user.not_exported if detail not in users.not_exportable(name)]
         if missing:
@@ -314,7 +303,8 @@ class Importer:
             password_hashes = await self._broker.users.hash_for(old.name, user.password)
             return self._broker.access.catalogue.accounts.has_password(old.name, password_hashes)
         if user.password_hash is None or user.hashing_algorithm == accounts.SCRAM:
-            return user.password_hash in (None, accounts.exported_login(old)["password_hash"])
+            exported_hash = accounts.exported_login(old)["password_hash"]
+            return user.password_hash is None or user.password_hash == exported_hash
         stored_hash = import_hash(algorithm="", encoded=user.password_hash)  # its size shows the algorithm
         return self._broker.access.catalogue.accounts.has_hash(old.name, stored_hash)
 
@@ -408,6 +398,22 @@ def _name(item: file.InHost) -> str:
     if isinstance(item, file.Binding):
         return f"{item.source} -> {item.destination}"
     return item.user if isinstance(item, file.Permission) else getattr(item, "name", "")
+
+
+def _check_password(user: file.User, old: StoredUser | None) -> tuple[file.User, str]:
+    """Return the user to store, and why it will lack a password ("" if there is nothing to report)."""
+    try:
+        if user.hashing_algorithm != accounts.SCRAM and not user.password:
+            import_hash(user.hashing_algorithm or "", user.password_hash or "")  # raises if it is unusable
+    except BadRequest as error:
+        # A new user is then created without a password. For an existing user it is an error, unless that user has
+        # no password and the same tags, as after an earlier import of this file.
+        if old is not None and (old.password or [*old.tags] != user.tag_list):
+            raise
+        return msgspec.structs.replace(user, password_hash=None), error.message
+    if old or user.password or user.password_hash:
+        return user, ""
+    return user, "it has no password"
 
 
 def _wants_no_password(user: file.User, definitions: file.Definitions) -> bool:

@@ -34,7 +34,7 @@ def put_namespace(state: State, place: Place, body: Any) -> Iterator[Command]:
     fields = asdict(convert(body, schema.Host))
     vhost = fields.pop("vhost")
     old = state.tables.hosts.of_namespace(name)
-    if name and old is not None and old.state != "deleted":
+    if name and old is not None and old.state != "deleted":  # an empty name fails the check below
         yield PutVirtualHost(vhost or old.vhost, name, fields, log_time_ms=0)
         return
     check_new_namespace(state.catalogue, name)

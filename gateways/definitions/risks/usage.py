@@ -48,6 +48,7 @@ def _discarding_changes(plan: Plan) -> list[Change]:
     changes = []
     for topic in plan.before.catalogue.topics():
         old = plan.before.settings_of(topic)
+        # Check the settings after each step of the plan, even if a later step changes them again.
         for new in plan.interim_settings.get(topic.topic_id, ()):
             if may_discard(old, new):
                 changes.append(Change(topic, old, new))

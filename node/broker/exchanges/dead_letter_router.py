@@ -1,6 +1,7 @@
 """Resolves a queue's dead-letter exchange in the queue's namespace, from this node's catalogue.
 
 The *catalogue* is the cluster's replicated metadata, and a *read barrier* waits until this node's copy is current.
+A queue's *key* is its name in the catalogue, which includes its namespace. It is unrelated to routing keys.
 """
 
 from __future__ import annotations
@@ -115,7 +116,7 @@ def exchange_owner(catalogue: Catalogue, key: str) -> tuple[str, str]:
     """Return the namespace of a queue's dead-letter exchange, and the queue's name there."""
     topic = catalogue.topic(key)
     namespace = getattr(topic.settings, EXCHANGE_NAMESPACE, None) if topic else None
-    # The setting exists only if the namespace was not registered, because the key then does not show it.
+    # Only a registered namespace can be recognised in a key. A queue in any other records it in this setting.
     if namespace:
         return namespace, key.removeprefix(f"{namespace}.")
     return _names(catalogue, "").owner(key)

@@ -87,14 +87,18 @@ class _Search:
     async def _fed_by_other_queues(
         self, sources: dict[Route, list[str]], targets: dict[Route, frozenset[str]]
     ) -> set[str]:
-        """Return the queues to which an exchange may route the dead letters of another queue."""
+        """Return the queues to which an exchange may route the dead letters of another queue.
+
+        A queue's own dead letters do not count. If several queues share a route, each target has a source other
+        than itself. If a route has only one source, that queue is left out of its targets.
+        """
         routed: set[str] = set()
         # Many routes can have the same large set of targets, so each distinct set is added only once.
         shared_targets = {names for route, names in targets.items() if len(sources[route]) > 1}
         for names in shared_targets:
             routed |= names
         async for route in paced(self._clock, sources):
-            if len(sources[route]) == 1:  # a queue that requeues to itself is not a dead-letter queue
+            if len(sources[route]) == 1:
                 routed |= targets[route] - set(sources[route])
         return routed
 
@@ -142,6 +146,7 @@ class _Search:
         return frozenset(topic.name for topic in matched.topics)
 
     async def _follow_bindings(self, namespace: str, start: str) -> frozenset[str]:
+        """Return the queues that the exchange `start` leads to. Add the exchanges on the way to `_on_a_route`."""
         queues = set[str]()
         async for binding in paced(self._clock, reachable_bindings(self._catalogue, namespace, start)):
             self._on_a_route.add((binding.host, binding.source))
@@ -152,7 +157,7 @@ class _Search:
     def _has_publishers(self, queue: str) -> bool:
         """Return whether an exchange that carries no dead letters also feeds a queue.
 
-        It is then a work queue, to which delayed messages return.
+        It is then a work queue, to which delayed messages return. Call this after all routes have been followed.
         """
         bindings = self._exchanges.bindings.to_queue(queue)
         return any((binding.host, binding.source) not in self._on_a_route for binding in bindings)

@@ -155,14 +155,16 @@ class StreamScan:
             # With both sides of the boundary known, the next search for `target` reads nothing.
             for offset in (probe, boundary - 1, boundary):
                 if entry.base_offset <= offset < batch_end:
-                    self._positions.add(ids.between(offset, offset)[0], offset)
-            # A boundary inside the batch ends the search. One at its edge only tells which side to search.
-            if boundary <= probe:
+                    entry_id = ids.between(offset, offset)[0]
+                    self._positions.add(entry_id, offset)
+            if boundary <= probe:  # the probed ID is at least `target`, so search below it
                 high = max(low, boundary)
-                if boundary > entry.base_offset:
+                if boundary > entry.base_offset:  # the batch also has a lower ID, so the search is over
                     return high
-            else:
+            else:  # the probed ID is below `target`, so search above it
                 low = min(high, boundary)
+                # The search is over if the batch also has a high enough ID. A removed entry's ID does not count,
+                # because XSETID lets later entries have lower ones.
                 if boundary < batch_end and stream.is_live(boundary):
                     return low
         return low
@@ -265,22 +267,20 @@ class StreamScan:
         entries = await self._entries(log_entry, low, high, start)
         parts = [entries]
         size_bytes = 0
-        while True:
+        while True:  # `entries` is the part that was decoded last
             next_offset = entries[0].offset - 1 if reverse else entries[-1].offset + 1
             if not low <= next_offset <= high:
                 break
             log_entry = self._in_memory(next_offset)
-            if (
-                log_entry is None
-                or log_entry.base_offset < low
-                or log_entry.base_offset + log_entry.record_count > high + 1
-            ):
+            if log_entry is None:
                 break
+            if log_entry.base_offset < low or log_entry.base_offset + log_entry.record_count > high + 1:
+                break  # only a part of this batch is wanted
             size_bytes += len(log_entry.payload)
             if size_bytes > AHEAD_BYTES:
                 break
             entries = _whole_batch(log_entry)
-            if not entries:
+            if not entries:  # the batch is compressed or compacted
                 break
             parts.append(entries)
         if reverse:

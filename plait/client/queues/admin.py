@@ -2,6 +2,8 @@
 
 A retry must never delete more than the first attempt would have. So a delete or purge names the queue's id, and a
 purge also names the offsets to stop at. With a broker that cannot check ids, a lost response is not retried.
+
+The 0 that begins each request is a placeholder for the correlation id, which the connection assigns.
 """
 
 from __future__ import annotations
@@ -65,6 +67,7 @@ async def list_descriptions(connection: Connection, kind: str) -> list[dict[str,
     after_id = 0
 
     def build_request() -> ListNames:
+        # This runs for each attempt, and a retry may reach a broker of another version.
         nonlocal after_id
         if not connection.supports(FEATURE_PAGES):  # an older broker sends all at once
             after_id = _UNPAGED

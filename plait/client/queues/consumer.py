@@ -13,6 +13,8 @@ These terms are used below:
   without counting a delivery.
 - A "probe" is an empty delivery, with which the broker asks after a lease timeout whether the application still
   reads.
+
+The 0 that begins each request is a placeholder for the correlation id, which the connection assigns.
 """
 
 from __future__ import annotations
@@ -91,7 +93,7 @@ class Attachment:
         self.lease_ms = lease_ms
         """The lease duration requested from the broker; never 0."""
         self.options = options or {}
-        self.tracker = LeaseTracker(self._dirty)
+        self.tracker = LeaseTracker(self._schedule_collect)
         self.tracker.source = queue
         self.tracker.subscription = subscription
         self.tracker.namespace = connection.namespace
@@ -199,7 +201,8 @@ class Attachment:
         elif self._attached and self._probed:
             self._probed = False
             # An empty extension answers the probe.
-            self.connection.post(Settle(0, self.tag, 0, "extend", self.lease_ms, []), ignore_reply)
+            any_partition = 0
+            self.connection.post(Settle(0, self.tag, any_partition, "extend", self.lease_ms, []), ignore_reply)
         if self._wake is None or self._wake.is_set():
             self._wake = new_event()
         await self._wake.wait()
@@ -384,7 +387,7 @@ class Attachment:
 
     # Settlements
 
-    def _dirty(self) -> None:
+    def _schedule_collect(self) -> None:
         self.connection.before_write(self._collect)
 
     def _collect(self) -> None:
@@ -444,7 +447,7 @@ class Attachment:
         """
         if not self.closed:
             self._awake_s = awake_s
-            # The connection may be down, for example if this is the callback of a failed ping from `_check_awake`.
+            # The ticks continue while the connection is down.
             may_release = self.connection.up and self.connection.supports(FEATURE_SEEN)
             if may_release and not self._auto_extend and not self.has_claimed:
                 half_lease_s = self.lease_ms / 2000
@@ -456,7 +459,8 @@ class Attachment:
     def _release_unseen(self, before_s: float) -> None:
         """Requeue a partition's only prefetched message if its lease may expire before `before_s`.
 
-        The expiry would count as a failed delivery, although the application never saw the message.
+        The broker would count the expiry as a failed delivery, although the application never saw the message.
+        It does not do so if the consumer holds several messages of the partition, so those can stay.
         """
         runs_by_partition = Counter(lease.partition for lease, _ in self._runs)
         expiring = [
@@ -469,7 +473,7 @@ class Attachment:
             self._flow.remove(len(run.body))
             self.release(lease, run.first_offset)
         if expiring:
-            self._flow.pause()
+            self._flow.pause()  # otherwise the broker could deliver them here again at once
 
     def release(self, lease: Lease, offset: int) -> None:
         """Requeue a record without raising its delivery count. Older brokers get an ordinary nack instead."""
@@ -549,7 +553,7 @@ class Attachment:
     def drop_runs(self) -> None:
         """Discard prefetched messages. The broker requeues them on CANCEL."""
         for lease, run in self._runs:
-            self.tracker.release(lease, run.count)
+            self.tracker.release(lease, count=run.count)  # only stops tracking them, and sends nothing
         self._runs.clear()
         for message in self._take_current():
             self.tracker.release(message.lease, 1)

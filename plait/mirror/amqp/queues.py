@@ -125,9 +125,8 @@ class QueueMover:
         """
         name = self.task.name
         for delivery in self._held[len(self._records) :]:
-            self._records.append(
-                Record(delivery.tag, None, delivery.body, record_headers(delivery, name, self._ttl_ms), None)
-            )
+            headers = record_headers(delivery, name, self._ttl_ms)
+            self._records.append(Record(delivery.tag, None, delivery.body, headers, None))  # no key or timestamp
 
     def _acknowledge(self, count: int) -> None:
         """Acknowledge the first `count` held messages, which the target has. If it took none, plan a retry."""

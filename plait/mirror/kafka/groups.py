@@ -41,6 +41,7 @@ def read_commits(broker: KafkaBroker, groups: Collection[str], topics: Collectio
         request = [ConsumerGroupTopicPartitions(group)]
         futures |= broker.admin.list_consumer_group_offsets(request, request_timeout=REQUEST_S)
     commits: Commits = {}
+    # `results` leaves out the groups that fail with this error.
     for group, response in results(futures, KafkaError.GROUP_ID_NOT_FOUND).items():
         wanted = []
         for committed in response.topic_partitions or ():
@@ -110,7 +111,7 @@ class Groups:
         """Return the commits that the target should have: the source's, translated to the target's offsets."""
         groups = list_groups(self._source)
         commits = read_commits(self._source, groups, {name for name, _ in partitions})
-        if not groups and self._context.is_inbound:
+        if not groups and self._context.is_inbound:  # the source is Kafka, not Plait
             self._context.notice(
                 "Kafka shows no consumer group; if it has any, grant this user Describe on groups"
             )

@@ -86,6 +86,8 @@ class SessionKafkaGroups(GuardedService):
         return self._broker.kafka_groups.heartbeat(replace(heartbeat, group=key), match)
 
     def describe(self, group: str) -> Promise[GroupDescription | None]:
+        key = self._guard.viewed_group_key(group)
+
         def check(description: GroupDescription | None) -> GroupDescription | None:
             if description is None:
                 return None
@@ -96,7 +98,6 @@ class SessionKafkaGroups(GuardedService):
                 self._guard.refuse(f"read permission on every topic of group {group!r}", resource=resource)
             return description
 
-        key = self._guard.viewed_group_key(group)
         return self._broker.kafka_groups.describe(key).map(check)
 
     def _key(self, group: str) -> str:
@@ -119,6 +120,7 @@ class SessionKafkaGroups(GuardedService):
         if regex:
             topics += await self._readable_topics_matching(regex)
         streams = (topic for topic in topics if topic and topic.kind == "topic" and not topic.internal)
+        # `topic.groups` has one Raft group for each partition.
         self._matched_topics = sorted({(topic.topic_id, len(topic.groups)) for topic in streams})
         self._matched_arguments = arguments
         return self._matched_topics
@@ -128,7 +130,7 @@ class SessionKafkaGroups(GuardedService):
         matches = _compile(regex)
         all_topics = list(guard.catalogue.topics("topic"))
         matching = []
-        async for topic in paced(self._broker.overview.clock, all_topics, ITEMS_PER_CHECK):
+        async for topic in paced(self._broker.overview.clock, all_topics, cost=ITEMS_PER_CHECK):
             if not guard.names.has(topic.name):  # it is in another namespace
                 continue
             if matches(guard.names.unqualify(topic.name)) and guard.may(topic.name, "read"):
