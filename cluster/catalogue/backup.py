@@ -140,7 +140,7 @@ def _topic_entry(topic: Topic, owner: str) -> TopicEntry:
     settings = without_newest_defaults(settings_to_mapping(topic.declared))
     entry = kind(topic.name, settings, topic.topic_id, owner or UNSET)
     dead_letter_settings = ("dead_letter", "dead_letter_exchange", "dead_letter_routing_key")
-    # `overlay.sources` names the settings that a policy has set. The declared settings lack those values.
+    # If a policy has set any of these, as `overlay.sources` tells, save their values: `topic.declared` lacks them.
     if isinstance(entry, QueueEntry) and topic.overlay and topic.overlay.sources.keys() & dead_letter_settings:
         entry.policy_dead_letter = {name: getattr(topic.settings, name) for name in dead_letter_settings}
     return entry
@@ -172,7 +172,7 @@ def _routing_entries(catalogue: Catalogue, queues: set[str]) -> Iterator[Entry]:
     exchanges = catalogue.definitions.exchanges
     bindings = [binding for binding in exchanges.bindings if _is_backed_up(binding, catalogue, queues)]
     auto_delete = {(exchange.host, exchange.name) for exchange in exchanges.declared() if exchange.auto_delete}
-    auto_delete &= _sources_of(exchanges.bindings)  # one that was never bound stays
+    auto_delete &= _sources_of(exchanges.bindings)  # an exchange that was never bound is not deleted
     dropped: set[tuple[str, str]] = set()
     # An auto-delete exchange goes with its last binding, and so do the bindings to it.
     while True:
@@ -234,7 +234,8 @@ def restore_commands(entry: Entry, catalogue: Catalogue, now_ms: int, avoid: lis
     match entry:
         case SettingEntry(name, value):
             return [ChangeClusterSettings({name: value}, [], now_ms)]
-        case NamespaceEntry(name, host, dict(fields)):
+        case NamespaceEntry(name, host, dict(fields)):  # a virtual host with settings
+            # `given_name` is the host's name for AMQP clients, and is optional.
             put = PutVirtualHost(str(fields.get("given_name", host)), name, fields, now_ms)
             # If PutVirtualHost created the host, it would set `given_name`. CreateVirtualHost leaves that empty.
             return [put] if "given_name" in fields else [CreateVirtualHost(host, name, now_ms), put]

@@ -2,7 +2,7 @@
 
 A replica stops at a log entry that it cannot read. A new format is therefore written only after all nodes report
 support for its level and the catalogue has activated that level. From then on, older nodes cannot join.
-Every release supports level 5, so a node that serves need not check for it or for lower levels.
+Every release supports level 5, so a node that already serves clients need not check for it or for lower levels.
 """
 
 from __future__ import annotations

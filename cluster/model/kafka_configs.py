@@ -8,11 +8,13 @@ from msgspec import Struct
 
 Attributes = Mapping[str, str | int | bool]
 UNLIMITED = 2**53
+"""Integer configs are capped at this value, which stands for "no limit"."""
 
 ATTRIBUTE_PREFIX = "kafka."
 CREATED = "kafka.created"
-"""The attribute with the id of the Kafka request that created the topic. It is False on a topic that was created
-in another way and has Kafka configs.
+"""The attribute that tells whether a Kafka request created the topic.
+
+Its value is that request's id, or False if the topic has Kafka configs but was created in another way.
 """
 SEGMENT_CONFIGS = ("segment.ms", "segment.bytes", "internal.segment.bytes", "max.compaction.lag.ms")
 """A topic with one of these configs gets `SegmentRules`, even if no Kafka client created it."""

@@ -87,7 +87,8 @@ def find_unlisted(state: State, items: Items, document: Document, ownership: Own
         if document.owner:
             return ownership.is_own(place)
         if place.kind == "bindings" and place.parent.name in PREDECLARED and not document.lists(place.parent):
-            # An unlisted exchange is pruned with its bindings. A built-in one stays, so prune them separately.
+            # The parent is a built-in exchange, which is never pruned. Its bindings are within reach whenever
+            # an ordinary exchange would be pruned with its bindings.
             return place.parent.section in document.sections
         return place.section in document.sections
 

@@ -11,6 +11,7 @@ ELEMENTS_MAX: Final = 200_000
 PACED_REQUEST_BYTES: Final = 8 * 1024
 """Size from which a request other than Produce takes turns with the node's other large requests."""
 HEADER_TAGS_MAX: Final = 16
+"""Maximum tagged fields in a request header."""
 HELD_BYTES_MAX: Final = 16 * 1024 * 1024
 """Bytes of unanswered requests per connection above which reading pauses."""
 REQUESTS_MAX: Final = 1_024

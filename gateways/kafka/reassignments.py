@@ -44,7 +44,8 @@ async def alter_partition_reassignments(request: Request) -> Response:
     for result in await admin.each(items, _identify, alter):
         by_topic.setdefault(result.pop("name"), []).append(result)
     # A user who may not alter the cluster also gets a top-level error. `alter` has checked each partition.
-    return request.refusal("alter") | {
+    error_fields = request.refusal("alter")
+    return error_fields | {
         "allow_replication_factor_change": may_resize,
         "responses": [{"name": name, "partitions": results} for name, results in by_topic.items()],
     }
@@ -66,9 +67,9 @@ async def list_partition_reassignments(request: Request) -> Response:
     async for topic, number in request.pacer.each(topology.moving()):
         if body.topics is not None and (topic.name, number) not in wanted:
             continue
-        move = topology.move(topic, number)
-        if move:
-            before, after = move
+        current_move = topology.move(topic, number)
+        if current_move:
+            before, after = current_move
             adding = [node for node in after if node not in before]
             removing = [node for node in before if node not in after]
             if adding or removing:

@@ -1,7 +1,8 @@
 """ShareFetch and ShareAcknowledge (KIP-932). Kafka's acquisition lock on a record is a lease in Plait.
 
-A fetch long-polls a single partition directly. With several, it waits until some have records. The session
-remembers those as `ready`, and this and the following fetches serve them in turn before they look again.
+A fetch long-polls a single partition directly. With several, it first *probes* them: it waits until some have
+records, without leasing any. The session remembers those partitions as `ready`. Fetches serve them in turn, and
+probe again when none is left.
 """
 
 from __future__ import annotations
@@ -126,7 +127,7 @@ class _Call:
         deadline_ns = self._clock.monotonic_ns() + max(0, body.max_wait_ms) * NS_PER_MS
         while partitions:
             wait_ms = 0 if self._has_failed else max(0, (deadline_ns - self._clock.monotonic_ns()) // NS_PER_MS)
-            if len(partitions) == 1:
+            if len(partitions) == 1:  # one long poll is enough
                 await self._lease(partitions, dict.fromkeys(partitions, body.max_records), wait_ms)
                 break
             must_probe = not self.session.ready  # no partition is left from an earlier probe
@@ -135,10 +136,11 @@ class _Call:
             await self._lease(partitions, self.session.take_turns(body.max_records, partitions), wait_ms=0)
             if self._has_records or self._has_failed:
                 break
-            if must_probe:
-                if self._clock.monotonic_ns() + NS_PER_MS >= deadline_ns:  # at most 1 ms is left
-                    break
-                await self._clock.sleep_ms(RETRY_MS)
+            if not must_probe:
+                continue  # the earlier probe was out of date, so try again at once
+            if self._clock.monotonic_ns() + NS_PER_MS >= deadline_ns:  # at most 1 ms is left
+                break
+            await self._clock.sleep_ms(RETRY_MS)
         if self._has_failed and not self._has_records:
             await self._clock.sleep_ms(min(ERROR_PAUSE_MS, max(0, body.max_wait_ms)))
 
@@ -233,14 +235,18 @@ class _Call:
         for key, records in counts.items():
             partition = partitions[key]
             size_bytes = max(1, body.max_bytes // len(counts))
-            may_finish_batch = body.share_acquire_mode == BATCH_OPTIMIZED and len(calls) == len(counts) - 1
+            may_finish_batch = False
+            if body.share_acquire_mode == BATCH_OPTIMIZED:
+                may_finish_batch = len(calls) == len(counts) - 1  # only the last partition
             calls.append(self._receive(partition, records, size_bytes, wait_ms, may_finish_batch))
         try:
             await all_of(calls).wait()
         finally:
             # A suspected poison message is delivered alone, so the other partitions' records are given back.
-            leased = [call.value for call in calls if call.value is not None] if len(calls) > 1 else []
-            alone = next((received for received in leased if received.is_isolated), None)
+            alone = None
+            if len(calls) > 1:
+                leased = [call.value for call in calls if call.value is not None]
+                alone = next((received for received in leased if received.is_isolated), None)
             for key, call in zip(counts, calls, strict=True):
                 if not call.done:
                     call.abandon()

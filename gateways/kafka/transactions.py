@@ -56,6 +56,7 @@ async def add_partitions_to_txn(request: Request) -> Response:
     for topic in body.v3_and_below_topics:
         view = await _find(request, key.name, topic.name, "write")
         codes.update({(topic.name, number): _partition_code(view, number) for number in topic.partitions})
+    # `code` is the result for the partitions that have no error of their own.
     if any(codes.values()):  # Code.NONE is 0
         code = Code.OPERATION_NOT_ATTEMPTED
     else:
@@ -94,7 +95,7 @@ async def txn_offset_commit(request: Request) -> Response:
     body = request.body
     offsets = []
     topics: list[Response] = []
-    accepted: list[Response] = []
+    accepted: list[Response] = []  # the rows that get the result of the commit
     for topic in body.topics:
         view = await _find(request, body.transactional_id, topic.name, "read")
         rows = []
@@ -139,7 +140,7 @@ async def _find(request: Request, transactional_id: str, name: str, right: Right
     except (errors.PlaitError, KafkaError) as error:
         code = request.code(error, Scope.TOPIC)
         return Code.COORDINATOR_NOT_AVAILABLE if code == Code.LEADER_NOT_AVAILABLE else code
-    # "read" is asked for to commit offsets, which a queue does not have.
+    # Only an offset commit needs the right "read", and a queue has no committed offsets.
     return Code.INVALID_TOPIC_EXCEPTION if right == "read" and topic.kind != "topic" else topic
 
 

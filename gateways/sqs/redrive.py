@@ -59,9 +59,9 @@ async def list_sources(request: Request, params: ListSources) -> Result:
     name = request.queue_name(params.queue_url)
     await find_queue(request.broker, name, current=True)
     sources = [queue.name for queue in await list_queues(request.broker) if queue.settings.dead_letter == name]
-    sources = [name for name in sources if name > params.next_token]
+    sources = [source for source in sources if source > params.next_token]
     page = sources[: params.max_results or SOURCES_MAX]
-    result: Result = {"queueUrls": [request.queue_url(name) for name in page]}
+    result: Result = {"queueUrls": [request.queue_url(source) for source in page]}
     if params.max_results and len(page) < len(sources):
         result["NextToken"] = page[-1]
     return result
@@ -114,7 +114,8 @@ async def cancel_task(request: Request, params: CancelTask) -> Result:
     if parts is None:
         raise AwsError("ResourceNotFoundException", "Task does not exist.")
     if _status(parts) in ("RUNNING", "CANCELLING"):
-        parts = _by_token(await queues.redrives(source, stop=True).wait()).get(handle.task_id, parts)
+        after_stopping = await queues.redrives(source, stop=True).wait()
+        parts = _by_token(after_stopping).get(handle.task_id, parts)
     elif _status(parts) != "CANCELLED":  # a retry of a cancel succeeds
         raise AwsError("ResourceNotFoundException", "The task has ended. Only a running task can be cancelled.")
     return {"ApproximateNumberOfMessagesMoved": sum(part.moved for part in parts)}
@@ -159,8 +160,8 @@ def _describe(request: Request, source_arn: str, parts: list[TaskRecord]) -> Res
     if status == "RUNNING":
         entry["TaskHandle"] = _Handle(first.token, source_arn).encode()
     if status == "FAILED":
-        reason = next(reason for part in parts for reason, _ in part.stayed)
-        missing = reason in (TARGET_DELETED, NO_QUEUE)
+        reasons = (reason for part in parts for reason, _ in part.stayed)
+        missing = next(reasons) in (TARGET_DELETED, NO_QUEUE)
         entry["FailureReason"] = _MISSING_QUEUE if missing else "CouldNotDetermineMessageSource"
     if first.target:
         entry["DestinationArn"] = request.arn(SQS, first.target)

@@ -68,8 +68,8 @@ T = TypeVar("T")
 class Broker:
     """The broker's operations, grouped by responsibility.
 
-    Any task of the node may call them. Requests are routed to the leader, on this node or another. They return
-    promises, which reject with PlaitError. They check no permissions: gateways use a `BrokerSession`.
+    Any task of the node may call them. They go to the leader, on this node or another, and return promises, which
+    reject with PlaitError. They check no permissions: gateways use a `BrokerSession`.
     """
 
     def __init__(
@@ -143,6 +143,7 @@ class Broker:
         self._add_coordinated_services(context)
 
     def _add_coordinated_services(self, context: BrokerContext) -> None:
+        """Add the services for offsets, consumer groups and transactions."""
         self.offsets = CommittedOffsets(context)
         self.classic_groups = ClassicGroupService(context)
         self.kafka_groups = KafkaGroups(context)

@@ -61,8 +61,11 @@ class AddressExchange:
                     # Ignore a refusal for a wrong cluster or a removed node. The ordinary peer links report those.
                     with suppress(BadRequest):
                         for joined in await ask_members(self._environment, [member], join, key):
-                            missing = {node: at for node, at in joined.addresses.items() if not peers.is_up(node)}
-                            self._addresses.announce(missing)
+                            self._learn_missing_addresses(joined)
+
+    def _learn_missing_addresses(self, joined: Joined) -> None:
+        missing = {node: address for node, address in joined.addresses.items() if not self._peers.is_up(node)}
+        self._addresses.announce(missing)
 
     def stop(self) -> None:
         self._scope.cancel()
@@ -95,5 +98,7 @@ async def replace_initial_node(
     for joined in responses:
         if joined.node != identity.node_id:
             _logger.info("joined as a replacement", node=joined.node, replaces=identity.node_id)
-            return NodeIdentity(joined.node, identity.disk, 0, cluster=joined.cluster, addresses=joined.addresses)
+            return NodeIdentity(
+                joined.node, identity.disk, starts=0, cluster=joined.cluster, addresses=joined.addresses
+            )
     return identity

@@ -91,6 +91,7 @@ class Reassigner(Actor):
                 del self._learners[number]
         for group in self._probed_at_ns.keys() - self._pending.keys():
             del self._probed_at_ns[group]
+        # Move each pending group one step toward its assignment.
         for group in self._next_round(self._pending):
             assignment = self._catalogue.assignment(group)
             led = self._led.get(group)
@@ -141,8 +142,8 @@ class Reassigner(Actor):
         if not tracker.catching_up and group.group not in self._pending:
             del self._learners[group.group]
 
-    def _is_catching_up(self, group: Group, entering: Sequence[int]) -> bool:
-        """Track the replicas being added (`entering`), and return whether any is still copying the log."""
+    def _track_catch_up(self, group: Group, entering: Sequence[int]) -> bool:
+        """Track and throttle the `entering` replicas, and return whether any is still copying the log."""
         if not entering or group.group == METADATA_GROUP:  # the catalogue is small, and joining nodes need it
             return False
         tracker = self._learners.setdefault(group.group, LearnerTracker())
@@ -167,13 +168,12 @@ class Reassigner(Actor):
         missing = {
             replica: node for replica, node in {**voters, **learners}.items() if replica not in members.members()
         }
-        if missing:  # add new replicas as learners first
+        to_promote = [replica for replica in members.learners if replica in voters]
+        if missing:  # add new replicas as learners first; that entry also serves as a probe
             self._probe(group, {**members.learners, **missing})
-        entering = [*missing, *(replica for replica in members.learners if replica in voters)]
-        # This also starts to throttle the learners that were just added, so it comes before the return.
-        is_catching_up = self._is_catching_up(group, entering)
-        if missing:
+            self._track_catch_up(group, [*missing, *to_promote])
             return
+        is_catching_up = self._track_catch_up(group, to_promote)
         if is_catching_up:
             self._probed_at_ns.pop(group.group, None)
         elif voters == members.voters or self._confirm_majority(group, voters):
@@ -250,7 +250,8 @@ class LearnerTracker:
     def update(self, followers: Iterable[FollowerStatus]) -> None:
         """Update progress from the leader's view of its followers. Drop promoted and removed replicas."""
         known = {follower.replica: follower for follower in followers if not follower.voter}
-        for replica in [replica for replica in (*self._targets, *self._caught_up) if replica not in known]:
+        gone = [replica for replica in (*self._targets, *self._caught_up) if replica not in known]
+        for replica in gone:
             self._targets.pop(replica, None)
             self._caught_up.pop(replica, None)
         for replica, target in list(self._targets.items()):

@@ -52,7 +52,8 @@ async def _probe(network: Network, cluster: str, node: int, address: str) -> str
         return ""
     try:
         with trio.fail_after(TIMEOUT_S):
-            hello = Hello(Identity(cluster or "unknown", node, 0), 0, CONTROL, node)
+            identity = Identity(cluster or "unknown", node, store_incarnation=0)
+            hello = Hello(identity, process=0, kind=CONTROL, target=node)
             await stream.send_all(encode_handshake(hello.to_header()))
             read_welcome(await read_handshake(stream, HandshakeReader()))
     except trio.TooSlowError:

@@ -143,15 +143,16 @@ class Recovery:
         unconfirmed.update(self._adopt(orphans))  # their replicas are unknown
         if self._orphan_strings is not None:
             await self._adopt_strings(self._orphan_strings)
+        problems = (problem for survivor in self._survivors for problem in survivor.store.problems)
         return Report(
             node_id,
             catalogue.cluster_id,
-            removed,
-            list(dict.fromkeys(problem for survivor in self._survivors for problem in survivor.store.problems)),
-            self._warnings,
-            [self._report(topic, unconfirmed) for topic in catalogue.topics() if not topic.internal],
-            rewound,
-            sum(partition.size_bytes for partition in self._partitions.values()),
+            removed_nodes=removed,
+            damage=list(dict.fromkeys(problems)),  # without duplicates
+            warnings=self._warnings,
+            topics=[self._report(topic, unconfirmed) for topic in catalogue.topics() if not topic.internal],
+            rewound_offsets=rewound,
+            size_bytes=sum(partition.size_bytes for partition in self._partitions.values()),
         )
 
     def _identities(self) -> list[NodeIdentity]:
@@ -230,9 +231,8 @@ class Recovery:
         if not self._catalogue.cluster_id:
             self._is_catalogue_lost = True
             coordinators = await estimate_coordinators(self._logs)
-            self._apply(
-                Bootstrap("lost", log_time_ms=0, initial_nodes={fallback_node_id: 1}, coordinators=coordinators)
-            )
+            disk_ids = {fallback_node_id: 1}  # a placeholder until `_fork` sets the real id
+            self._apply(Bootstrap("lost", log_time_ms=0, initial_nodes=disk_ids, coordinators=coordinators))
             self._warnings.append(
                 "The catalogue is lost, with all names, settings, exchanges and users. Authentication is off."
             )
@@ -325,7 +325,7 @@ class Recovery:
 
     def _warn_of_missing_shards(self, node_id: int) -> None:
         present = {identity.node_id for identity in self._identities()}
-        other_shards = self._catalogue.shards_of(node_id)[1:]
+        other_shards = self._catalogue.shards_of(node_id)[1:]  # the first is the node itself
         for node in other_shards:
             has_ever_started = node.incarnation > 0
             if has_ever_started and node.node_id not in present:
@@ -351,7 +351,7 @@ class Recovery:
 
     def _align_mirrors(self, partitions: dict[int, ReplayedPartition]) -> None:
         """Make each partition agree with the catalogue on whether `plait mirror` still copies to it."""
-        following = [name for name in self._catalogue.mirrors.names.values() if name.stage == "following"]
+        following = [record for record in self._catalogue.mirrors.names.values() if record.stage == "following"]
         inbound_epochs: dict[int, int] = {}  # by Raft group: the epoch of the mirror that copies into it
         for mirrored in following:
             topic = self._catalogue.topic(mirrored.name)
@@ -476,6 +476,7 @@ async def _copy_batches(
         return
     copied: list[Range] = []
     async for chunk in source.store.entries(source.log):
+        # No index is above INDEX_UNKNOWN, so only the `live` offsets decide.
         needed = [entry for entry in chunk if is_needed(entry, INDEX_UNKNOWN, live)]
         await writer.add_entries(group, needed)
         for entry in needed:

@@ -107,7 +107,7 @@ async def replay_partition(source: SurvivingLog, is_queue: bool) -> ReplayedPart
                 extend(replayed.readable, entry.base_offset, entry.base_offset + entry.record_count - 1)
                 replayed.size_bytes += len(entry.payload)
     # Lost batches at the end keep their offsets too. A `last_offset` of 0 may mean that there were none.
-    if source.lacks_end and source.log.last_offset >= max(1, state.next_offset):
+    if source.lacks_end and source.log.last_offset > 0 and source.log.last_offset >= state.next_offset:
         _skip_to(state, source.log.last_offset + 1)
     return replayed
 
@@ -115,7 +115,10 @@ async def replay_partition(source: SurvivingLog, is_queue: bool) -> ReplayedPart
 def _skip_to(state: PartitionState, offset: int) -> None:
     """Account for lost batches below `offset`, so that later records keep their offsets."""
     if offset > state.next_offset:
-        state.time_index.add(state.next_offset, offset - state.next_offset, 0, state.log_time_ms, 0)
+        lost_records = offset - state.next_offset
+        state.time_index.add(
+            state.next_offset, lost_records, size_bytes=0, log_time_ms=state.log_time_ms, max_timestamp_ms=0
+        )
         state.next_offset = offset
 
 
@@ -165,7 +168,7 @@ async def replay_strings(source: SurvivingLog | None) -> tuple[StringState, int]
         index = 0 if snapshot is None else source.log.snapshot_index
         async for entry, is_new in source.entries(snapshot is not None):
             if entry.index > index + 1:
-                state.drop_staged()  # a command must not take the values of a lost one
+                state.drop_staged()  # the values before a gap may belong to a command that is lost
             index = max(index, entry.index)
             if entry.kind == KIND_VALUE:
                 readable.add(entry.base_offset, entry.base_offset + entry.record_count - 1)

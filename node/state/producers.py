@@ -149,8 +149,8 @@ class ProducerTable:
     ) -> None:
         """Remember a committed batch, and evict idle or excess producers.
 
-        `keeps_retrying` lets the table grow for producers that may still retry. `keeps_idle` treats all producers
-        as recently active, because the clock has jumped forward.
+        With `keeps_retrying`, the table grows to keep the producers that may still retry. With `keeps_idle`, all
+        producers count as recently active, because the clock has jumped forward.
         """
         eviction_time_ms = 0 if keeps_idle else log_time_ms  # at time 0, no producer looks idle
         batch = (first_sequence, last_sequence(first_sequence, count), base_offset)
@@ -359,7 +359,7 @@ class SpeculativeProducers:
             proposed = self._proposed[producer_id]
             proposed.pop(0)
             if not self._order:
-                self.reset()  # an emptied dict keeps its memory until it is cleared
+                self.reset()  # that was the last batch; unlike `del`, clearing frees the dict's memory
             elif not proposed:
                 del self._proposed[producer_id]
 

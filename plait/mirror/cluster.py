@@ -55,7 +55,7 @@ class PlaitCluster:
 
     async def _send(self, operation: bytes) -> Buffer:
         response = await self._connection.request(
-            lambda: Mirror(0), Ok, payload=[operation], response_s=RESPONSE_S
+            lambda: Mirror(correlation=0), Ok, payload=[operation], response_s=RESPONSE_S
         )
         return response.payload
 

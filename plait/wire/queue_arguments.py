@@ -236,7 +236,7 @@ def parse_declaration(
     queue_type = known["x-queue-type"]
     for key in known:
         # A stream accepts only its own arguments. Other queues accept all but x-max-age.
-        is_allowed = key in _STREAM_ARGUMENTS if queue_type == "stream" else key != "x-max-age"
+        is_allowed = (key in _STREAM_ARGUMENTS) if queue_type == "stream" else (key != "x-max-age")
         if not is_allowed:
             raise SettingInvalid(f"invalid arg '{key}' for {label} of queue type rabbit_{queue_type}_queue")
     for flag, is_set in (
@@ -274,7 +274,7 @@ def _json_value(value: Any) -> str:
 
 
 def declared_arguments(settings: Mapping[str, Any]) -> dict[str, Any]:
-    """Return `durable` and the arguments with which a queue was declared; nothing if not through AMQP."""
+    """Return `durable` and the validated arguments that an AMQP declaration recorded. Empty for other queues."""
     attributes = (settings.get("attributes") or {}).items()
     return {
         name.removeprefix(ATTRIBUTE_PREFIX): value

@@ -1,4 +1,4 @@
-"""Saves ReadIndex its round of heartbeats when a follower forwards the read.
+"""Lets Raft's ReadIndex skip its round of heartbeats when a follower forwards the read.
 
 ReadIndex needs a majority that was still in the leader's term after the read began. A follower that sends its term
 along with the read says exactly that, as its response to a heartbeat would. With three voters, that follower

@@ -219,7 +219,7 @@ class TlsStream(Stream):
             data = bytes(await self._inner.receive_some())
         self._started = True
         if self._codec is None:
-            self._codec = self._accept(data)
+            self._codec = self._accept(data)  # the first bytes tell whether the client uses TLS
         codec = self._codec
         if codec is None:  # the other side uses plaintext
             return
@@ -245,7 +245,8 @@ class TlsStream(Stream):
             self._report("the other side uses TLS, but this port has no certificate")
         self._unread = first_bytes
         if first_bytes and network.requires_tls:
-            raise TlsRequired(partial(self._report, "the other side sent plaintext, but this port requires TLS"))
+            report = partial(self._report, "the other side sent plaintext, but this port requires TLS")
+            raise TlsRequired(report)  # the caller decides whether to call `report`
         return None
 
     async def _send_alert(self, codec: TlsCodec) -> None:

@@ -56,7 +56,8 @@ class HttpListener(Listener):
         return HttpSession(self, self.limits, connection)
 
     def identify(self, session: HttpSession) -> tuple[str, str, str]:
-        return session.user, "", session.user_agent.decode("latin-1")
+        namespace = ""
+        return session.user, namespace, session.user_agent.decode("latin-1")
 
     def suggest_other_host(self, session: HttpSession) -> None:
         session.closes_after_response = True  # a load balancer then chooses again

@@ -1,4 +1,7 @@
-"""Pairs the queues, topics and subscriptions that exist both before and after a plan."""
+"""Pairs the queues, topics and subscriptions that exist both before and after a plan.
+
+An item's *place* is the path of keys that leads to it in a definitions file.
+"""
 
 from __future__ import annotations
 

@@ -75,10 +75,11 @@ class Authenticator(BrokerService):
         self._passwords = PlainPasswords(context)
         self._barrier_lock = trio.Lock()
         self._arrivals = 0
-        """How many logins have called `catch_up`."""
+        """Numbers the calls of `catch_up`: 1, 2, 3 and so on."""
         self._answered_arrivals = 0
-        """How many of those, counted from the first, need no further read barrier. They return `_is_current`."""
+        """The calls up to this number share the result of the latest attempt to catch up."""
         self._is_current = False
+        """Whether that attempt succeeded."""
 
     @property
     def required(self) -> bool:
@@ -141,9 +142,9 @@ class Authenticator(BrokerService):
             if not error.retriable:
                 raise
             return False
-        self._audit.request(
-            Principal(protocol="serve"), "set the password from --admin-password-file", "admin"
-        ).end()
+        operator = Principal(protocol="serve")
+        audit_entry = self._audit.request(operator, "set the password from --admin-password-file", "admin")
+        audit_entry.end()
         if command.reset:
             _logger.warning("admin password reset", fix="remove --reset-admin-password before the next start")
         else:
@@ -170,7 +171,8 @@ class Authenticator(BrokerService):
                 arrivals_before_barrier = self._arrivals
                 is_current = False
                 with trio.move_on_after(CATCH_UP_S), suppress(PlaitError):
-                    if not self._metadata.has_confirmed_changes():
+                    may_be_behind = not self._metadata.has_confirmed_changes()
+                    if may_be_behind:
                         await self._metadata.read_barrier()
                     is_current = True
                 # Success covers the logins that arrived before the barrier began. A failure covers all that

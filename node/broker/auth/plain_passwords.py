@@ -38,6 +38,7 @@ class PlainPasswords(BrokerService):
     async def verify(self, user: str, password: str) -> tuple[str, ...]:
         """Return the user's stored hash of `password` and its completed hash, or () if the password is wrong."""
         accounts = self._accounts
+        # `decoy_key` serves here only as a secret key.
         digest = hmac.digest(accounts.decoy_key, password.encode(errors="surrogatepass"), "sha256")
         hashes = accounts.valid_hashes(user, self._clock.wall_ms())
         for stored in hashes:
@@ -49,7 +50,7 @@ class PlainPasswords(BrokerService):
         # A user without a hash is checked against an empty one, so that the timing does not reveal who exists.
         for stored in hashes or [""]:
             check = partial(completed_hash, password, stored, accounts.upgrade_salt(stored))
-            completed = await self._tasks.offload("auth", check)
+            completed = await self._tasks.offload("auth", check)  # "" if the password does not match
             if completed:
                 self.verified[stored] = _Verified(digest, completed)
                 self._start_upgrade(user, password, stored, completed)

@@ -28,7 +28,7 @@ RETRY_MS = 250
 DRAIN_TIMEOUT_MS = 60_000
 """How long a closed connection's queues wait for their dead letters to drain."""
 UNREACHABLE_MS = 2_000
-"""How long after a node has exited the exclusive queues that only it stores are deleted."""
+"""How long an exclusive queue is kept after the only node that stores it has exited."""
 RESTART_MS = 5_000
 """Replaces UNREACHABLE_MS for a queue with a dead-letter target, so a quick restart saves its dead letters."""
 DELETES_MAX = 64
@@ -76,7 +76,7 @@ class ExclusiveQueues(Actor):
         self._in_flight: dict[int, None] = {}
         """The topic ids of the queues that are being deleted."""
         self._tried: dict[int, None] = {}
-        """Queues already tried in this round, so that those still draining do not starve the others."""
+        """Queues that have had their turn. They wait for all others, so a draining queue cannot starve those."""
 
     def owner_id(self, client: str) -> str:
         """Return the cluster-wide id of a client's connection."""
@@ -118,7 +118,7 @@ class ExclusiveQueues(Actor):
             self._check_owner(owner)
 
     def handle(self, messages: list[Any]) -> None:
-        """Submit deletions for the queues of closed connections."""
+        """Submit deletions for the queues of closed connections, and then for those on unreachable nodes."""
         now_ns = self.host.clock.monotonic_ns()
         for owner, drain_until_ns in list(self._closed.items()):
             topics = self._catalogue.exclusive_queues.get(owner)

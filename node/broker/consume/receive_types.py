@@ -39,7 +39,7 @@ class ReceiveOptions(Struct):
     mergeable: bool = False
     """Whether the request may be merged with concurrent ones, and share their lease.
 
-    Its id must begin with `COUNTED_REQUEST`, as those of SQS do. It must have neither `hold` nor
+    Its id must begin with "counted:" (`COUNTED_REQUEST`), as those of SQS do. It must have neither `hold` nor
     `whole_groups`, never be retried or cancelled by its id, and need no access to exclusive queues.
     """
     partition: int | None = None
@@ -75,6 +75,7 @@ class ReceivedRecords(Struct):
         """
         total = sum([leased.run.count for runs in self.runs.values() for leased in runs])
         share_size, larger_shares = divmod(min(total, callers * max_records), callers or 1)
+        # How many more records each share can take. The first shares get one extra if the division is uneven.
         room = [share_size + 1] * larger_shares + [share_size] * (callers - larger_shares)
         room.append(total)  # the last share can take whatever is left
         shares = [

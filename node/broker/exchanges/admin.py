@@ -68,7 +68,7 @@ class ExchangeAdmin(BrokerService):
 
         def command(host: str) -> DeclareExchange | None:
             existing = self._definitions.exchanges.get(host, exchange.name)
-            is_default_exchange = exchange.name == ""
+            is_default_exchange = exchange.name == ""  # it exists, but the catalogue must refuse to declare it
             if not is_default_exchange and existing is not None and _exchange_info(existing) == exchange:
                 return None
             return DeclareExchange(
@@ -198,22 +198,27 @@ class ExchangeAdmin(BrokerService):
     ) -> None:
         """Commit the command that `command_for` builds for the virtual host, and wait until all nodes have it.
 
-        `command_for` returns None if nothing would change, so that redeclaring writes no log entry. `is_lasting`
-        says that the declared item cannot be deleted automatically. This node's copy of the catalogue may then
-        confirm that it exists, without asking the leader.
+        `command_for` returns None if nothing would change, so that redeclaring writes no log entry. Redeclaring
+        still waits if the first declaration is so recent that some nodes may lack it.
 
-        `queue` is a binding's destination, and `exchange` a declared exchange. If another client has only just
-        made the same declaration, `wait_if_recent` waits until that has reached all nodes.
+        For a binding, pass its destination as `queue`. For an exchange's declaration, pass its name as `exchange`.
+        `is_lasting` says that the declared item cannot be deleted automatically.
         """
-        trusts_own_copy = is_lasting and self._metadata.has_confirmed_changes()
-        if trusts_own_copy and command_for(await self._host(namespace, local=True)) is None:
-            await self._visibility.wait_if_recent(queue or exchange)
-            return
+        name = queue or exchange
+        # Fast path: only a client can delete a lasting item. So if this node has every change that was confirmed
+        # to a client, it need not ask the leader whether the item still exists.
+        if is_lasting and self._metadata.has_confirmed_changes():
+            host = await self._host(namespace, local=True)
+            already_exists = command_for(host) is None
+            if already_exists:
+                await self._visibility.wait_if_recent(name)
+                return
+
         await self._metadata.create_deferred(queue)  # a temporary queue may not be in the catalogue yet
         command = command_for(await self._host(namespace))
         check_features(LEVEL_6, self._catalogue.features)
         if command is None:
-            await self._visibility.wait_if_recent(queue or exchange)
+            await self._visibility.wait_if_recent(name)
             return
         await self._metadata.submit_nowait(command).wait()
         if self._catalogue.features < LEVEL_9:  # from that level on, the submit itself waits for the other nodes

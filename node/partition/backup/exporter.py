@@ -72,8 +72,9 @@ class Exporter:
             export = self._find(export_id)
         self._keep_alive(export)
         try:
-            read = export.saved.read(self._partition.name, offset, export.saved.end, self._context.clock)
-            batches, records, has_all_batches = await read
+            batches, records, has_all_batches = await export.saved.read(
+                self._partition.name, offset, export.saved.end, self._context.clock
+            )
         except StorageDamaged:
             is_still_running = export.leader is self._partition.leader and export in self._exports.values()
             if is_still_running:

@@ -172,19 +172,21 @@ def by_delivery(shared: SharedSubscription, cursor: Cursor, next_offset: int) ->
     """Return the next ready records in delivery order, or None at the end."""
     priority, offset = cursor
     highest, _ = next(shared.window.ready.levels())
+    # A cursor above PRIORITY_MAX shows that the queue had AMQP priorities earlier in this scan.
     has_amqp_priorities = priority > PRIORITY_MAX or highest > PRIORITY_MAX
     starts_at_highest = priority == PRIORITY_MAX
     for level, ready in shared.window.ready.levels():
-        if has_amqp_priorities and level >= PRIORITY_MAX:
-            level += 1  # see `Cursor`
-        if level > priority and not starts_at_highest:
+        # Number the level as cursors do: they skip PRIORITY_MAX if it could be mistaken for the start of a scan.
+        cursor_level = level + 1 if has_amqp_priorities and level >= PRIORITY_MAX else level
+        is_already_scanned = cursor_level > priority and not starts_at_highest
+        if is_already_scanned:
             continue
-        resume_offset = offset if level == priority else 0
+        resume_offset = offset if cursor_level == priority else 0
         ready_range = next(ready.ranges_from(resume_offset), None)
         if ready_range is not None:
             ready_first, ready_last = ready_range
             first, last, state = next(shared.window.runs_from(ready_first))
-            return StateSpan(max(first, ready_first), min(last, ready_last), state, level)
+            return StateSpan(max(first, ready_first), min(last, ready_last), state, cursor_level)
 
     # Last come the records that were never delivered, except those that are reserved for a consumer.
     # They have priority 0, so the cursor's offset applies to them only if the cursor has that priority too.
@@ -223,8 +225,8 @@ def state_name(shared: SharedSubscription, offset: int, state: RecordState, now_
     if expires_at_ms is not None and expires_at_ms <= now_ms and shared.window.expires:
         return ""
     # `priority_runs` leaves out the records that their message group blocks.
-    is_blocked_by_group = not any(attributes.priority_runs(offset, offset))
-    return WAITING if is_blocked_by_group else READY
+    unblocked_runs = attributes.priority_runs(offset, offset)
+    return READY if any(unblocked_runs) else WAITING
 
 
 def describe_message(shared: SharedSubscription, record: Record, state: RecordState, name: str) -> dict[str, Any]:

@@ -115,6 +115,7 @@ class StreamReader:
         stream = self._state.stream
         scan = self._scan()
         end = self._state.last_stable_offset
+        # The leading fields of StreamInfo. Copy them now, because the stream may change during the reads.
         counters = stream.length, stream.last_id, stream.max_deleted_id, stream.entries_added, stable_id
         if not with_entries:
             return StreamInfo(*counters, first=None, last=None)

@@ -78,12 +78,13 @@ def configure(
         return
     shared = subscription.shared
     outbox = subscription.outbox
-    budget = DISCARD_RUNS_MAX
     current_version = outbox.target.version  # the catalogue version of both the target and the rules
     if version > current_version:
         shared.rules = Rules(*rules)
         state.may_be_fair = True  # makes the leader check whether the rules have `fair_by`
         outbox.set_subscription_target(queue, version)
+    # Without a dead-letter queue, discard the pending dead letters. The budget bounds one command's work.
+    budget = DISCARD_RUNS_MAX
     while outbox and not outbox.target.queue and budget > 0:
         offset_range = outbox.pop()
         budget -= max(1, shared.cost(*offset_range))

@@ -99,7 +99,7 @@ class PendingEntries:
         """Remove an entry, and return whether it was pending."""
         entry = self._entries.pop(entry_id, None)
         if entry is not None:
-            self._ids.remove(entry_id, entry_id)
+            self._ids.remove(entry_id, entry_id)  # takes an inclusive range
             self._unindex(entry_id, entry)
         return entry is not None
 

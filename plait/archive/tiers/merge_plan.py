@@ -43,7 +43,8 @@ def plan_rewrites(
     rewrites = []
     for are_mergeable, run in groupby(extents, is_mergeable):
         if are_mergeable:
-            pages = split_by_weight(worth_merging(list(run)), lambda extent: extent.blob.size_bytes, PAGE_BYTES)
+            to_merge = worth_merging(list(run))
+            pages = split_by_weight(to_merge, lambda extent: extent.blob.size_bytes, PAGE_BYTES)
             rewrites += [page for page in pages if len(page) > 1]
 
     merged = {extent.blob for rewrite in rewrites for extent in rewrite}

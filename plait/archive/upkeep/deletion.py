@@ -15,8 +15,11 @@ the needs of a few checkpoints, the *roots*, and relies on these invariants for 
 4. A restore marks its topic as loading, then checks that its checkpoint exists, and only then uses tier packs.
 
 By 1 and 2, a pack up to the oldest kept checkpoint's number is needed only if that checkpoint or a later anchor
-needs it. By 3 and 4, the nodes need nothing more, provided that there was a moment without any running restore
-after the older checkpoints were deleted, and before the latest one was taken.
+needs it. By 3 and 4, the nodes need nothing more, provided that these happened in this order:
+
+- The checkpoints before the oldest kept one were deleted.
+- A check found that no restore was running.
+- The latest checkpoint was taken.
 
 A second cluster that runs on a copy of the disks may read the same archive, although it may not add checkpoints.
 It protects the tier packs that it needs by storing a *hold*.
@@ -65,9 +68,9 @@ class Needs(Struct, frozen=True):
     packs: Container[str]
     """The packs that those indexes name, and those in the lists of their tiers and offers."""
     unread_lists_up_to: int
-    """The highest number of a pack that holds a span's list which could not be read, or 0."""
+    """If some spans' lists could not be read, the number of the newest pack that holds one. Otherwise 0."""
     no_restore_after: int | None
-    """The latest checkpoint's number when the cluster was seen to run no restore. None if one was running.
+    """The number of the last checkpoint before the check for running restores. None if the check found one.
 
     That check is made after the expired checkpoints have been deleted.
     """
@@ -129,8 +132,9 @@ def _is_ancestor(expiry: Expiry) -> bool:
     oldest = expiry.oldest
     if expiry.successor.parent_id != oldest.id:
         return False
-    if oldest.number < expiry.latest.series:
-        return True  # it is from before the latest full copy, which may have changed the archive's id
+    latest_full_copy = expiry.latest.series  # a checkpoint number
+    if oldest.number < latest_full_copy:
+        return True  # that copy may have changed the archive's id
     return oldest.archive_id in ("", expiry.latest.archive_id)  # format 2 has no id
 
 
@@ -154,9 +158,9 @@ def adds_old_spans(previous: Index, index: Index, cluster_id: str) -> bool:
 
 
 def unproven_ms(previous: Checkpoint, time_ms: int, steady_ms: int) -> int:
-    """Return the total clock change, up to a new checkpoint at `time_ms`, that does not count toward expiry.
+    """Return the running total of unconfirmed wall-clock time, for a new checkpoint at `time_ms`.
 
-    Of the time since `previous`, at most `steady_ms` counts, which a monotonic clock has confirmed.
+    Such time does not count toward expiry. `steady_ms` is what a monotonic clock has confirmed since `previous`.
     """
     apparent_ms = time_ms - previous.time_ms
     proven_ms = max(0, min(apparent_ms, steady_ms))

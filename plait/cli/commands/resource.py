@@ -35,15 +35,11 @@ LIST_COLUMNS = {
     "topic": ("name", "partitions", "records", "bytes"),
     "queue": ("name", "partitions", "backlog", "bytes", "leased", "consumers"),
 }
+_LOG_COLUMNS = ("partition", "start", "end", "backlog_records", "backlog_bytes")
+_REPLICA_COLUMNS = ("leader", "replicas", "caught_up", "failure")
 PARTITION_COLUMNS = {
-    "topic": (
-        *("partition", "start", "end", "backlog_records", "backlog_bytes"),
-        *("leader", "replicas", "caught_up", "failure"),
-    ),
-    "queue": (
-        *("partition", "start", "end", "backlog_records", "backlog_bytes", "leased", "consumers"),
-        *("leader", "replicas", "caught_up", "failure"),
-    ),
+    "topic": (*_LOG_COLUMNS, *_REPLICA_COLUMNS),
+    "queue": (*_LOG_COLUMNS, "leased", "consumers", *_REPLICA_COLUMNS),
 }
 _DURATION_FLAGS = (
     "lease",

@@ -58,7 +58,7 @@ class Chunk:
         """
         last = I63_MAX if stop_at is None else stop_at - 1
         start = 0
-        at = 0
+        at = 0  # the byte position of the next batch
         while at < len(self.batches):
             length_end = at + LENGTH_END  # a batch's 4-byte length field counts the bytes after it
             at = length_end + int.from_bytes(self.batches[length_end - 4 : length_end], "big")
@@ -160,6 +160,7 @@ class Fetcher:
 
     def _fetch(self) -> Request:
         """Build the next request: LOCATE while the start is unresolved, and then FETCH."""
+        # Each request's first argument, 0, is a placeholder for its correlation id.
         if self._unresolved_start is not None:
             return Locate(0, self._topic.wire_name, self.partition, self._unresolved_start)
         nearest = self._reader.nearest and self._connection.supports(FEATURE_NEAREST)
@@ -238,8 +239,8 @@ class Fetcher:
             if self._chunks and not batches:  # merge empty chunks so that they cannot pile up
                 self._chunks[-1].next_offset = fetched.next_offset
             else:
-                bounds = self.partition, self.position, fetched.next_offset
-                self._chunks.append(Chunk(*bounds, batches, self._connection.namespace))
+                namespace = self._connection.namespace
+                self._chunks.append(Chunk(self.partition, self.position, fetched.next_offset, batches, namespace))
             self._ahead_bytes += len(batches)
             self.position = fetched.next_offset
             self._reader.on_chunk(self)
