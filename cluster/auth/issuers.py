@@ -105,6 +105,7 @@ class Issuers:
         if isinstance(command, DeleteIssuer):
             del self.by_name[command.name]
             return True
+        # The command is SetIssuerKeys.
         if old.revision != command.revision:  # the issuer has changed since these keys were fetched
             return False
         return self._put(replace(old, keys=command.keys), version)

@@ -60,7 +60,7 @@ class Archives:
     def _record(self, report: RecordArchive) -> None:
         """Store a report. If it lacks a checkpoint or an interval, the previous report's value is kept."""
         before = self._reports.pop((report.url, report.role), None)
-        if before is None:  # until the first checkpoint, the age counts from this first attempt
+        if before is None:  # the first report: until there is a checkpoint, the age counts from now
             before = replace(report, time_ms=report.log_time_ms)
         has_checkpoint = report.checkpoint != 0
         if has_checkpoint:
@@ -79,6 +79,7 @@ class Archives:
         del self._reports[candidates[0]]
 
     def known(self, features: int) -> KnownArchives:
+        """Return the last checkpoint that each archiver reported. `features` is the cluster's feature level."""
         reports = [
             ReportedCheckpoint(report.url, report.checkpoint, report.time_ms)
             for report in self._reports.values()

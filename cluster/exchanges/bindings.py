@@ -20,7 +20,7 @@ BINDINGS_MAX = 50_000
 class Bindings:
     """All bindings of the cluster, in creation order.
 
-    A binding's key is `Binding.key()`, and its source is (virtual host, exchange).
+    A binding's key is its CBOR encoding (`Binding.key`), and its source is (virtual host, exchange).
     """
 
     def __init__(self) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any, cast
 
 from gateways.amqp.channel import Channel
@@ -50,6 +51,7 @@ def json_value(value: Any) -> Any:
 def _channel(channel: Channel) -> dict[str, Any]:
     consumers = channel.existing_state(Consumers)
     tracker = channel.existing_state(PublishTracker)
+    registered: Iterable[Consumer] = consumers.by_tag.values() if consumers else ()
     return {
         "number": channel.number,
         "transactional": channel.transactional,
@@ -58,9 +60,7 @@ def _channel(channel: Channel) -> dict[str, Any]:
         "messages_unacknowledged": len(consumers.unacked.by_tag) if consumers else 0,
         "prefetch_count": consumers.prefetch if consumers else 0,
         "global_prefetch_count": consumers.shared_prefetch if consumers else 0,
-        "consumers": [_consumer(consumer) for consumer in consumers.by_tag.values() if consumer.active]
-        if consumers
-        else [],
+        "consumers": [_consumer(consumer) for consumer in registered if consumer.active],
     }
 
 

@@ -45,9 +45,11 @@ class State:
         return with_limits(topic.settings, self.catalogue.shared_settings)
 
     def declarations(self, place: Place) -> Declarations:
+        """Return the translator between a file's queue or topic and its settings."""
+        kind = place.kind.removesuffix("s")  # "queues" becomes "queue"
         namespace = place.namespace
         host = self.tables.hosts.of_namespace(namespace) or VirtualHost(namespace, namespace)
-        return Declarations(place.kind.removesuffix("s"), place.name, host, self.record_limit_bytes)
+        return Declarations(kind, place.name, host, self.record_limit_bytes)
 
     def is_temporary(self, entry: Entry) -> bool:
         """Return whether an entry is a temporary queue or its binding. Those are neither exported nor pruned."""
@@ -65,7 +67,7 @@ class State:
                 binding.destination,
                 binding.routing_key,
                 dict(binding.arguments),
-                {},
+                attributes={},
             )
             for binding in self.tables.exchanges.bindings
             if binding.to == "queue" and self._is_temporary_queue(binding.destination)

@@ -229,6 +229,7 @@ class _Readers:
                 return result, position
             if data[position] == 0:  # no tagged fields
                 return result, position + 1
+            # Each tagged field has a tag, a size and a value. Unknown tags are skipped.
             count, position = read_varint(data, position)
             budget.spend(count)
             for _ in range(count):
@@ -247,14 +248,15 @@ class _Readers:
     def struct_in_steps(self, fields: list[Field]) -> _ReadInSteps:
         """Read each array in steps, and the fields between them as structs of their own."""
         arrays = []  # for each array: (reader of the fields before it, its name, its reader)
-        others: list[Field] = []
+        since_array: list[Field] = []  # the positional fields since the previous array
         for field in fields:
             if self._is_positional_array(field):
-                arrays.append((self.struct(others, has_tags=False), field.name, self._array_in_steps(field)))
-                others = []
+                read_preceding = self.struct(since_array, has_tags=False)
+                arrays.append((read_preceding, field.name, self._array_in_steps(field)))
+                since_array = []
             elif field.tag is None:
-                others.append(field)
-        read_rest = self.struct(others + [field for field in fields if field.tag is not None])
+                since_array.append(field)
+        read_rest = self.struct(since_array + [field for field in fields if field.tag is not None])
         result_class = _struct_class(fields)
 
         def read(data: memoryview, position: int, budget: _Budget) -> Steps[tuple[Any, int]]:
@@ -413,11 +415,12 @@ class _Writers:
             if not known.issuperset(message):
                 raise KeyError(message.keys() - known)
             get = message.get
-            for name_or_names, defaults, encode, fixed in entries:
+            for name_or_names, default_or_defaults, encode, fixed in entries:
                 if fixed:
-                    parts[-1] += encode(*map(get, name_or_names, defaults))  # each field's value, or its default
+                    # Pack each field's value, or its default.
+                    parts[-1] += encode(*map(get, name_or_names, default_or_defaults))
                 else:
-                    encode(get(name_or_names, defaults), parts)
+                    encode(get(name_or_names, default_or_defaults), parts)
             if tags and not tagged_names.isdisjoint(message):
                 parts[-1] += _encode_tags(tags, message)
             elif flexible:
@@ -475,10 +478,12 @@ class _Writers:
         write_struct = self.struct(field.fields)
 
         def write(value: Any, parts: list[Any]) -> None:
-            if nullable:
-                parts[-1].append(0xFF if value is None else 1)  # an int8: -1 for null, 1 for a struct
-            if value is not None or not nullable:
-                write_struct(value or {}, parts)
+            if nullable:  # an int8 comes first: -1 for null, 1 for a struct
+                if value is None:
+                    parts[-1].append(0xFF)
+                    return
+                parts[-1].append(1)
+            write_struct(value or {}, parts)
 
         return write
 

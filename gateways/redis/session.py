@@ -223,6 +223,7 @@ class Session(PipelinedSession[Parsed, Request]):
         self.proceed()
 
     def proceed(self) -> None:
+        """Send the finished replies and start waiting commands, until neither is possible."""
         self._is_undisturbed = False
         if self._dispatching or self.closing:
             return
@@ -232,7 +233,7 @@ class Session(PipelinedSession[Parsed, Request]):
         waiting = self._waiting
         try:
             while True:
-                while running:
+                while running:  # send replies in order, up to the first unfinished command
                     output = running[0].output
                     if output is None:
                         break
@@ -262,7 +263,8 @@ class Session(PipelinedSession[Parsed, Request]):
             self._dispatching = False
         if self._unread_output_bytes:
             self._count_unread_output()
-        if self._unparsed and not (self._is_parsing or super()._is_input_full()):
+        # Parse more of the input that was read ahead, within the base class's limit on parsed commands.
+        if self._unparsed and not self._is_parsing and not super()._is_input_full():
             self._is_parsing = True
             self.node.tasks.spawn("redis input", self._parse_next)
         is_idle = not (running or waiting or self._unparsed)
@@ -270,6 +272,7 @@ class Session(PipelinedSession[Parsed, Request]):
             is_mid_command = not self._input_ended and self._parser.pending_bytes > 0
             if not is_mid_command:
                 self.send_queued(self.queued_unsent)  # the client may be waiting for them
+        # If the connection is ending, disconnect once no further reply is due.
         if self._input_ended and (self.blocked or is_idle):
             self.disconnect()
         elif not running:
@@ -317,6 +320,7 @@ class Session(PipelinedSession[Parsed, Request]):
 
     @property
     def waits(self) -> bool:
+        """Whether the oldest running command is a blocking read that has found nothing and now waits."""
         return bool(self._running) and self._running[0].waits
 
     def upcoming(self) -> Iterator[list[bytes]]:
@@ -400,9 +404,9 @@ class Session(PipelinedSession[Parsed, Request]):
             broker = BrokerSession(self.node, login.principal, login.principal.namespace)
             try:
                 broker.connect(
-                    lambda wait_ms: self._publish_pause.extend(min(wait_ms, PAUSE_MS_MAX)),
-                    self.driver.abort,
-                    lambda wait_ms: self._read_pause.extend(min(wait_ms, PAUSE_MS_MAX)),
+                    slow_down=lambda wait_ms: self._publish_pause.extend(min(wait_ms, PAUSE_MS_MAX)),
+                    abort=self.driver.abort,
+                    slow_reads=lambda wait_ms: self._read_pause.extend(min(wait_ms, PAUSE_MS_MAX)),
                 )
             except LimitReached:
                 login.close()
@@ -502,7 +506,8 @@ class Session(PipelinedSession[Parsed, Request]):
         The base class's limit only stops parsing. Input is then read ahead into `_unparsed`, within the node's
         budget.
         """
-        if not (super()._is_input_full() or self._unparsed):
+        is_parsing_stopped = super()._is_input_full()
+        if not is_parsing_stopped and not self._unparsed:
             return False
         budget = self.node.pressure.input
         size_bytes = budget.unparsed_bytes
@@ -561,8 +566,9 @@ class Session(PipelinedSession[Parsed, Request]):
         request = Request(self, *self._waiting[0])
         try:
             command = request.command = self.context.table.find(request.args)
-            pause = self._publish_pause if command.name in PUBLISHES else self._read_pause
-            if pause.until_ns and (command.name in PUBLISHES or command.name in READS):  # over its quota
+            is_publish = command.name in PUBLISHES
+            pause = self._publish_pause if is_publish else self._read_pause
+            if pause.until_ns and (is_publish or command.name in READS):  # a publish or read over its quota
                 self._awaited_pause = pause
                 self._must_wait = False
                 return False

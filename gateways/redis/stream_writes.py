@@ -97,7 +97,7 @@ class Adder:
         is_retrying = self._last_retry is not None and not self._last_retry.done
         may_reuse_plan = self._planned_for == (session.broker, session.database) and not is_retrying
         append = plan.parse(args) if plan and may_reuse_plan else None
-        if plan is None or append is None:
+        if plan is None or append is None:  # no plan applies, so parse the whole command
             append, create, fields_at = _parse_add(args)
             state = self._keys.peek(args[1])
             if is_retrying or not _is_atomic(append):  # later commands must wait for this one
@@ -113,11 +113,13 @@ class Adder:
         reply: Promise[Reply] = Promise()
         plan.writer.add(append, partial(self._on_added, plan, append, reply))
         # `may_block` is False inside EXEC, where a later command could outdate the plan unnoticed.
-        if plan is self._plan and request.may_block:
+        is_plan_kept = plan is self._plan
+        if is_plan_kept and request.may_block:
             session.repeat = self._repeat
         return reply
 
     def _repeat(self, args: list[bytes]) -> bool:
+        """Start a command if the kept plan applies to it, and return whether it was started."""
         plan = self._plan
         if plan is None:
             return False
@@ -144,9 +146,11 @@ class Adder:
             self._last_retry = reply
             retry = self._resolve_and_add(plan.key, append, plan.create, previous)
             self._session.node.tasks.spawn("redis retry", complete, reply, retry)
+        elif isinstance(outcome, Exception):
+            reply.reject(outcome)
         else:
-            result = outcome if isinstance(outcome, Exception) else _reply(outcome)
-            if isinstance(result, Exception):
+            result = _reply(outcome)
+            if isinstance(result, RedisError):
                 reply.reject(result)
             else:
                 reply.resolve(result)
@@ -250,7 +254,7 @@ async def xdel(request: Request) -> Reply:
             stream.name, [parse_id(argument) for argument in request.args[2:]]
         ).wait()
 
-    return await Keys(request.session).run(request.args[1], delete) or 0
+    return await Keys(request.session).run(request.args[1], delete) or 0  # None if the stream is missing
 
 
 async def xtrim(request: Request) -> Reply:
@@ -270,7 +274,9 @@ async def xsetid(request: Request) -> Reply:
     added = None
     max_deleted_id = 0
     for at in range(3, len(args), 2):
-        word = args[at].upper() if at + 1 < len(args) else b""
+        if at + 1 == len(args):  # an option without a value
+            raise RedisError(SYNTAX)
+        word = args[at].upper()
         if word == b"ENTRIESADDED":
             added = integer(args[at + 1])
             if added < 0:
@@ -292,6 +298,7 @@ async def xsetid(request: Request) -> Reply:
     return OK
 
 
+# As in Redis, an arity of -5 means at least five arguments, including the name.
 HANDLERS: Handlers = {
     "XADD": Command(xadd, -5, OverlapKind.APPEND),
     "XDEL": Command(

@@ -69,7 +69,7 @@ class Attributes(Struct, frozen=True):
         values = self.values
         after_change = stored_attributes(queue) | self.values
         if values.get(_KMS_KEY):  # each kind of encryption replaces the other
-            values = {_SSE: "false"} | values  # only a default
+            values = {_SSE: "false"} | values  # a value in the request takes precedence
         elif values.get(_SSE) == "true":
             values = values | {_KMS_KEY: ""}  # removes the key
         if (
@@ -84,7 +84,7 @@ class Attributes(Struct, frozen=True):
         if settings.get("lease_ms") == 0:
             settings["lease_ms"] = LEASE_MS_MIN  # the shortest lease stands for a visibility timeout of 0
         if self.redrive:
-            # As in SQS, messages at their receive limit then stay if the dead-letter queue is gone or unset.
+            # As in SQS, a message at its receive limit stays queued if the dead-letter queue is gone or unset.
             settings["attributes"][KEEPS_UNMOVED] = "true"
         return settings | self.redrive
 

@@ -56,7 +56,7 @@ class Topology(BrokerService):
         self.listeners_opened = announcements.listeners_opened
         self.is_up = announcements.is_up
         self.replicas = context.metadata.leader_hints.nodes_of
-        self.skippable = context.metadata.outages.skippable
+        self.skippable = context.metadata.outages.skippable  # finds unavailable groups that a request may skip
         self._groups = groups
         self._is_healthy = is_healthy
         self._announcements = announcements

@@ -39,12 +39,12 @@ class SeekWatchers:
     """The readers that wait for a seek on one coordinator partition."""
 
     def __init__(self, position: Callable[[str, int], Position]) -> None:
-        self._position = position
+        self._position = position  # looks up a position by subscription and topic id
         self._waiting: dict[int, tuple[SubscriptionKey, Promise[Position]]] = {}  # by the poll's number
         self._by_subscription: dict[SubscriptionKey, dict[int, None]] = {}
         """The numbers of each subscription's polls, as an ordered set. Empty ones are removed."""
         self._deadlines: Deadlines[int] = Deadlines()
-        self._number = 0
+        self._number = 0  # of the latest poll
 
     @property
     def next_ns(self) -> int | None:

@@ -32,7 +32,7 @@ def claim(
     (first, last, deliveries) runs.
     """
     window = shared.window
-    if lease_id in window.leases.by_id:
+    if lease_id in window.leases.by_id:  # a lease id that still holds records gets no more
         return []
     until_ms = min(log_time_ms + lease_ms, NEVER_MS)
     granted: list[tuple[int, int, int]] = []
@@ -45,11 +45,14 @@ def claim(
             shared.requeue(first, last, state, log_time_ms)
             continue
         leased = state.with_kind(LEASED, until_ms, lease_id, consumer, log_time_ms)._replace(deliveries=deliveries)
-        expired_by_ms = log_time_ms if window.expires else 0  # at time 0, no TTL has ended
-        leasable = window.attributes.leasable(expired_by_ms, first, last) if window.attributes else [(first, last)]
+        if window.attributes:  # leave out records that have expired or are blocked by their message group
+            expired_by_ms = log_time_ms if window.expires else 0  # 0 ignores TTLs, which a restore may pause
+            leasable = window.attributes.leasable(expired_by_ms, first, last)
+        else:
+            leasable = [(first, last)]
         for low, high in subtract([(first, last)], leasable):
             shared.requeue(low, high, state, log_time_ms)
-        for low, high in leasable:
+        for low, high in leasable:  # move these from the old lease to the new one
             window.leave(low, high, state)
             window.enter(low, high, leased)
             granted.append((low, high, deliveries))

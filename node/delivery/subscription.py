@@ -12,6 +12,8 @@ The window stores only unsettled records, as runs of equal state, so memory grow
 not with the backlog. The lowest available offset is leased first, so a returned record keeps its place. Records
 with a delay, TTL, priority or message group enter the window as soon as they are stored. A record
 below `end` that has no state is done, so moving `end` past records without giving them a state settles them.
+`window.fill_to` prevents that by marking them undelivered. To change a record's state, call `window.leave` with
+the old state, and then `window.enter` with the new one, or `window.finish` if the record is done.
 
 The state changes only through commands, each carrying the log time (milliseconds, never decreasing). Equal states
 have equal snapshots. The design follows rabbit_fifo's checkout and the share-partition state of KIP-932 (SPSO,
@@ -169,6 +171,7 @@ class SharedSubscription:
             window.own_attributes().add(attrs)
             if delayed:
                 window.attributes.schedule.add(first, last, attrs.deliver_at_ms)
+            # A record is ready at once, unless it waits for a delay, its group or the subscription's filter.
             if delayed or attrs.group or last >= window.filtered_until:
                 window.enter(first, last, SCHEDULED if delayed else UNDELIVERED)
             else:
@@ -205,7 +208,7 @@ class SharedSubscription:
         previous_state: RecordState | None = None
         lease_fields = until_ms, lease_id, consumer, log_time_ms
         for first, last in normalize([(first, last) for first, last in ranges]):
-            if first < window.end:
+            if first < window.end:  # the part inside the window
                 for low, high, state in window.leasable(log_time_ms, first, min(last, window.end - 1)):
                     # Adjacent runs usually share one state object, and can then share `leased` too.
                     if state is not previous_state:
@@ -219,8 +222,10 @@ class SharedSubscription:
                     window.enter(low, high, leased)
                     granted.append((low, high, leased.deliveries))
             first = max(first, window.end)
-            if first <= last:  # records beyond the window are leased only as far as they fit into it
-                last = min(last, first + window.free_capacity(large) - 1)
+            if first > last:
+                continue
+            # The part beyond the window is leased only as far as it fits.
+            last = min(last, first + window.free_capacity(large) - 1)
             if first <= last:
                 window.fill_to(first)
                 window.end = last + 1
@@ -256,6 +261,7 @@ class SharedSubscription:
         wanted = {offset for first, last in ranges for offset in range(first, last + 1)}
         followers: list[Leased] = []
         for first, last, _ in granted:
+            # A *head* is the oldest record of its message group. Its *followers* join its lease.
             for _, head, _ in window.attributes.grouped(first, last):
                 _, _, head_state = window.runs(head, head)[0]
                 wanted_followers = []
@@ -319,6 +325,7 @@ class SharedSubscription:
         window = self.window
         runs = window.states.within(first, min(last, window.end - 1)) if first < window.end else []
         if last >= window.end:
+            # Records beyond the window have no stored state. The loop extends the window over them.
             runs.append((max(first, window.end), last, UNDELIVERED))
         for low, high, state in runs:
             if low >= window.end:
@@ -631,7 +638,8 @@ class SharedSubscription:
     def _requeue_lost(self, first: int, last: int, state: RecordState, log_time_ms: int, loss: Loss) -> None:
         """Requeue records after a timeout or disconnect. `loss` decides if this counts toward `max_deliveries`."""
         window = self.window
-        # Records that the application never saw are requeued as if they had not been delivered.
+        # Records that the application never saw are requeued as if they had not been delivered. `loss` has
+        # the lease id and offset of the last record that it saw.
         if (state.lease_id, last) > (loss.seen_lease_id, loss.seen_offset):
             first_unseen = max(first, loss.seen_offset + 1) if state.lease_id == loss.seen_lease_id else first
             self.requeue(first_unseen, last, state, log_time_ms, count_delivery=False)
@@ -639,6 +647,7 @@ class SharedSubscription:
             if first_unseen == first:
                 return
             last = first_unseen - 1
+
         consumer_failed = loss.blame != Blame.NONE
         always_counts = loss.blame == Blame.ALL or counts_every_timeout(state.consumer)
         if consumer_failed and is_share_owner(state.consumer):  # a Kafka share consumer
@@ -675,7 +684,7 @@ class SharedSubscription:
         if is_dead_lettered:
             self.dead_letter(first, last, state, reason)
         else:
-            self.history.record(DISCARDED + reason, first, last, state)
+            self.history.record(DISCARDED + reason, first, last, state)  # each reason has its own event code
             self.dropped_now[record_state.REASONS[reason]] += last - first + 1
             self.window.finish(first, last)
 
@@ -862,12 +871,13 @@ class SharedSubscription:
         if lease is None:
             return [(lease_id, first, last)]
         chunks: list[tuple[int, int, int]] = []
+        chunk_first = first
         for low, high in lease.ranges:
-            offset = max(low, first)
+            offset = max(low, chunk_first)
             high = min(high, last)
             while offset <= high:
                 offset = self.chunk_end(offset, budget)
                 if offset <= high:
-                    chunks.append((lease_id, first, offset - 1))
-                    first = offset
-        return [*chunks, (lease_id, first, last)]
+                    chunks.append((lease_id, chunk_first, offset - 1))
+                    chunk_first = offset
+        return [*chunks, (lease_id, chunk_first, last)]

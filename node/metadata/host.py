@@ -30,21 +30,22 @@ class Shard(Struct, frozen=True):
 
 async def declare_shards(metadata: Metadata, shard: Shard, clock: Clock) -> None:
     """Record the host's shard count, if this is its first shard and the count has changed. Raises PlaitError."""
-    own = metadata.catalogue.node(metadata.node_id)
-    if own is None:
+    this_node = metadata.catalogue.node(metadata.node_id)
+    if this_node is None:
         return
-    if own.shard != shard.number:
+    if this_node.shard != shard.number:
         raise BadRequest(
-            f"this is the data directory of shard {own.shard} of host {own.host_id}, not of shard {shard.number}; "
+            f"this is the data directory of shard {this_node.shard} of host {this_node.host_id}, "
+            f"not of shard {shard.number}; "
             "pass the host's directory to --data, and do not rename what is inside"
         )
-    for other in metadata.catalogue.shards_of(own.node_id):
+    for other in metadata.catalogue.shards_of(this_node.node_id):
         # A shard beyond the new count must hand over its replicas. If its data directory is gone it cannot, so
         # refuse to start if it had the only copy of a partition.
         if other.shard >= shard.count and other.node_id not in shard.siblings:
             metadata.catalogue.check_dispensable(other)
-    is_unchanged = own.shards == shard.count and own.shared_native == shard.native
-    if own.shard != 0 or is_unchanged:
+    is_unchanged = this_node.shards == shard.count and this_node.shared_native == shard.native
+    if this_node.shard != 0 or is_unchanged:
         return
     while True:
         if metadata.catalogue.features < LEVEL_7:
@@ -52,7 +53,7 @@ async def declare_shards(metadata: Metadata, shard: Shard, clock: Clock) -> None
                 f"--shards {shard.count} needs this version on every node; start without it and finish the upgrade"
             )
         try:
-            await metadata.submit(SetShards(own.node_id, shard.count, clock.wall_ms(), shard.native))
+            await metadata.submit(SetShards(this_node.node_id, shard.count, clock.wall_ms(), shard.native))
             return
         except PlaitError as error:
             if not error.retriable:

@@ -44,10 +44,10 @@ class Page:
 
         Skip a metric that this page already has without that label, such as one that describes the whole host.
         """
-        for name, kind, text, labels, samples in rows:
-            if Metric(name, kind, text, tuple(labels)) not in self._values:
-                labelled = self._values.setdefault(Metric(name, kind, text, (*labels, label)), {})
-                labelled.update({(*values, value): sample for values, sample in samples})
+        for name, kind, text, label_names, samples in rows:
+            if Metric(name, kind, text, tuple(label_names)) not in self._values:
+                labelled = self._values.setdefault(Metric(name, kind, text, (*label_names, label)), {})
+                labelled.update({(*label_values, value): sample for label_values, sample in samples})
 
     def encode(self) -> bytes:
         """Encode all samples, sorted by metric name and labels."""

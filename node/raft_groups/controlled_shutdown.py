@@ -79,21 +79,21 @@ class ControlledShutdown:
         """Transfer as many leaderships as possible in time."""
         for group in self._groups():
             group.retire()  # it no longer campaigns or accepts a transfer
-        led = len(self._led_groups())
-        if not led:
+        led_at_start = len(self._led_groups())
+        if not led_at_start:
             await self._announce()  # peers must not send clients here either
             return
         started_ns = self._clock.monotonic_ns()
-        left = led
+        remaining = led_at_start
         with trio.move_on_after(HANDOVER_MS_MAX / 1_000), trio.move_on_after(HANDOVER_MS / 1_000) as stalled:
             await self._announce()
             while await self._transfer_round():
-                before = left
-                left = len(self._led_groups())
-                if left < before:
+                remaining_before = remaining
+                remaining = len(self._led_groups())
+                if remaining < remaining_before:  # progress restarts the shorter timeout
                     stalled.relative_deadline = HANDOVER_MS / 1_000
         took_ms = (self._clock.monotonic_ns() - started_ns) // NS_PER_MS
-        _logger.info("leadership handed over", groups=led, left=len(self._led_groups()), ms=took_ms)
+        _logger.info("leadership handed over", groups=led_at_start, left=len(self._led_groups()), ms=took_ms)
 
     async def _announce(self) -> None:
         announcements = [

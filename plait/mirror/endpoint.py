@@ -33,7 +33,11 @@ SCHEMES = {
 }
 _SCHEME_NAMES = {(scheme.protocol, scheme.has_tls): name for name, scheme in SCHEMES.items()}
 _URL = re.compile(
-    r"(?P<scheme>[a-zA-Z]+)://(?:(?P<login>[^/?]*)@)?(?P<hosts>[^/?@]+)(?P<path>/[^?@]*)?(?:\?(?P<query>[^@]*))?"
+    r"(?P<scheme>[a-zA-Z]+)://"
+    r"(?:(?P<login>[^/?]*)@)?"
+    r"(?P<hosts>[^/?@]+)"
+    r"(?P<path>/[^?@]*)?"
+    r"(?:\?(?P<query>[^@]*))?"
 )
 _HOST = re.compile(r"(?:\[(?P<ipv6>[0-9a-fA-F:.]+)\]|(?P<name>[\w.-]+))(?::(?P<port>[0-9]{1,5}))?")
 _SECRET_OPTION = re.compile(r"password|secret|token$|jaas|key\.pem")

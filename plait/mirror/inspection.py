@@ -62,15 +62,16 @@ def verify(job: Job, plait: PlaitCluster, notice: Callable[[str], None]) -> dict
     routes = {record.route for record in plait.mirrored().values()}
     directions = sorted({route.direction for route in routes if route.protocol == job.other.protocol})
     differences: dict[str, list[str]] = {}
-    unmatched = set(job.only)
+    unmatched = set(job.only)  # the --only patterns that match no name in any direction
     for direction in directions:
         context = Context(replace(job, direction=direction), plait, notice)
         with open_link(context) as link:
             differences |= _compare_all(link)
         unmatched &= context.unmatched
-    if not differences or unmatched:
-        what = f"--only {min(unmatched)!r} matches nothing that" if unmatched else "nothing"
-        raise NotFound(f"{what} was mirrored with {job.other.url}")
+    if unmatched:
+        raise NotFound(f"--only {min(unmatched)!r} matches nothing that was mirrored with {job.other.url}")
+    if not differences:
+        raise NotFound(f"nothing was mirrored with {job.other.url}")
     return differences
 
 

@@ -147,13 +147,15 @@ async def _recover(
         recovery = Recovery(survivors[: len(hosts)], survivors[len(hosts) :])
         report = await recovery.plan(environments[0])
         outcome = Outcome(report, needed=bool(report.removed_nodes or report.damage or report.warnings))
-        if outcome.needed and check_peers:
-            report.running_nodes = await recovery.running_nodes(environments[0])
-        if outcome.needed and not dry_run:
-            _check_stopped(report.running_nodes)
-            _check_writable(disk, report.size_bytes + SPARE_BYTES)
-        # A dry run also calls `confirm`, so that the caller sees the plan.
-        if outcome.needed and confirm(report) and not dry_run:
+        is_confirmed = False
+        if outcome.needed:
+            if check_peers:
+                report.running_nodes = await recovery.running_nodes(environments[0])
+            if not dry_run:
+                _check_stopped(report.running_nodes)
+                _check_writable(disk, report.size_bytes + SPARE_BYTES)
+            is_confirmed = confirm(report)  # also in a dry run, so that the caller sees the plan
+        if is_confirmed and not dry_run:
             shutil.rmtree(data / STAGING, ignore_errors=True)
             try:
                 with progress(report.size_bytes) as on_copied:

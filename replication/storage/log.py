@@ -153,7 +153,7 @@ class GroupLog:
         self._wal = wal
         self._segments = segments
         self._snapshots = snapshots
-        self._touch = touch
+        self._touch = touch  # called when this log first writes to a WAL file
         self._touched = 0  # the last WAL file that was reported to `touch`
         self.truncation_count = 0
         """Counts truncations and installs, so that a read can detect that its result is stale."""
@@ -228,9 +228,9 @@ class GroupLog:
         Reads see the entries immediately. `done` is called on the event loop, in append order, after the sync or
         with a fatal storage error. Return True if the write was deferred instead, and `done` is never called.
         """
-        table: list[bytes] = []
+        encoded_records: list[bytes] = []
         if hard_state is not None:
-            table.append(encode_control_record(HARD_STATE, self.group, hard_state.vote, hard_state.term))
+            encoded_records.append(encode_control_record(HARD_STATE, self.group, hard_state.vote, hard_state.term))
             self.hard_state = hard_state
         payloads: Sequence[Buffer] = ()
         payload_bytes = 0
@@ -238,7 +238,7 @@ class GroupLog:
         if entries:
             assert self.install is None or not self.install.committing, "the log is being replaced"
             encoded = encode_entry_batch(self.group, entries)
-            table.append(encoded.records)
+            encoded_records.append(encoded.records)
             payloads = encoded.payloads
             payload_bytes = encoded.payload_bytes
             last_index = self._extend(entries)
@@ -247,7 +247,7 @@ class GroupLog:
         records = len(entries)
         if hard_state is not None:
             records += 1
-        item = Append(self, table, records, payloads, payload_bytes, last_index, done)
+        item = Append(self, encoded_records, records, payloads, payload_bytes, last_index, done)
         if self.defers:
             return self._wal.defer(item)
         self._wal.append(item)
@@ -291,9 +291,11 @@ class GroupLog:
 
         The result holds about `max_bytes` of payload, and at least one entry.
         """
-        entries: list[Entry] | None = self._newest
-        fits = self._newest is not None and self._newest.payload_bytes <= max_bytes
-        if not entries or entries[0].index != first_index or not fits:
+        entries: list[Entry] | None
+        newest = self._newest
+        if newest and newest[0].index == first_index and newest.payload_bytes <= max_bytes:
+            entries = newest
+        else:
             entries = self.tail.from_index(first_index, max_bytes)
         if entries and self.damages:
             return self._intact_prefix(entries) or None
@@ -402,6 +404,7 @@ class GroupLog:
             try:
                 entries = await self.read(index, REPLAY_BYTES)
             except StorageDamaged:
+                # Continue after the damaged range.
                 index = 1 + max(damage.last_index for damage in self.damages if damage.first_index <= index)
                 continue
             memberships += [entry for entry in entries if entry.kind == KIND_MEMBERSHIP]
@@ -466,9 +469,14 @@ class GroupLog:
         """Return a Damage record saying that this log's snapshot is corrupt."""
         row = self.snapshot_row
         assert row is not None, "the log has no snapshot"
-        place = snapshot_name(row.number), row.state_position
         return Damage(
-            *place, "the snapshot is corrupt", _SNAPSHOT_STATE, _SNAPSHOT_STATE, lost=False, hidden=False
+            snapshot_name(row.number),
+            row.state_position,
+            "the snapshot is corrupt",
+            _SNAPSHOT_STATE,
+            _SNAPSHOT_STATE,
+            lost=False,
+            hidden=False,
         )
 
     def last_before(self, through: int) -> tuple[int, int]:
@@ -539,10 +547,11 @@ class GroupLog:
         self.truncation_count += 1
         self._newest = None
         self.tail.truncate_after(index)
+        # Keep an earlier truncation only if it covers more than this one: later WAL files, or lower indexes.
         self.truncated_ranges = [
             cut for cut in self.truncated_ranges if cut.through > through or cut.index < index
         ]
-        self.truncated_ranges.append(TruncatedRange(through, index))  # supersedes the truncations removed above
+        self.truncated_ranges.append(TruncatedRange(through, index))
         self.install_parts(self._take_parts())  # adding the parts again hides their truncated entries
         self.last_index = index
         self.last_term = term

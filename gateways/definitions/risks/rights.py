@@ -40,6 +40,7 @@ from plait.wire.plural import listing
 NAMES_PER_RULE = 20
 """How many existing names are tried for a rule, besides the sample names."""
 _TOPIC_RIGHTS: tuple[Right, ...] = ("read", "write", "configure", *CONFIGURE, "describe", "describe_configs")
+"""CONFIGURE has the finer rights that make up "configure", such as "create" and "delete"."""
 
 
 def changed_rights(plan: Plan, usage: Usage) -> Iterator[Note]:
@@ -126,12 +127,12 @@ class RuleChange:
         namespace = self._place.namespace
         names = self._existing_matches(rule)
         if with_sample:
+            # A regular expression has no sample name, so its own text is used instead.
             names.append(sample_name(rule.glob) or rule.glob)
         for name in names:
-            # A regular expression has no sample name, so `name` is then the expression's own text. That text
-            # need not match the expression, so it is assumed to be reserved.
-            is_expression = name == rule.glob and sample_name(rule.glob) is None
-            is_reserved = is_expression or reserved_state.access.is_reserved(namespace, name)
+            # An expression need not match its own text, so that text is assumed to be reserved.
+            is_expression_text = name == rule.glob and sample_name(rule.glob) is None
+            is_reserved = is_expression_text or reserved_state.access.is_reserved(namespace, name)
             if not is_reserved or open_state.access.is_reserved(namespace, name):
                 continue
             readers = [

@@ -70,17 +70,17 @@ async def change(call: Call, name: str, *, kind: str) -> Configured:
     """Change settings. `partitions` and `replicas` are changed last, in a step of their own."""
     settings, size = await _checked_change(call, name, kind)
     admin = call.broker.admin
-    steps = []
+    results = []
     if settings:
-        steps.append(await admin.change(name, settings).wait())
+        results.append(await admin.change(name, settings).wait())
     if size:
         replicas = size.get("replicas", 0)  # 0 keeps the current number
         if replicas is None:  # null asks for the cluster's default
             replicas = call.broker.topology.default_replicas()
-        steps.append(await admin.resize(name, size.get("partitions", 0), replicas).wait())
-    if not steps:
-        steps.append(await admin.describe(name, local=True).wait())
-    return _configured(*steps)
+        results.append(await admin.resize(name, size.get("partitions", 0), replicas).wait())
+    if not results:
+        results.append(await admin.describe(name, local=True).wait())
+    return _configured(*results)
 
 
 async def preview(call: Call, name: str, *, kind: str) -> Preview:
@@ -93,7 +93,7 @@ async def _checked_change(call: Call, name: str, kind: str) -> tuple[Json, Json]
     view = await call.find(kind, name)
     call.broker.topology.check_settings(view.kind, name, {})  # checks the permission before the body
     settings = _offered((call.body(ChangeQueue) if kind == "queue" else call.body(ChangeTopic)).settings)
-    size: Json = {name: settings.pop(name) for name in ("partitions", "replicas") if name in settings}
+    size: Json = {key: settings.pop(key) for key in ("partitions", "replicas") if key in settings}
     call.broker.topology.check_settings(view.kind, name, size)
     if size.get("partitions", view.partitions) < view.partitions:
         raise SettingInvalid(
@@ -167,13 +167,13 @@ def _offered(settings: Json) -> Json:
     return settings
 
 
-def _configured(*steps: TopicInfo | SubscriptionInfo) -> Configured:
+def _configured(*results: TopicInfo | SubscriptionInfo) -> Configured:
     warnings: list[str] = []
-    for step in steps:
-        warnings += getattr(step, "warnings", None) or ()
-    if any(step.dead_letter_missing for step in steps):
+    for result in results:
+        warnings += getattr(result, "warnings", None) or ()
+    if any(result.dead_letter_missing for result in results):
         warnings.append("the dead-letter queue does not exist yet; create it")
-    last = steps[-1]
+    last = results[-1]
     return Configured(
         last.name if isinstance(last, TopicInfo) else last.subscription, last.settings or {}, warnings
     )

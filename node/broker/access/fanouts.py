@@ -116,7 +116,9 @@ class SessionFanouts(MeteredService):
         self._exchanges.require("write", name)
         host = self._find(name).host
         attributes = self._definitions.exchanges.attributes
-        destinations = find_destinations(self._guard.catalogue, self._namespace, name, [""], {})
+        destinations = find_destinations(
+            self._guard.catalogue, self._namespace, name, routing_keys=[""], headers={}
+        )
         return [
             Subscriber(self._guard.names.unqualify(topic.name), topic, attributes.get((host, name, topic.name)))
             for topic in (destinations.topics if destinations else ())
@@ -132,8 +134,8 @@ class SessionFanouts(MeteredService):
         for binding in table.bindings.from_exchange(host, name):
             if binding.is_plain and catalogue.topic(binding.destination) is None:
                 attributes = table.attributes.get((host, name, binding.destination))
-                targets = existing(catalogue, [attributes.get(DEAD_LETTER, "")])
-                target = targets[0] if targets else None
+                dead_letter_queues = existing(catalogue, [attributes.get(DEAD_LETTER, "")])
+                target = dead_letter_queues[0] if dead_letter_queues else None
                 orphans.append(Orphan(self._guard.names.unqualify(binding.destination), target, attributes))
         return orphans
 

@@ -32,6 +32,7 @@ from replication.runtime.promise import Promise, resolved
 CHANNEL = "exclusive-owner"
 """Peer channel that asks whether the connection that owns an exclusive queue is open."""
 ASK_MS = 2_000
+"""Timeout for a request on that channel."""
 DELETION_WAIT_MS = 10_000
 """How long a lookup waits for the automatic deletion of a queue to finish."""
 DELETION_POLL_MS = 5
@@ -162,7 +163,7 @@ class DeclaredQueues(BrokerService):
         else:
             needed = 0
         counts = list((await self._ask_available(topic, self._counts_request(topic), needed)).values())
-        if counts[0].ending:
+        if counts[0].ending:  # about to be deleted automatically
             return None
         expires = isinstance(topic.settings, QueueSettings) and topic.settings.expires_ms is not None
         if touch and expires and not await self._apply(topic, usage.touch()):

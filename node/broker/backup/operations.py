@@ -120,8 +120,8 @@ class BackupOperations(BrokerService):
         entries = b""
         if with_entries:
             definitions = await self._entries.definitions(with_strings=False).wait()
-            first_strings = await self._entries.strings(bucket=0, after="").wait()
-            entries = definitions.entries + first_strings.entries
+            first_strings_page = await self._entries.strings(bucket=0, after="").wait()
+            entries = definitions.entries + first_strings_page.entries
         check_majority(self._metadata)
         await self._metadata.read_barrier()
         # A restored topic has a source while it loads, and an empty one from then until its expiry resumes.
@@ -181,7 +181,7 @@ class BackupOperations(BrokerService):
         if request.step == "unmarked":
             for name in request.names:
                 with suppress(NotFound):  # an earlier attempt has deleted it
-                    await self._metadata.delete(MARKER_PREFIX + name, topic_id=0)
+                    await self._metadata.delete(MARKER_PREFIX + name, topic_id=0)  # 0 matches any id
         else:
             resumes_expiry = request.step == "resumed"
             await self._metadata.submit(FinishRestore(request.names, resumes_expiry, self._clock.wall_ms()))

@@ -73,8 +73,8 @@ def _put_rows(page: Page, family: metrics.BacklogMetrics, rows: list[Row]) -> No
     if rest:
         _put(page, family.backlog, total(figures.backlog for figures in rest), *other)
         # Messages are meant to grow old in a dead-letter queue, so its age must not raise an alert.
-        awaited = [figures for figures in rest if not _is_dead_letter_queue(figures)]
-        _put(page, family.age, _seconds(largest(figures.oldest_age_ms for figures in awaited)), *other)
+        ordinary = [figures for figures in rest if not _is_dead_letter_queue(figures)]
+        _put(page, family.age, _seconds(largest(figures.oldest_age_ms for figures in ordinary)), *other)
 
 
 def _is_dead_letter_queue(figures: Destination | Subscription) -> bool:

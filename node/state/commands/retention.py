@@ -25,7 +25,7 @@ def trim(state: State, _: int, log_time_ms: int, offset: int, /) -> None:
 
 @command(71, since=5, cost=ENTRY_RANGES_MAX)
 def trim_dead_letters(state: State, _: int, log_time_ms: int, offset: int, lost: int, /) -> None:
-    """Drop the pending dead letters below `lost`, which were blocking retention, then trim to `offset`."""
+    """Drop the pending dead letters below offset `lost`, which blocked retention, then trim to `offset`."""
     for subscribed in state.topic_subscriptions.values():
         subscribed.drop_dead_letters(lost)
     state.trim(offset)

@@ -92,7 +92,8 @@ class Brokers:
         leaders: list[int] = []
 
         def condition() -> bool:
-            leaders[:] = self.leaders(name)
+            nonlocal leaders
+            leaders = self.leaders(name)
             if 0 in leaders:  # a partition has no known leader yet
                 return False
             most_distinct_leaders = min(len(leaders), len(self.nodes))
@@ -116,9 +117,10 @@ class Brokers:
         counts: list[tuple[int, int]] = []
 
         def condition() -> bool:
+            nonlocal counts
             asleep = self.scrape("plait_raft_asleep_replicas")
             totals = self.scrape("plait_raft_replicas")
-            counts[:] = [(int(quiesced), int(total)) for quiesced, total in zip(asleep, totals, strict=True)]
+            counts = [(int(quiesced), int(total)) for quiesced, total in zip(asleep, totals, strict=True)]
             return all(quiesced == total for quiesced, total in counts)
 
         self._wait_until(condition, lambda: f"the (quiesced, total) replica counts are {counts}")

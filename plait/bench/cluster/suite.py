@@ -139,7 +139,7 @@ class ClusterSuite:
                 time.sleep(sizes.join_s)
                 join_started_s = time.perf_counter()
                 cluster.add().start()
-                replica_counts = _wait_rebalanced(cluster)
+                replicas_note = _wait_rebalanced(cluster)
                 rebalanced_s = time.perf_counter()
                 time.sleep(POLL_INTERVAL_S * 10)  # let the clients report a sample after `rebalanced_s`
                 for client in producers:
@@ -154,7 +154,7 @@ class ClusterSuite:
             measured=during / before,
             unit="",
             target=CLUSTER_TARGETS.join_ratio,
-            note=f"{during:,.0f} records/s; {replica_counts}",
+            note=f"{during:,.0f} records/s; {replicas_note}",
         )
         yield Measurement(
             what="its share of replicas there, from its start", measured=rebalanced_s - join_started_s, unit="s"

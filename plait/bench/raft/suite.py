@@ -54,15 +54,15 @@ class RaftSuite:
                 for number in range(sizes.rounds + 1):
                     is_warm_up = number == 0
                     for size, (nodes, leader) in pair.items():
-                        rate, used = await _batches(nodes, leader, sizes.batches)
+                        rate, cpu_us = await _batches(nodes, leader, sizes.batches)
                         if not is_warm_up:
                             rates[size].append(rate)
-                            cpu[size].append(used)
+                            cpu[size].append(cpu_us)
                             bar.advance(1)
         ratios = [three / one for one, three in zip(rates[1], rates[3], strict=True)]
         return [
-            _rate("batched, single node", rates[1], cpu[1]),
-            _rate("batched, three nodes", rates[3], cpu[3]),
+            _rate_measurement("batched, single node", rates[1], cpu[1]),
+            _rate_measurement("batched, three nodes", rates[3], cpu[3]),
             Measurement(
                 what="batched, three nodes / single node",
                 measured=median(ratios),
@@ -91,8 +91,8 @@ class RaftSuite:
                         for size, latencies in this_round.items():
                             times[size] += latencies
         return [
-            *_times("one entry, single node", times[1]),
-            *_times("one entry, three nodes", times[3]),
+            *_latency_measurements("one entry, single node", times[1]),
+            *_latency_measurements("one entry, three nodes", times[3]),
             Measurement(
                 what="one entry, three nodes / single node",
                 measured=median(ratios),
@@ -217,9 +217,9 @@ class RaftSuite:
             cluster(self._folder / f"{name}-3", size=3, profiles=profiles) as three,
         ):
             leaders = {}
-            for nodes in (one, three):
+            for size, nodes in ((1, one), (3, three)):
                 await nodes.call("open", first=GROUP, count=1, nodes=list(nodes.nodes))
-                leaders[len(nodes.nodes)] = nodes, await _leader(nodes)
+                leaders[size] = nodes, await _leader(nodes)
             yield leaders
             await _check_replicas_agree(three)
 
@@ -231,8 +231,8 @@ async def _batches(nodes: Cluster, leader: NodeProcess, batches: int) -> tuple[f
     done = await leader.call("batched", group=GROUP, batches=batches, in_flight=in_flight)
     statuses = await nodes.call("status", group=GROUP)
     await nodes.call("caught_up", group=GROUP, applied=max(status["applied"] for status in statuses.values()))
-    used = sum((await nodes.call("cpu")).values()) - sum(before.values())
-    return done["entries"] / done["seconds"], used / done["entries"] * 1e6
+    cpu_s = sum((await nodes.call("cpu")).values()) - sum(before.values())
+    return done["entries"] / done["seconds"], cpu_s / done["entries"] * 1e6
 
 
 async def _time_failover(three: Cluster, mode: str) -> float:
@@ -342,7 +342,7 @@ async def _check_replicas_agree(nodes: Cluster) -> None:
         raise NodeFailed(f"replicas differ: {sorted(tallies)}")
 
 
-def _rate(what: str, rates: list[float], cpu: list[float]) -> Measurement:
+def _rate_measurement(what: str, rates: list[float], cpu: list[float]) -> Measurement:
     return Measurement(
         what=what,
         measured=median(rates),
@@ -351,7 +351,7 @@ def _rate(what: str, rates: list[float], cpu: list[float]) -> Measurement:
     )
 
 
-def _times(what: str, times: list[float]) -> list[Measurement]:
+def _latency_measurements(what: str, times: list[float]) -> list[Measurement]:
     p99 = quantiles(times, n=100)[-1] if len(times) > 1 else times[0]
     return [
         Measurement(what=f"{what}, median", measured=median(times) * 1_000, unit="ms"),

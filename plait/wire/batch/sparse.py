@@ -94,6 +94,7 @@ def retain_records(
     if section_header is header:  # only a batch's sole section comes with the batch's own header
         count, data = _retain(body, header, kept)
         return None if count == header.count else _with_header(header, compress(header.compression, data), count)
+    # Several sections are compressed as a stream. `count` is complete only after this loop.
     all_parts = chain([(body, section_header)], parts)
     compressed = bytearray()
     for chunk in compress_chunks(header.compression, retained(all_parts)):

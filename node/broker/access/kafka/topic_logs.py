@@ -26,7 +26,7 @@ class SessionLogs(MeteredService):
         meter = self._meter
         if meter.limits:
             for fetch in fetches:
-                if fetch.result is None:
+                if fetch.result is None:  # not refused
                     options = replace(options, max_bytes=meter.read_bytes_max(fetch.name, options.max_bytes))
         await self._broker.logs.fetch_many(fetches, options)
         self._authorize(fetches, names)  # the permission may have been revoked during the wait
