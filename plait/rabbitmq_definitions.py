@@ -75,7 +75,9 @@ class User(Struct):
     def tag_list(self) -> list[str]:
         if self.tags is UNSET:
             return []
-        return re.findall(r"[^,\s]+", self.tags) if isinstance(self.tags, str) else list(filter(None, self.tags))
+        if isinstance(self.tags, str):
+            return re.findall(r"[^,\s]+", self.tags)  # split at commas and whitespace
+        return [tag for tag in self.tags if tag]
 
 
 class Permission(InHost):
@@ -86,6 +88,8 @@ class Permission(InHost):
 
 
 class Resource(InHost, kw_only=True):
+    """A queue or an exchange."""
+
     name: str
     type: str | None = None
     durable: bool = True

@@ -38,6 +38,8 @@ KEY_FIELD_CHARACTERS_MAX = 1_400
 RSA_BITS_MIN = 2_048
 CLOCK_SKEW_MS = 60_000
 """By how much a provider's clock may be ahead."""
+_TIME_LIMIT_S = 1e12
+"""No real time in seconds reaches this, but the current time in milliseconds does."""
 _PUBLIC_FIELDS = ("kty", "kid", "alg", "crv", "n", "e", "x", "y")
 _INVALID = (jwt.PyJWTError, ValueError, TypeError, RecursionError)
 
@@ -88,6 +90,7 @@ class Token:
         except AuthenticationFailed:
             return ""
         keys = self._keys_of(issuer)
+        # `signing_key` is cached, so the first test usually saves checking the signature again.
         is_genuine = self.signing_key in keys or any(map(self._is_signed_by, keys))
         return self.user_for(issuer) if is_genuine else ""
 
@@ -138,7 +141,7 @@ class Token:
 
 
 def _is_time_in_seconds(claim: Any) -> bool:
-    return type(claim) in (int, float) and abs(claim) < 1e12
+    return type(claim) in (int, float) and abs(claim) < _TIME_LIMIT_S
 
 
 def signing_keys(key_set: bytes) -> list[Key]:

@@ -68,13 +68,13 @@ class TopicMatcher:
     """A trie of pattern words, run as a nondeterministic automaton: each word visits a node at most once."""
 
     def __init__(self) -> None:
-        self._root = _TrieNode(False)
+        self._root = _TrieNode(repeats=False)
 
     def add(self, key: bytes, binding: Binding) -> None:
         node = self._root
         for word in _words(binding.routing_key):
             if word not in node.children:
-                node.children[word] = _TrieNode(word == "#")
+                node.children[word] = _TrieNode(repeats=(word == "#"))
             node = node.children[word]
         node.bindings[key] = binding
 

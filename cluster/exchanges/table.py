@@ -202,8 +202,7 @@ class Exchanges:
         attributes_key = (host, name, queue)  # an empty `queue` means the exchange itself
         values = self.attributes.merged(attributes_key, command.attributes, self.scale)
         binding = Binding(host, name, to="queue", destination=queue, routing_key="")
-        creates_exchange = command.create and not queue
-        if creates_exchange:
+        if command.create and not queue:  # create the exchange
             changed = self.declare(
                 DeclareExchange(
                     host,
@@ -216,15 +215,16 @@ class Exchanges:
                     log_time_ms=0,
                 )
             )
-        elif self.find(host, name).type != "fanout" or name in PREDECLARED:
-            raise BadRequest(f"exchange {name!r} is not a declared fanout exchange; nothing was changed")
-        elif command.create:
+        elif command.create:  # create the binding
+            self._require_declared_fanout(host, name)
             changed = self.bindings.add(binding, self.scale)
-        elif queue and not self.bindings.has(binding):
-            raise NotFound(f"queue {queue!r} is not bound to exchange {name!r}; nothing was changed")
-        else:
+        else:  # change the attributes of either
+            self._require_declared_fanout(host, name)
+            if queue and not self.bindings.has(binding):
+                raise NotFound(f"queue {queue!r} is not bound to exchange {name!r}; nothing was changed")
             changed = values != self.attributes.get(attributes_key)
-        if changed:  # so creating what already exists keeps its attributes
+        # A request to create something that already exists leaves its attributes as they are.
+        if changed:
             self.attributes.put(attributes_key, values)
         return changed
 
@@ -245,6 +245,10 @@ class Exchanges:
                 self._remove_exchange(exchange)
         for name in self.bindings.sources(host):  # the built-in exchanges
             self._remove_bindings_from(host, name)
+
+    def _require_declared_fanout(self, host: str, name: str) -> None:
+        if self.find(host, name).type != "fanout" or name in PREDECLARED:
+            raise BadRequest(f"exchange {name!r} is not a declared fanout exchange; nothing was changed")
 
     def _check_endpoints(self, command: Bind | Unbind) -> Exchange:
         """Check that a binding's exchanges exist and may be bound, and return the source."""
@@ -330,6 +334,7 @@ def _exchange_from(command: DeclareExchange) -> Exchange:
             f"exchange {command.name!r} has the unknown type {command.type!r:.60}: use one of {', '.join(TYPES)}"
         )
     encode_arguments(command.arguments)  # raises if they are invalid
+    # The argument may be unhashable, so it is looked up in a tuple and not in the dict.
     if command.type == DELAYED_TYPE and command.arguments.get(DELAYED_MATCHING) not in tuple(MATCHERS):
         raise BadRequest(
             f"exchange {command.name!r} needs the argument {DELAYED_MATCHING}: use one of {', '.join(MATCHERS)}"

@@ -18,7 +18,7 @@ from plait.wire.errors import AlreadyExists, BadRequest, InUse, NotFound
 from plait.wire.native.requests.exchanges import ALTERNATE_EXCHANGE
 
 _ARGUMENT_OF = {"declared_alternate": ALTERNATE_EXCHANGE, "matching": DELAYED_MATCHING}
-"""RabbitMQ's names for the exchange fields that can differ."""
+"""RabbitMQ's names for the exchange fields in which a repeated declaration can differ from the first."""
 
 
 async def _declare(channel: Channel, method: methods.ExchangeDeclare) -> None:
@@ -26,8 +26,9 @@ async def _declare(channel: Channel, method: methods.ExchangeDeclare) -> None:
     if method.passive:
         await require_exchange(channel, name)
     else:
-        flags = method.durable, method.auto_delete, method.internal
-        await create_exchange(channel, ExchangeInfo(name, method.type, *flags, plain_value(method.arguments)))
+        arguments = plain_value(method.arguments)
+        exchange = ExchangeInfo(name, method.type, method.durable, method.auto_delete, method.internal, arguments)
+        await create_exchange(channel, exchange)
     if not method.no_wait:
         channel.send(methods.ExchangeDeclareOk())
 

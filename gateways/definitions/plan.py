@@ -226,6 +226,7 @@ class Plan:
         return removals.dependents(self.before, self.old_items)
 
     def _record_owner(self, existing: Iterable[Place]) -> list[Command]:
+        """Record the owner's items: those in the file, and those of `existing` that it alone already owns."""
         commands = []
         if self.document.owner and not self.document.errors:
             with self.document.errors_at(OWNER):

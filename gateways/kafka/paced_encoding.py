@@ -31,6 +31,7 @@ class PacedEncoder:
         return array
 
     async def with_encoded_arrays(self, message: Mapping[str, Any], pacer: Pacer) -> dict[str, Any]:
+        """Return a copy of `message` in which the long or nested arrays are already encoded."""
         result = dict(message)
         for name, encoder in self.arrays.items():
             items = message.get(name)
@@ -43,7 +44,7 @@ class PacedEncoder:
 
     async def _encode_paced(self, items: list[Any], pacer: Pacer) -> EncodedArray | list[Any]:
         if len(items) <= LONG_STEP_ITEMS and not self._has_nested_arrays(items):
-            await pacer.admit(len(items))
+            await pacer.admit(len(items))  # counts the work, and may yield to other tasks
             return items  # it is faster to encode them with their parent
         array = EncodedArray()
         for item in items:

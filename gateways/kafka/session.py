@@ -208,6 +208,7 @@ class Session(PipelinedSession[memoryview, Request]):
         self.proceed()
 
     def proceed(self) -> None:
+        """Send the finished responses in order, start the requests that may run, and pause or resume reading."""
         if self._dispatching or self.closing:
             return
         self._dispatching = True
@@ -335,6 +336,7 @@ class Session(PipelinedSession[memoryview, Request]):
         if not login.required:
             login.skip()
         elif not (self.certificate_names and login.try_certificate(self.certificate_names)):
+            # No certificate has logged the client in, so it must use SASL.
             if api.key in LOGIN_KEYS:
                 return
             if self.certificate_names:

@@ -32,6 +32,12 @@ class _LastHeartbeat:
         self.member: ShareMember | None = None
         self.assignment: list[Response] = []
 
+    def known_member(self, group: str, member_id: str) -> ShareMember | None:
+        """Return the member's stored state, if the last heartbeat came from the same member of the same group."""
+        if self.group == group and self.member is not None and self.member.member == member_id:
+            return self.member
+        return None
+
 
 async def share_group_heartbeat(request: Request) -> Response:
     body = request.body
@@ -42,13 +48,10 @@ async def share_group_heartbeat(request: Request) -> Response:
     host = request.session.peer_host
     member = ShareMember(body.member_id, body.member_epoch, client, host, body.rack_id or None, names)
     # A heartbeat omits the fields that have not changed, so they come from the member's previous one.
-    known = last.member if last.group == body.group_id and body.member_epoch > 0 else None
-    if known is not None and known.member == member.member:
-        member = replace(
-            member, rack_id=member.rack_id or known.rack_id, topics=known.topics if names is None else names
-        )
-    else:
-        known = None
+    known = last.known_member(body.group_id, body.member_id) if body.member_epoch > 0 else None
+    if known is not None:
+        topics = known.topics if names is None else names
+        member = replace(member, rack_id=member.rack_id or known.rack_id, topics=topics)
     try:
         places = await groups.heartbeat(body.group_id, member)
         interval_ms = groups.member_configs(body.group_id).number("share.heartbeat.interval.ms")

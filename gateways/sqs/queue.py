@@ -27,6 +27,8 @@ CHANGE_MARGIN_MS = 60_000
 """Allows for a change that reaches a node late, and for clocks that differ."""
 UPDATE_ATTEMPTS_MAX = 20
 """How often an update is recomputed because another request changed the queue first."""
+_TIMESTAMP_DIGITS_MAX = 19
+_NUMBER_DIGITS_MAX = 9
 
 
 @dataclass(frozen=True)
@@ -67,11 +69,11 @@ class SqsQueue:
 
     @cached_property
     def wait_s(self) -> int:
-        return self._number("ReceiveMessageWaitTimeSeconds", 0, WAIT_S_MAX)
+        return self._number("ReceiveMessageWaitTimeSeconds", default=0, highest=WAIT_S_MAX)
 
     @cached_property
     def max_message_bytes(self) -> int:
-        return self._number("MaximumMessageSize", MESSAGE_BYTES_MAX, MESSAGE_BYTES_MAX)
+        return self._number("MaximumMessageSize", default=MESSAGE_BYTES_MAX, highest=MESSAGE_BYTES_MAX)
 
     @cached_property
     def content_based_deduplication(self) -> bool:
@@ -82,9 +84,9 @@ class SqsQueue:
         return self.attribute("DeduplicationScope") == "messageGroup"
 
     def changed_in_dedup_window(self, now_ms: int) -> bool:
-        """Return whether the queue may still remember ids from before its attributes last changed."""
+        """Return whether the queue may remember deduplication ids from before its attributes last changed."""
         text = self.attribute(MODIFIED) or ""
-        if not (text.isdecimal() and len(text) < 20):
+        if not (text.isdecimal() and len(text) <= _TIMESTAMP_DIGITS_MAX):
             return False
         return now_ms < int(text) * 1_000 + self.settings.dedup_window_ms + CHANGE_MARGIN_MS
 
@@ -102,7 +104,9 @@ class SqsQueue:
 
     def _number(self, name: str, default: int, highest: int) -> int:
         text = self.attribute(name)
-        return min(int(text), highest) if text and text.isdecimal() and len(text) < 10 else default
+        if text and text.isdecimal() and len(text) <= _NUMBER_DIGITS_MAX:
+            return min(int(text), highest)
+        return default
 
 
 def lookup(session: BrokerSession, name: str) -> SqsQueue | None:

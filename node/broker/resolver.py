@@ -22,6 +22,7 @@ class TopicMissing(NotFound):
     """This node's catalogue lacks the topic, queue or partition, possibly because it is behind."""
 
     key = ""
+    """The name that was not found, or "" if only a partition is missing."""
 
 
 class SubscriptionMissing(NotFound):
@@ -66,17 +67,19 @@ class NameResolver:
         """Call `request`. If a name is unknown, bring the local catalogue up to date and call it once more."""
         promise = request()
         if isinstance(promise.error, (TopicMissing, SubscriptionMissing)):
-            caller: Promise[None] = Promise()  # never completes; it only tells the retry if the caller leaves
+            # If the caller stops waiting ("abandons" its promise), the second request must be abandoned too.
+            # That request does not exist yet, so `relay` passes the signal on. It never gets a result.
+            relay: Promise[None] = Promise()
             missing_key = getattr(promise.error, "key", "")
-            retried = spawn(self._tasks, "broker/retry", self._retry(request, caller, missing_key))
-            retried.when_abandoned(caller.abandon)
+            retried = spawn(self._tasks, "broker/retry", self._retry(request, relay, missing_key))
+            retried.when_abandoned(relay.abandon)
             return retried
         return promise
 
-    async def _retry(self, request: Callable[[], Promise[T]], caller: Promise[None], key: str) -> T:
+    async def _retry(self, request: Callable[[], Promise[T]], relay: Promise[None], key: str) -> T:
         await self._metadata.read_barrier(key)
         promise = request()
-        caller.when_abandoned(promise.abandon)
+        relay.when_abandoned(promise.abandon)
         return await promise.wait()
 
 

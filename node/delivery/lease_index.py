@@ -107,7 +107,7 @@ class LeaseIndex:
             consumer_leases = self._by_consumer[consumer]
             self._is_ordered = False
             # Keep the consumer's ids ascending: move the higher ones behind the new id.
-            for higher in _ids_above_newest(reversed(consumer_leases)):
+            for higher in _ids_above(lease_id, consumer_leases):
                 consumer_leases[higher] = consumer_leases.pop(higher)
         else:
             _, last_held = lease.ranges[-1]
@@ -139,13 +139,13 @@ class LeaseIndex:
         return index
 
 
-def _ids_above_newest(newest_first: Iterable[int]) -> list[int]:
-    """Given lease ids, last added first, return those greater than the last added one, in ascending order."""
-    ids = iter(newest_first)
+def _ids_above(added_id: int, lease_ids: dict[int, None]) -> list[int]:
+    """Return the ids above `added_id`, ascending. `lease_ids` is sorted, except that `added_id` is at its end."""
+    descending = reversed(lease_ids)
+    next(descending)  # skip `added_id` itself
     higher: list[int] = []
-    newest = next(ids)
-    for lease_id in ids:
-        if lease_id < newest:
+    for lease_id in descending:
+        if lease_id < added_id:
             break
         higher.append(lease_id)
     return higher[::-1]

@@ -44,11 +44,12 @@ def batch_records_max(failures: int, max_deliveries: int) -> int:
         return HIGHEST_OFFSET  # no limit
     attempts_alone = 2 if max_deliveries >= TWICE_ALONE_FROM else 1
     batched_attempts_left = max(0, max_deliveries - failures - attempts_alone)
-    return 1 << min(SHRINK_BITS * batched_attempts_left, BATCH_BITS_MAX)
+    exponent = min(SHRINK_BITS * batched_attempts_left, BATCH_BITS_MAX)
+    return 1 << exponent
 
 
 def fit_batch(shared: SharedSubscription, ranges: list[Range], held: int, size: int) -> tuple[int, int]:
-    """Work out how much of `ranges` fits into a batch that has `held` records and may have `size`.
+    """Work out how much of `ranges` fits into a batch that has `held` records and may have at most `size`.
 
     Each record that has failed before may lower that size. Returns the first offset that does not fit, or
     HIGHEST_OFFSET if all do, and the lowered size.
@@ -98,22 +99,22 @@ class Isolation(Struct):
 
         Next in line are `before` ordinary records, then a suspected poison message that failed `suspicion` times.
         """
-        if held and now_ms < self._until_ms:
+        if held and now_ms < self._until_ms:  # the consumer is still processing a suspect
             self.retry_ms = self._until_ms
             return 0
-        since_ms = self._draining_since_ms
-        self._draining_since_ms = None
         self._until_ms = 0
-        if before:
+        if before:  # deliver the ordinary records, and stop at the suspect
+            self._draining_since_ms = None
             return before
-        if not held:
+        if not held:  # deliver the suspect alone
+            self._draining_since_ms = None
             self._until_ms = now_ms + isolation_ms(suspicion)
             return 1
         # A suspect is next. Wait for the consumer to settle what it holds, but only for a limited time.
-        if since_ms is None:
-            since_ms = now_ms
-        self.retry_ms = since_ms + isolation_ms(suspicion)
+        if self._draining_since_ms is None:
+            self._draining_since_ms = now_ms
+        self.retry_ms = self._draining_since_ms + isolation_ms(suspicion)
         if now_ms >= self.retry_ms:
+            self._draining_since_ms = None
             return wanted  # the wait is over: deliver the suspect without isolating it
-        self._draining_since_ms = since_ms
         return 0

@@ -10,6 +10,7 @@ from replication.group.driver import Group
 class QuorumMember(Struct, frozen=True, array_like=True):
     node_id: int
     votes: bool
+    """Whether it is a voter."""
     last_index: int
     """The last log entry that it is known to have, or 0 if it has not answered this leader."""
     is_current: bool

@@ -120,7 +120,8 @@ class PartitionHealth:
         voters, learners = self._led[group]
         if group == METADATA_GROUP or not learners:
             return set(voters)
-        return set(learners).difference(assignment.voters.values()).union(voters)
+        intended_learners = set(learners).difference(assignment.voters.values())
+        return intended_learners.union(voters)
 
     def _may_have_unreported_leader(self, group: int, assignment: Assignment) -> bool:
         """Return whether a node that is up but sent no report may lead the group.

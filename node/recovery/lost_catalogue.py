@@ -1,4 +1,4 @@
-"""Tells the coordinators' logs from those with messages, after the cluster's metadata (the catalogue) was lost.
+"""Finds out which logs belong to coordinators, after the cluster's metadata (the catalogue) was lost.
 
 Only the catalogue records how many coordinators there are, so the number is estimated from the logs' contents.
 
@@ -50,4 +50,6 @@ async def _holds_user_data(source: SurvivingLog) -> bool:
     if first is None:
         return False
     entry, _ = first
-    return entry.kind != KIND_COMMANDS or bytes(entry.payload).startswith(PARTITION_COMMANDS_PREFIX)
+    if entry.kind != KIND_COMMANDS:  # coordinators log only commands
+        return True
+    return bytes(entry.payload).startswith(PARTITION_COMMANDS_PREFIX)

@@ -321,7 +321,8 @@ class PartitionState:
             )
         is_queue, start_offset, next_offset, log_time_ms, producers, time_index, outbox, shared, *later = fields
         defaults: list[Any] = [ForwardDedupTable().snapshot(), [], {}]  # for fields that older versions lack
-        forward_dedup, dedup, parts = later + defaults[len(later) :]
+        missing = defaults[len(later) :]
+        forward_dedup, dedup, parts = later + missing
         state = cls(is_queue)
         state.start_offset = start_offset
         state.next_offset = next_offset
@@ -348,6 +349,7 @@ class PartitionState:
         state.mirror = msgpack.decode(parts["mirror"], type=MirrorState) if "mirror" in parts else NOT_MIRRORED
         state.time_index = TimeIndex.restored(time_index)
         subscribed = parts.get("subscribed", {})
+        lost_several = parts.get("lost_several", {})
         for name, encoded in shared:
             yield
             filtered_until = NO_FILTER
@@ -355,7 +357,7 @@ class PartitionState:
                 _, _, _, filtered_until, *_ = subscribed[name]  # see `TopicSubscription.snapshot`
             state.shared[name] = yield from restore_subscription(encoded, filtered_until)
             state.shared[name].history.since_ms = log_time_ms
-            state.shared[name].window.lost_several = dict.fromkeys(parts.get("lost_several", {}).get(name, ()))
+            state.shared[name].window.lost_several = dict.fromkeys(lost_several.get(name, ()))
             state.shared[name].window.cancelled = dict.fromkeys(parts.get("cancelled", {}).get(name, ()))
         state.topic_subscriptions = restored_subscriptions(subscribed, state.shared)
         state.transactions = Transactions(is_queue, state.shared, state.dedup)
@@ -378,7 +380,7 @@ class PartitionState:
         log_time_ms = self._advance_time(envelope.log_time_ms)
         batch = batch_of(entry.payload)
         header = read_header(batch)
-        if not header.base_offset == entry.base_offset == self.next_offset:
+        if header.base_offset != entry.base_offset or entry.base_offset != self.next_offset:
             raise AssertionError(f"the batch does not start at the next offset, {self.next_offset}")
         # Both flags limit what the tables that recognize retries may evict. The first keeps producers and
         # forwarding nodes that may still retry. The second keeps producers that a clock jump makes look idle.

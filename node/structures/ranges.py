@@ -107,13 +107,15 @@ def count_between(edges: array[int], first: int, stop: int) -> int:
     low = bisect_right(edges, first)
     high = bisect_right(edges, stop)
     # The count is the sum of the closing edges minus that of the opening edges. An odd index is inside a range.
-    if low % 2:  # `first` opens the first range
-        total = sum(edges[low:high:2]) - sum(edges[low + 1 : high : 2]) - first
-    else:
-        total = sum(edges[low + 1 : high : 2]) - sum(edges[low:high:2])
+    if low % 2:  # `first` opens the first range, and edges[low] closes it
+        opening_sum = first + sum(edges[low + 1 : high : 2])
+        closing_sum = sum(edges[low:high:2])
+    else:  # edges[low] opens the first range
+        opening_sum = sum(edges[low:high:2])
+        closing_sum = sum(edges[low + 1 : high : 2])
     if high % 2:  # `stop` closes the last range
-        total += stop
-    return total
+        closing_sum += stop
+    return closing_sum - opening_sum
 
 
 class Ranges(CountingRanges):
@@ -232,7 +234,7 @@ class RangeSet:
         high = bisect_right(edges, last + 1, low)
         added = last - first + 1 - _covered(edges, low, high, first, last)
         # Delete the edges within the range. Each end needs a new one, unless it joins an existing range.
-        new_edges = array("q", (first,) if low % 2 == 0 else ())
+        new_edges = array("q", (first,) if low % 2 == 0 else ())  # an even index is outside all ranges
         if high % 2 == 0:
             new_edges.append(last + 1)
         edges[low:high] = new_edges
@@ -293,7 +295,8 @@ class RangeSet:
         block = bisect_right(starts, first) - 1
         if block + 1 < len(starts) and starts[block + 1] <= stop:
             end = bisect_right(starts, stop)
-            self._blocks[block:end] = [array("q", b"".join(self._blocks[block:end]))]
+            merged = array("q", b"".join(self._blocks[block:end]))  # concatenates the arrays as raw bytes
+            self._blocks[block:end] = [merged]
             del starts[block + 1 : end]
         return block
 

@@ -54,8 +54,9 @@ class Progress(Message):
     deadlines_ms: list[int]
     """The next deadline of each partition that dead-letters."""
     led: list[str]
+    """The names of the partitions that the node leads."""
     followed: list[str]
-    """With `led`, the names of the node's partitions, by whether it leads them."""
+    """The names of its other partitions."""
 
 
 class MovableClock:
@@ -85,6 +86,12 @@ class MovableClock:
 
     def move(self, step_ms: int, pauses_delivery: bool) -> None:
         self._follow(self.log.append(step_ms, pauses_delivery))
+
+    def pause_delivery(self) -> None:
+        self.move(step_ms=0, pauses_delivery=True)
+
+    def resume_delivery(self) -> None:
+        self.move(step_ms=0, pauses_delivery=False)
 
     def _follow(self, events: list[list[Any]]) -> None:
         """Apply the steps that any node has added to the shared event log."""
@@ -126,7 +133,7 @@ async def advance(node: Node, clock: MovableClock, duration_ms: int) -> None:
     target_offset_ms = clock.offset_ms + duration_ms
     steps = 0
     try:
-        clock.move(0, pauses_delivery=True)
+        clock.pause_delivery()
         deadlines_ms = await _settle(node)
         while clock.offset_ms < target_offset_ms:
             left_ms = target_offset_ms - clock.offset_ms
@@ -139,7 +146,7 @@ async def advance(node: Node, clock: MovableClock, duration_ms: int) -> None:
             deadlines_ms = await _settle(node)
             steps += 1
     finally:
-        clock.move(0, pauses_delivery=False)
+        clock.resume_delivery()
     await _ask_peers(node, now_ms=0)  # makes idle peers read the clock, and so resume delivery
 
 
@@ -218,7 +225,9 @@ async def _ask_peers(node: Node, now_ms: int) -> list[Progress]:
         except PlaitError:
             reports.append(Progress(busy=f"node {peer}", deadlines_ms=[], led=[], followed=[]))
     # Keep the caller waiting until this node and its reachable peers are a majority. It may just have reconnected.
-    if 2 * len(reports) < len(node.peers.nodes_known()):
+    nodes_up = len(reports) + 1
+    cluster_size = len(node.peers.nodes_known()) + 1
+    if nodes_up <= cluster_size // 2:
         reports.append(Progress(busy="a majority of the nodes", deadlines_ms=[], led=[], followed=[]))
     return reports
 

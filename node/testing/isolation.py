@@ -37,7 +37,7 @@ class IsolatingNetwork:
         return self._inner.address_of(listener.inner)
 
     async def admits(self, stream: Stream) -> bool:
-        """Remember a new connection, or close it."""
+        """Track a new connection and return True. While isolated, close it and return False."""
         if self.is_isolated:
             await trio.aclose_forcefully(stream)
             return False

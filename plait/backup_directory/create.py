@@ -74,9 +74,10 @@ async def _copy_cut(cluster: Cluster, cut: Cut, directory: Path) -> Manifest:
         for part in partitions:
             start_bytes = file.tell()
             is_queue = isinstance(topics[part.name], QueueEntry)
-            head = await _copy_partition(cluster, cut, part, is_queue, file)
-            sections.append(Section(part.name, part.partition, start_bytes, file.tell() - start_bytes, head.count))
-            ends[part.name, part.partition] = head.end
+            summary = await _copy_partition(cluster, cut, part, is_queue, file)
+            size_bytes = file.tell() - start_bytes
+            sections.append(Section(part.name, part.partition, start_bytes, size_bytes, summary.count))
+            ends[part.name, part.partition] = summary.end
             progress.advance(1)
     with (directory / OFFSETS).open("wb") as file:
         for part in _parts(cut, "offsets"):
@@ -114,7 +115,7 @@ async def _copy_partition(cluster: Cluster, cut: Cut, part: Part, is_queue: bool
     """Write a partition's pages to the file. Return the chunk that has its message count and offsets."""
     contents = await _read(cluster, cut, part)
     # A partition is stored as pages of batches, followed by its snapshot. `pages` fills in this empty one.
-    first = Page(
+    template = Page(
         format=PAGE_FORMAT,
         export_id=token_hex(16),
         is_queue=is_queue,
@@ -124,7 +125,7 @@ async def _copy_partition(cluster: Cluster, cut: Cut, part: Part, is_queue: bool
         chunk_position=0,
         chunk=b"",
     )
-    async for page in pages(first, contents.batches, contents.state):
+    async for page in pages(template, contents.batches, contents.state):
         write_item(file, page)
     return contents.first_chunk
 

@@ -10,7 +10,7 @@ from typing import Any, Protocol
 from plait.client.destination import Destination
 from plait.wire.errors import SettingInvalid
 
-# Not `warnings.warn`: creating the dead-letter queue second is valid, and must not raise under `-W error`.
+# Not `warnings.warn`: the dead-letter queue may be created later, so this must not raise under `-W error`.
 dead_letter_logger = logging.getLogger("plait.client.dead_letter")
 broker_logger = logging.getLogger("plait.client.broker_warnings")
 
@@ -35,7 +35,8 @@ def plain_settings(settings: Mapping[str, Any]) -> dict[str, Any]:
                 raise SettingTypeError(f"{name} does not take a timedelta; only settings that end in _ms do.")
             plain[name] = round(value / timedelta(milliseconds=1))
         elif name == "dead_letter" and value is not None and not isinstance(value, str):
-            if not isinstance(getattr(value, "_object", value), Destination):  # blocking objects wrap async ones
+            unwrapped = getattr(value, "_object", value)  # blocking objects wrap async ones
+            if not isinstance(unwrapped, Destination):
                 raise SettingTypeError(f"dead_letter must be a queue or its name, got {type(value).__name__}.")
             plain[name] = value.name
     return plain

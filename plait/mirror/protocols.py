@@ -15,12 +15,12 @@ from plait.wire.errors import NotFound
 
 @contextmanager
 def open_link(context: Context) -> Iterator[Link]:
-    protocol = context.job.other.protocol
+    protocol = context.job.other.protocol  # of the broker that is not Plait
     try:
         link = _link_class(protocol)(context)
     except ModuleNotFoundError as error:
         raise MirrorError(f"{error.name} is not installed; run: pip install 'plait[mirror]'") from None
-    with link.translating(), context.resources:
+    with link.translating(), context.resources:  # `translating` converts the client library's errors
         link.connect()
         yield link
 

@@ -132,7 +132,7 @@ class Claimed(Struct):
 
 
 class ClaimName(Operation[Claimed]):
-    """Fence any other mirror of a queue or topic. A topic that is copied into Plait also refuses publishes.
+    """Fence any other mirror of a queue or topic. If a topic is copied into Plait, close it to publishers too.
 
     The mirror repeats the claim after adding partitions.
     """

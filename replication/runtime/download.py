@@ -14,6 +14,7 @@ from plait.wire.tls import client_context
 
 BYTES_MAX = 1 << 20
 SILENCE_S = 10
+"""The socket timeout: how long the server may send nothing."""
 LOOPBACK = ("localhost", "127.0.0.1", "::1")
 SERVICE_ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 

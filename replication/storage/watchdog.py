@@ -28,12 +28,12 @@ class DiskWatchdog:
     def __init__(self, wal: Wal, settings: StorageSettings) -> None:
         self._wal = wal
         self._settings = settings
-        self._blocks = 0
+        self._blocks = 0  # `wal.blocks_written` at the previous sample
         self._sampled_ns = 0
         self._recovered_ns = 0  # when a hung disk counts as healthy again
         self._relapse_until_ns = 0
         self._recovery_factor = 1
-        self._sync_ns = 0
+        self._sync_ns = 0  # `wal.sync_ns` at the previous sample
         self._recent_writes: deque[tuple[int, int]] = deque()  # (time of the sample, milliseconds)
         self.write_ms: int | None = None
         """How long writes have taken since the previous sample, or None if there were none."""
@@ -63,6 +63,7 @@ class DiskWatchdog:
         self._blocks = wal.blocks_written
         self._sync_ns = wal.sync_ns
         self._sampled_ns = now_ns
+
         stalled = self.waited_ms >= STALL_MS
         self.backlogged = stalled and (self.backlogged or wal.has_queued(settings.wal_backlog_bytes))
         if not self.hung and self.waited_ms >= settings.hung_after_ms:
@@ -88,13 +89,13 @@ class DiskWatchdog:
             if now_ns - sampled_ns <= PEAK_MS * NS_PER_MS:
                 break
             recent.popleft()
-        self.write_ms = self._write_ms()
+        self.write_ms = self._measure_write_ms()
         if self.write_ms is not None:
             recent.append((now_ns, self.write_ms))
         if is_catching_up and recent:
             self.write_ms = max(write_ms for _, write_ms in recent)
 
-    def _write_ms(self) -> int | None:
+    def _measure_write_ms(self) -> int | None:
         """Return the mean time of the writes since the last sample, or else how long a stalled one has waited."""
         wal = self._wal
         if blocks := wal.blocks_written - self._blocks:

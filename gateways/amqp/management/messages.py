@@ -29,7 +29,7 @@ GET_MESSAGES_MAX = 10_000
 GET_BYTES_MAX = 64 << 20
 """A request gets no further messages once it holds this much."""
 PROPERTIES_BYTES_MAX = 128 * 1024 - 20
-"""A message's properties must fit in one AMQP frame."""
+"""A message's properties must fit in one AMQP frame, of which the framing and the content header take 20 bytes."""
 _NUMBER_BYTES = {"delivery_mode": 1, "priority": 1, "timestamp": 8}
 """The encoded size of each numeric property."""
 _ACTIONS = {
@@ -78,7 +78,8 @@ async def publish(call: Call, vhost: str, exchange: str) -> Json:
         raise BadRequest("the payload is not valid base64") from None
     message = read_incoming(_encode_properties(request.properties))
     if message.user_id is not None:
-        check_user(message.user_id, call.user, call.around.broker)
+        node_broker = call.around.broker
+        check_user(message.user_id, call.user, node_broker)
     routed = scope.broker.exchanges.publish(
         real_name(exchange), request.routing_key, body, message.headers, scope.client, more_keys=message.more_keys
     )
@@ -132,7 +133,7 @@ async def get(call: Call, vhost: str, queue: str) -> list[Json]:
         raise explain_consume(scope, queue, error) from None
     finally:
         settling = _settle(to_settle, action)
-    # Return the messages even if settling fails, because they may have left the queue.
+    # `all_of` ignores failures. The messages are returned regardless, because they may have left the queue.
     await all_of(settling).wait()
     return rows
 

@@ -1,6 +1,6 @@
 """Commands that delete an item, and the entries that its deletion removes along with it.
 
-`pruning.py` has the rule for what may be deleted.
+`pruning.py` has the rule for what may be deleted. `log_time_ms=0` is a placeholder for the time of submission.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ def remove_item(state: State, place: Place, entry: entries.Entry) -> Iterator[Co
 def dependents(state: State, items: Items) -> defaultdict[str, list[entries.Entry]]:
     """Return, by the name of a queue, topic or exchange, the entries that its deletion may remove."""
     by_name: defaultdict[str, list[entries.Entry]] = defaultdict(list)
-    auto_delete_exchanges = {}
+    auto_delete_exchanges = {}  # filled along the way, since exchanges are listed before bindings
     for entry in [*(item.entry for item in items.values()), *state.temporary_bindings()]:
         if isinstance(entry, entries.SubscriptionEntry):
             by_name[entry.topic].append(entry)

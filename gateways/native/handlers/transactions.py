@@ -25,12 +25,12 @@ def begin(session: Session, request: transactions.BeginTransaction, _: memoryvie
             limit=limit,
         )
     # The entry counts against the limit at once. Its value is None until the broker assigns an id and epoch.
-    session.transactions.setdefault(request.transaction)
+    session.transactions.setdefault(request.transaction, None)
 
     def track(promise: Promise[ProducerEpoch]) -> None:
         if promise.error is None:
             session.transactions[request.transaction] = promise.result()
-        elif session.transactions.get(request.transaction) is None:
+        elif session.transactions.get(request.transaction) is None:  # keep an earlier attempt's id and epoch
             session.transactions.pop(request.transaction, None)
 
     def begun(value: ProducerEpoch) -> list[Buffer]:
@@ -67,6 +67,7 @@ def acknowledge(session: Session, request: transactions.TakeInTransaction, _: me
 
 @handles(transactions.CommitInTransaction)
 def commit(session: Session, request: transactions.CommitInTransaction, _: memoryview) -> None:
+    """Commit a subscription's offsets as part of a transaction. `end` commits the transaction itself."""
     promise = session.broker.transactions.commit(
         _key(request),
         request.subscription,

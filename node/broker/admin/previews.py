@@ -34,6 +34,7 @@ from replication.runtime.pacing import ITEMS_PER_CHECK, paced
 
 ROWS_MAX = 1_000
 ASKED_TOGETHER = 64
+"""How many queues and topics are counted concurrently."""
 _DEAD_LETTERED = "dead-lettered, which can evict messages from a target that has a limit"
 
 
@@ -106,7 +107,7 @@ class Previews(BrokerService):
     def _change(
         self, topic: Topic, declared: Settings, policies: Policies, shared: SharedSettings
     ) -> list[Change]:
-        """Return the change of a topic's effective settings under these policies and cluster settings, if any."""
+        """Return the one change of a topic's effective settings under `policies` and `shared`, or else []."""
         overlay = with_defaults(declared, policies.overlay(topic.name, declared), shared.to_snapshot())
         old = with_limits(topic.settings, self._catalogue.shared_settings)
         new = with_limits(overlay.effective if overlay else declared, shared)
@@ -116,7 +117,7 @@ class Previews(BrokerService):
         before = _shown(old)
         after = _shown(new or old)
         changes = {name: (before[name], value) for name, value in after.items() if value != before[name]}
-        with suppress(PlaitError):
+        with suppress(PlaitError):  # on an error, the last statement reports the topic as unavailable
             check_features(LEVEL_8, self._catalogue.features)
             request = ForecastRpc(settings_to_store(new or old))
             counts = await self._ask_available(topic, request, len(topic.groups))

@@ -152,9 +152,13 @@ class TopicSubscriptions(BrokerService):
             return [(number, await promise.wait()) for number, promise in pending]
 
         # A stream subscription: look up each partition's offset, and store them on the coordinator.
-        at: str | int = "end" if start == "end" else "start"
+        at: str | int
         if start_ms is not None:
             at = start_ms
+        elif start == "end":
+            at = "end"
+        else:
+            at = "start"  # also for a given offset, which needs only the bounds that every lookup returns
         lookups = [(number, self._rpc.call(topic.groups[number], FindOffsetRpc(at))) for number in numbers]
         positions = []
         for number, lookup in lookups:
@@ -257,6 +261,11 @@ class TopicSubscriptions(BrokerService):
         return convert(describe_subscription(stored) | dead_letter_warning, SubscriptionInfo)
 
     async def _position(self, name: str, subscription: str, known_epoch: int, wait_ms: int) -> Position:
+        """Implement `position`, and rewind a reader whose topic has been recreated.
+
+        A seek epoch is the log index of the last seek. Before the first seek, it is NO_SEEK_BASE plus the topic's
+        id, so that the epoch of a deleted topic is recognized.
+        """
         if known_epoch > 0 and self._metadata.resolve(name) is None:  # a reader that has seen the topic before
             # This error is retriable, so that the reader is still watching if the topic is recreated.
             raise Unavailable(f"there is no topic {name!r} at present; try again")
@@ -274,8 +283,8 @@ class TopicSubscriptions(BrokerService):
         if recreated or position.seek_epoch < last_seek:  # the reader's offsets are of a deleted topic: rewind it
             offsets = dict.fromkeys(range(len(topic.groups)), 0) | dict(position.offsets)
             position = position._replace(offsets=list(offsets.items()))
-        # Before the first seek, the epoch encodes the topic's id, by which a recreated topic is recognized.
-        return position._replace(seek_epoch=position.seek_epoch or NO_SEEK_BASE + topic.topic_id)
+        no_seek_epoch = NO_SEEK_BASE + topic.topic_id
+        return position._replace(seek_epoch=position.seek_epoch or no_seek_epoch)
 
     async def _set_offsets(self, topic: Topic, subscription: str, positions: Sequence[tuple[int, int]]) -> None:
         check_subscription_name(subscription)

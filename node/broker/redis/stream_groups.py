@@ -190,21 +190,21 @@ class StreamGroupHandle:
         return bool(await self._apply(Operation.DESTROY))
 
     async def create_consumer(self, consumer: bytes) -> bool:
-        return bool(await self._apply(Operation.CREATE_CONSUMER, _checked(consumer)))
+        return bool(await self._apply(Operation.CREATE_CONSUMER, _checked_name(consumer)))
 
     async def delete_consumer(self, consumer: bytes) -> int:
         """Return how many pending entries were discarded with the consumer."""
         total = 0
         while True:  # one command discards only a limited number
-            discarded, left = await self._apply(Operation.DELETE_CONSUMER, _checked(consumer))
+            discarded, left = await self._apply(Operation.DELETE_CONSUMER, _checked_name(consumer))
             total += discarded
             if not left:
                 return int(total)
 
     async def read(self, read: GroupRead) -> tuple[list[Delivery], Wakeup]:
         """Deliver new entries without waiting. If there are none, pass the second result to `wait`."""
-        read = read._replace(consumer=_checked(read.consumer), limit=min(read.limit, COMMAND_ENTRIES_MAX))
-        request = rpc.ReadGroupRpc(self._next_request(), _checked(self._name), read)
+        read = read._replace(consumer=_checked_name(read.consumer), limit=min(read.limit, COMMAND_ENTRIES_MAX))
+        request = rpc.ReadGroupRpc(self._next_request(), _checked_name(self._name), read)
         result, entries, wakeup = await self._send(request).wait()
         deliveries = await self._load(_value_or_raise(result), map(StreamEntry._make, entries))
         return [delivery for delivery in deliveries if delivery.entry is not None], Wakeup(*wakeup)
@@ -216,7 +216,8 @@ class StreamGroupHandle:
 
     async def read_history(self, consumer: bytes, after_id: int, limit: int) -> list[Delivery]:
         limit = min(limit, COMMAND_ENTRIES_MAX)
-        return await self._load(await self._apply(Operation.READ_HISTORY, _checked(consumer), limit, after_id))
+        rows = await self._apply(Operation.READ_HISTORY, _checked_name(consumer), limit, after_id)
+        return await self._load(rows)
 
     async def ack(self, ids: Sequence[int]) -> int:
         total = 0
@@ -225,15 +226,17 @@ class StreamGroupHandle:
         return total
 
     async def claim(self, ids: list[int], claim: Claim, force: bool) -> list[Delivery]:
-        _checked(claim.consumer)  # raises if the name is too long
+        _checked_name(claim.consumer)  # raises if the name is too long
         forced = await self._entries_to_force(ids, force)
         rows = await self._apply(Operation.CLAIM, ids, *claim, forced)
         return await self._claimed_deliveries(rows, claim)
 
     async def auto_claim(self, first_id: int, limit: int, claim: Claim) -> tuple[list[Delivery], list[int], int]:
         """Return the claimed entries, the IDs of deleted ones, and the ID to continue from or 0."""
-        arguments = claim.min_idle_ms, first_id, min(limit, COMMAND_ENTRIES_MAX), claim.delivers
-        rows, dropped, next_id = await self._apply(Operation.AUTO_CLAIM, _checked(claim.consumer), *arguments)
+        limit = min(limit, COMMAND_ENTRIES_MAX)
+        rows, dropped, next_id = await self._apply(
+            Operation.AUTO_CLAIM, _checked_name(claim.consumer), claim.min_idle_ms, first_id, limit, claim.delivers
+        )
         return await self._claimed_deliveries(rows, claim), dropped, next_id
 
     async def nack(self, ids: list[int], deliveries: int | None, uncounts: bool, force: bool) -> int:
@@ -245,15 +248,15 @@ class StreamGroupHandle:
         return int(await self._apply(Operation.NACK, ids, deliveries, uncounts, forced))
 
     async def summary(self) -> PendingSummary:
-        result = await self._send(rpc.PendingSummaryRpc(_checked(self._name))).wait()
+        result = await self._send(rpc.PendingSummaryRpc(_checked_name(self._name))).wait()
         return PendingSummary(*_value_or_raise(result))
 
     async def pending(self, query: PendingQuery) -> PendingRows:
         rows: list[PendingRow] = []
         first_id = query.first_id
         limit = min(query.limit, PENDING_ROWS_MAX)
-        name = _checked(self._name)
-        consumer = None if query.consumer is None else _checked(query.consumer)
+        name = _checked_name(self._name)
+        consumer = None if query.consumer is None else _checked_name(query.consumer)
         while True:
             request = rpc.PendingRangeRpc(
                 name, first_id, query.last_id, limit - len(rows), consumer, query.min_idle_ms
@@ -264,7 +267,7 @@ class StreamGroupHandle:
                 return PendingRows(now_ms, rows)
 
     async def _apply(self, operation: Operation, *arguments: Any) -> Any:
-        request = rpc.GroupCommandRpc(self._next_request(), operation, _checked(self._name), list(arguments))
+        request = rpc.GroupCommandRpc(self._next_request(), operation, _checked_name(self._name), list(arguments))
         return _value_or_raise(await self._send(request).wait())
 
     async def _entries_to_force(self, ids: list[int], force: bool) -> Any:
@@ -301,7 +304,7 @@ class StreamGroupHandle:
         ]
 
 
-def _checked(name: bytes) -> bytes:
+def _checked_name(name: bytes) -> bytes:
     if len(name) > NAME_BYTES_MAX:
         raise NameInvalid(f"a group or consumer name may have {NAME_BYTES_MAX} bytes, not {len(name)}; shorten it")
     return name

@@ -2,6 +2,8 @@
 
 The leader scans while consumers are attached, and proposes commands that settle the non-matching records. The
 remaining records can then be leased. Progress is replicated, so a new leader resumes the scan.
+
+The subscription's in-flight *window* has the state of each unsettled record below `window.end`.
 """
 
 from __future__ import annotations

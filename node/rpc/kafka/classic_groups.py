@@ -1,4 +1,7 @@
-"""Coordinator RPCs for classic consumer groups, and for listing and deleting groups of all types."""
+"""Coordinator RPCs for classic consumer groups, and for listing and deleting groups of all types.
+
+`@rpc` takes the request's wire number, and as `since` the feature level that it needs.
+"""
 
 from __future__ import annotations
 
@@ -64,8 +67,11 @@ class ClassicHeartbeatRpc(CoordinatorRpc[None]):
 
 @rpc(159, since=6)
 class LeaveClassicRpc(CoordinatorRpc[list[str]]):
+    """Remove members. Return for each the reason why it was not removed, or ""."""
+
     group: str
     members: list[tuple[str, str | None]]
+    """(member id, instance id) pairs."""
 
     def execute(self, coordinator: Coordinator) -> Promise[list[str]]:
         return coordinator.classic.submit(Leave(self.group, self.members, coordinator.wall_ms()))

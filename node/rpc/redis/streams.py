@@ -2,6 +2,7 @@
 
 An *append* is one XADD. A request's *stamp* records the IDs that the leader has assigned to its appends.
 `partition.failure` is None exactly while the local replica leads and serves.
+An unknown outcome is `forgotten` if a retry cannot learn it either.
 """
 
 from __future__ import annotations
@@ -107,12 +108,12 @@ class AppendRpc(PartitionRpc[list[int]]):
         in_flight = partition.publishes.appends
         recent = partition.state.stream.recent_requests(self.incarnation)
         for stored in recent:
-            if tuple(stored.request) == request_id:
+            if tuple(stored.request) == request_id:  # a retry of a request that has been applied
                 promise.resolve(stored.outcomes())
                 return
         if recent and tuple(recent[-1].request) > request_id:
             promise.reject(OutcomeUnknown("the append was retried after a later one", forgotten=True))
-        elif request_id in in_flight:
+        elif request_id in in_flight:  # a retry while the first attempt is still running
             in_flight[request_id].then(promise.complete_from)
         else:
             outcomes: Promise[list[int]] = Promise()
@@ -126,7 +127,7 @@ class AppendRpc(PartitionRpc[list[int]]):
             self._publish(partition, outcomes)
 
     def _publish(self, partition: Partition, outcomes: Promise[list[int]]) -> None:
-        after = self.after if isinstance(self, PipelinedAppendRpc) else 0
+        after = self.after if isinstance(self, PipelinedAppendRpc) else 0  # the request to follow, if any
         request = AppendRequest((self.incarnation, self.number), self.appends, after=after)
         batch = request.batch(partition.wall_ms())
         publish = Publish(batch, read_header(batch), f"stream/{self.incarnation}", appends=request)

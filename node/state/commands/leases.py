@@ -124,8 +124,8 @@ def ack_delivered(
             # FREE covers the requeued and the delayed records.
             if record.deliveries > 0 and (record.kind == LEASED or record.kind in FREE):
                 shared.history.ack(log_time_ms, low, high, record)
-                window.leave(low, high, record)
-                window.finish(low, high)
+                window.leave(low, high, record)  # removes them from the indexes of their state
+                window.finish(low, high)  # removes them from the window
                 acked += high - low + 1
     return Settled(acked, [])
 
@@ -196,7 +196,8 @@ def drop_undecodable(
     """Like `ack`, but count the records as discarded."""
     shared = state.shared.get(subscription)
     if shared is not None:
-        shared.dropped_now[UNDECODABLE] += shared.ack(log_time_ms, items).records
+        settled = shared.ack(log_time_ms, items)
+        shared.dropped_now[UNDECODABLE] += settled.records
 
 
 def without_trimmed(state: State, subscription: str, settled: Settled) -> Settled:

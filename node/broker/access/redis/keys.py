@@ -64,7 +64,10 @@ class SessionKeys(GuardedService):
             returns_value = action in ("get", "add", "add_float") or operation.wants_previous
             compares_value = "equal" in operation.conditions
             for name in operation.names:
-                key = guard.visible_key(name, "use") if action == "stat" else guard.names.qualify(name)
+                if action == "stat":
+                    key = guard.visible_key(name, "use")  # raises if the user has no right on the name
+                else:
+                    key = guard.names.qualify(name)
                 if action not in ("get", "stat"):
                     guard.require("write", key)
                 if action == "delete":
@@ -122,5 +125,5 @@ class SessionKeys(GuardedService):
         """Change the time at which a topic expires."""
         assert command.topic_id, "strings are changed with `run`"
         key = self._guard.key("configure", command.names[0])
-        self._guard.log("change expiry", key, routine=True)
+        self._guard.log("change expiry", key, routine=True)  # a routine request has no outcome to log
         return self._broker.keys.change(replace(command, names=[key]))
