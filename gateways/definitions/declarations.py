@@ -1,8 +1,8 @@
 """Translates between a queue's or topic's settings and its item in a file, which may use a protocol's terms.
 
-An item's *body* has Plait's own settings, and may have a section per protocol, as in `amqp: {x-max-length:
-10}`. Such a section gives the settings that the same declaration by a client would. The gateways record a
-declaration in the `attributes` setting, from which an export rebuilds the section.
+An item's *body* has Plait's own settings, and may have a section per protocol, as in
+`amqp: {x-max-length: 10}`. Such a section gives the settings that the same declaration by a client would. The
+gateways record a declaration in the `attributes` setting, from which an export rebuilds the section.
 """
 
 from __future__ import annotations
@@ -136,7 +136,7 @@ class Declarations:
         return own
 
     def _declared(self, body: Table, queue_type: str | None) -> Table:
-        """Return the settings that each protocol's client would get. A later protocol overrides an earlier."""
+        """Return the settings that the body's protocol sections give. A later protocol overrides an earlier."""
         layers: list[Table] = []
         if convert(body.get("redis", False), bool):
             layers.append(STREAM_SETTINGS)

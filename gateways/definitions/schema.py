@@ -17,6 +17,7 @@ Table = dict[str, Any]
 KEEP_OLD_MS_DEFAULT = 24 * 3_600_000
 """How long a replaced password stays valid, so that programs can restart with the new one."""
 IN_NAMESPACE = "queues", "topics", "exchanges", "policies", "operator_policies", "permissions", "quotas", "groups"
+"""The sections that a namespace can contain."""
 IN_CLUSTER = "settings", "users", "user_quotas", "issuers", "namespaces"
 NESTED = {"namespaces": IN_NAMESPACE, "topics": ("subscriptions",), "exchanges": ("bindings",)}
 """The sections that the items of a section can contain."""
@@ -94,7 +95,7 @@ class Binding(Body):
 
     @property
     def label(self) -> str:
-        """The name that identifies this binding in its `Place`, since the file lists bindings without names."""
+        """A name that identifies this binding within its exchange, since the file lists bindings without names."""
         parts = [f"queue {self.queue!r}" if self.queue else f"exchange {self.exchange!r}"]
         if self.routing_key != "":
             parts.append(f"key {str(self.routing_key)!r}")

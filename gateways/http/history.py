@@ -15,10 +15,14 @@ if TYPE_CHECKING:
     from node.broker import Broker
 
 INTERVAL_MS = 10_000
+"""How often `sample_if_due` is called."""
 WATCHED_MS_PER_PARTITION = 3
-"""Stretches the interval of a large cluster, so that its samples span KEPT_MS within BYTES_MAX."""
+"""Minimum time between samples, per partition of the cluster, while the API is in use ("watched").
+
+A large cluster is thus sampled less often, so that its samples span KEPT_MS within BYTES_MAX.
+"""
 IDLE_MS_PER_PARTITION = 30
-"""Replaces WATCHED_MS_PER_PARTITION while the API is unused, so that sampling then takes about 1/500 of a core."""
+"""The same minimum while the API is unused, so that sampling then takes about 1/500 of a core."""
 WATCHED_MS = 60_000
 """How long the API counts as used after a request."""
 KEPT_MS = 30 * 60_000

@@ -29,7 +29,7 @@ def redirect_or_answer(
     handler: Handler, request: Request
 ) -> Response | Promise[Any] | Awaitable[Response | None] | None:
     """Run the handler, or redirect the client once if this host was found slow (`should_move`)."""
-    if request.session.should_move and _may_refuse(request) and _has_moved(request):
+    if request.session.should_move and _may_refuse(request) and _coordinator_has_moved(request):
         request.session.should_move = False  # a client that cannot reach the other node is served again
         return _refusal(request)
     return handler(request)
@@ -46,7 +46,7 @@ def _may_refuse(request: Request) -> bool:
     return True
 
 
-def _has_moved(request: Request) -> bool:
+def _coordinator_has_moved(request: Request) -> bool:
     topology = request.broker.topology
     listener = request.session.options.listener
     key = request.body.transactional_id if request.api.name == "EndTxn" else request.body.group_id

@@ -18,7 +18,7 @@ REFRESH_S = 0.5
 """How long a request waits for the local catalogue to catch up before it uses what the node knows."""
 METADATA_TOPIC = "__cluster_metadata"
 KAFKA_INTERNAL = ("__consumer_offsets", "__transaction_state", "__share_group_state", METADATA_TOPIC)
-"""Tools would take an empty topic of such a name to mean that there are no groups or transactions."""
+"""Reserved names. Tools would take such a topic, being empty, to mean that there are no groups or transactions."""
 _NAME = re.compile(r"(?!\.\.?$)[A-Za-z0-9._-]{1,249}")
 
 

@@ -57,7 +57,7 @@ async def find_any(session: BrokerSession, name: str, current: bool = False) -> 
 
 
 def parent_topic(session: BrokerSession, name: str) -> tuple[TopicView, str] | None:
-    """Split TOPIC:NAME, if the user can see that topic and nothing with the whole name."""
+    """Split TOPIC:NAME. Return None if the user cannot see TOPIC, or sees a queue or topic with the whole name."""
     topic_name, _, subscription = name.rpartition(SEPARATOR)
     if not (topic_name and subscription) or _visible(session, name):
         return None

@@ -46,7 +46,7 @@ class CpuMeter:
 
 
 class CpuUse:
-    """This node's CPU use in the last measuring window (homes.py ends each), and that of its peers."""
+    """This node's CPU use in the last measuring window, and that of its peers. homes.py calls `end_window`."""
 
     def __init__(self, peers: Peers) -> None:
         self._peers = peers

@@ -197,7 +197,7 @@ class Controller(Actor):
             return
         before = self._survey
         self._survey = taken.value
-        # A move that the old figures ruled out may be possible now.
+        # If the old survey refused a move for lack of room, that move may be possible now.
         if before.disks.has_refused or before.cores.has_refused:
             self._rescan = True
         if self._survey.disks.has_overload() or self._survey.cores.has_overload():

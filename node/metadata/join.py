@@ -4,8 +4,8 @@ The new node sends JOIN with its disk id and addresses to any member, and proves
 (CHALLENGE, CONFIRM). The member submits AddNode to the catalogue and replies JOINED with the new node id and the
 peer addresses. The new node then connects, replicates the catalogue and registers as usual.
 
-Rule: a member admits no node of another cluster and no removed node. A new node takes the place of one in
---initial only after the operator has drained or removed that one.
+Rule: a member admits no node of another cluster and no removed node. A new node replaces a founding node (one
+listed in --initial) only after the operator has drained or removed that node.
 """
 
 from __future__ import annotations
@@ -151,8 +151,8 @@ class JoinHandler:
         A misconfigured data directory would otherwise add a node at every start.
         """
         for node in self._metadata.catalogue.nodes():
-            in_place = node.node_id == join.node or node.peer == join.peer
-            if in_place and node.state == "active" and node.disk != join.disk:
+            is_replaced = node.node_id == join.node or node.peer == join.peer
+            if is_replaced and node.state == "active" and node.disk != join.disk:
                 raise Refusal(
                     "refused",
                     f"node {node.node_id} is a member with another data directory; restore that directory or, "

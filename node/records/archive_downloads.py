@@ -77,7 +77,8 @@ class Source(Struct, frozen=True, gc=False):
             payload = memoryview(bytes(copy))
         # Callers only need an index that is unique. A negative one cannot collide with those of the local log.
         index = -1 - batch.base_offset
-        return Entry(index, 0, KIND_BATCH, batch.base_offset, batch.record_count, payload)
+        term = 0
+        return Entry(index, term, KIND_BATCH, batch.base_offset, batch.record_count, payload)
 
 
 class Download:

@@ -65,8 +65,10 @@ def batch_limits(settings: Settings, node_limits: BatchLimits, size_bytes: int) 
     # limits.
     kafka_config_bytes = settings.rules.max_message_bytes or 0
     kafka_limit_bytes = min(kafka_config_bytes, RECORD_BYTES_MAX)
-    # That config also set `max_record_bytes`. If the setting has been changed since, the config no longer applies.
-    kafka_config_applies = settings.max_record_bytes in (kafka_config_bytes, min(kafka_config_bytes, record_bytes))
+    # That config also set `max_record_bytes`, either to its own value or capped at the node's limit. Any other
+    # value means that the setting was changed later, so the config no longer applies.
+    capped_config_bytes = min(kafka_config_bytes, record_bytes)
+    kafka_config_applies = settings.max_record_bytes in (kafka_config_bytes, capped_config_bytes)
     if kafka_config_applies and size_bytes <= kafka_limit_bytes:
         return BatchLimits(max(record_bytes, kafka_limit_bytes), max(batch_bytes, kafka_limit_bytes))
     return BatchLimits(record_limit_bytes(settings, record_bytes), batch_bytes)
@@ -111,7 +113,7 @@ def check_batch(
     first = 0  # the index in the batch of the section's first record
     for body, section in sections(batch, header, max_bytes):
         highest_ms = max(highest_ms, check_records(body, section, limits.max_record_bytes, max_headers, first))
-        # Without a lower bound, a valid highest timestamp means that all are valid.
+        # Each record needs a check only if there is a lower bound, or if the highest timestamp is invalid.
         if timestamps is not None and (timestamps.start > 0 or highest_ms not in timestamps):
             if is_on_event_loop and header.count > INLINE_PARSE_RECORDS:
                 return None

@@ -270,10 +270,10 @@ class Accumulator(Actor):
         # Break the reference cycle, so that the batch is freed without the garbage collector.
         sent.pending.on_stall = None
         if sent.shared is not None:
-            fanout_answers = False
+            is_answered_by_fanout = False
             if error is None:
-                fanout_answers = sent.shared.on_stored(self)
-            if not fanout_answers:
+                is_answered_by_fanout = sent.shared.on_stored(self)
+            if not is_answered_by_fanout:
                 sent.messages = sent.shared.copies_for(self)
         if error is None and self._dead_letter_error is None:
             self._sent.remove(sent)
@@ -298,7 +298,8 @@ class Accumulator(Actor):
         That is so if its outcome is unknown, its queue was deleted, or it was stored as dead letters. A batch that
         the leader has definitely refused is left to `_take_back_refused`.
         """
-        if isinstance(error, PlaitError) and not (error.unknown or isinstance(error, NotFound)):
+        was_refused = isinstance(error, PlaitError) and not error.unknown and not isinstance(error, NotFound)
+        if was_refused:
             return
         self._sent.remove(sent)
         final = error or self._dead_letter_error
@@ -402,7 +403,7 @@ class Accumulator(Actor):
         if not any(message.flow for message in messages):
             # No message has flow control, so let the forwarder fail the whole batch at its next check.
             sent.pending.on_stall = None
-            sent.pending.stalled_ns = 0
+            sent.pending.stalled_ns = 0  # otherwise its wait for a leader would start over
             return
         unsent = self._take_parts(lambda message: message.flow is None) + self._take_impatient(waited_ms=0)
         for refused in self._sent:

@@ -4,6 +4,7 @@ Full batches are sent early but stay invisible until the commit. Acks and offset
 so acknowledged messages keep their ordinary leases until then.
 
 A partition must "join" the transaction before its first publish or ack, like AddPartitionsToTxn in Kafka.
+The 0 that begins each request is a placeholder for its correlation id.
 """
 
 from __future__ import annotations
@@ -149,7 +150,7 @@ class Transaction:
         detected later raises from `commit`.
         """
         self._check_open()
-        # This is false if the message has been acked, nacked or rejected before.
+        # The reservation fails if the message has already been acked, nacked or rejected.
         if message.reserve_settlement():
             # The tracker's incarnation changes when the broker drops the consumer, which ends all its leases.
             if message.lease.incarnation != message.lease.tracker.incarnation:
@@ -191,12 +192,11 @@ class Transaction:
         Raises LeaseLost, StaleGeneration, TransactionAborted, ProducerFenced or a publish error if the transaction
         was aborted. Raises OutcomeUnknown if no broker reported the outcome before the deadline.
         """
-        # `_check_open` raises both for misuse, such as a second commit, and for a stored `_failure`. Misuse must
-        # not abort the transaction, so it is raised here. A stored failure must, so it is raised inside the `try`.
-        if self._ended or self._failure is None:
-            self._check_open()
+        must_abort = not self._ended and self._failure is not None
+        if not must_abort:
+            self._check_open()  # misuse, such as a second commit, raises without an abort
         try:
-            self._check_open()
+            self._check_open()  # an earlier `_failure` is raised here, so that the transaction is aborted below
             self._committing = True
             await self._prepare()
         except PlaitError as error:
@@ -359,8 +359,8 @@ class Transaction:
                 await self._lock_ranges(source, [(lease_id, first, last) for lease_id, first, last in ranges])
             for message in messages:
                 message.lease.tracker.untrack(message.lease, message.offset)
-            taken = set(map(id, messages))
-            self._unsent_acks = [message for message in self._unsent_acks if id(message) not in taken]
+            locked = set(map(id, messages))
+            self._unsent_acks = [message for message in self._unsent_acks if id(message) not in locked]
 
     async def _lock_ranges(self, source: Source, ranges: Sequence[tuple[int, int, int]]) -> None:
         assert self._key is not None, "checked"

@@ -1,11 +1,12 @@
 """Compares what a standby or an interrupted restore holds with a checkpoint. It changes nothing.
 
-An import can only go forward within one history, and only until its snapshot begins. A queue or topic with a
-partition that cannot reach the checkpoint is a *misfit*: the restore deletes it, and loads it again.
-
 A *checkpoint* is one numbered, incremental backup, and a *history* is one cluster's unbroken chain of them. A
 partition's *import* receives its message batches, and then its snapshot. Its *origin* is the latest checkpoint
 that has changed it.
+
+An import can move on to a later checkpoint of the same history, unless its snapshot has begun to arrive. A queue
+or topic with a partition that cannot reach the wanted checkpoint is a *misfit*: the restore deletes it, and loads
+it again.
 
 A *standby* is a cluster that keeps loading another's checkpoints. A queue or topic is *loading* until it is
 restored, and `target.markers` name the checkpoints whose restore has begun.
@@ -69,14 +70,14 @@ async def take_survey(
     begun = checkpoint_numbers(target.markers, checkpoint.cluster_id)
     is_resumed = begun == {checkpoint.number}
     is_newest = not await archive.last_number(after=checkpoint.number)
-    # `loading` maps each name to an id with the number of the full backup that its checkpoints build on.
+    # `loading` maps each name to a source id. That id contains the number of the underlying full backup.
     full_copies = checkpoint_numbers(target.loading.values(), checkpoint.cluster_id)
     survey = Survey(reached=max(full_copies, default=0))
     if not target.knows_origins:  # some node runs version 0.3, and cannot describe its imports
         if begun and not is_resumed:
             raise Unavailable("changing the checkpoint of a restore needs version 0.4 on every node; upgrade them")
         if not is_resumed and not is_newest:
-            # They may have been loaded from a later checkpoint, and there is no way to tell.
+            # The loading queues and topics may be from a later checkpoint, and there is no way to tell.
             survey.misfits = set(target.loading)
         return survey
 
@@ -109,6 +110,7 @@ async def take_survey(
             elif not _can_reach(status, backup.origin, is_resumed=is_resumed, is_newest=is_newest):
                 fits = False
             elif saved.spans and status.start > saved.tier.start:
+                # The saved partition has tiered records (`spans`), and the import has skipped some or all of them.
                 survey.tiered.add(name)
         if fits and not survey.is_other_history:
             survey.held |= {(name, partition): status.end for partition, status in enumerate(statuses)}

@@ -149,7 +149,7 @@ class ArchiverSupervisor:
     async def _is_responsible(self) -> bool:
         peers = self._node.peers
         lower_ids = [peer for peer in peers.nodes_up() if peer < self._node.node_id]
-        # With --shards, a host runs several nodes. Ask its first one before the others: it is local, and nearly
+        # With --shards, a host runs several nodes. Begin with this host's first node: it is local, and nearly
         # always able. If it is not, asking it again later in the list does no harm.
         if peers.hosts.first_shard in lower_ids:
             lower_ids.insert(0, peers.hosts.first_shard)
@@ -302,7 +302,7 @@ class _Child:
             with suppress(trio.BrokenResourceError):
                 await pipe.send(NO_REQUEST, is_error=False, payload=msgpack.encode(arguments))
                 frame = await pipe.receive()
-                while not frame.is_error:  # the child sets this flag on its last frame, even after a success
+                while not frame.is_error:  # the flag marks the last frame, whose text is empty after a success
                     if frame.number == NO_REQUEST:
                         self._on_report(frame.payload)
                     else:

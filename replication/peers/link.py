@@ -10,8 +10,9 @@ and groups that recently sent appends are notified that those may be lost.
 
 If servers run several nodes (shards), an idle link can be *quiet*: it has no heartbeats, and silence means
 nothing. Heartbeats resume with a Raft message, a request that gets no prompt response, a broken connection, or a
-*doubt*, which is a report that the peer may be down (host_watch.py). An *incarnation* is one startup of a node.
-`hosts.is_on` says whether links may be quiet at all.
+*doubt*, which is a report that the peer may be down (host_watch.py). Links can be quiet only if `hosts.is_on`.
+
+An *incarnation* is one startup of a node. A *quiesced* Raft group is idle, and sends no heartbeats of its own.
 """
 
 from __future__ import annotations
@@ -56,7 +57,9 @@ _logger = structlog.get_logger("plait.peers")
 RECENT_SENDER_HEARTBEATS = 10
 """A Raft group is told of a broken connection for at least this many heartbeats after it last sent entries."""
 PROMPT_HEARTBEATS = 3
-"""If this many of a node's heartbeats arrive while a Raft leader on it sends nothing, the link is not the cause.
+"""How many heartbeats must arrive to show that the link is not slow (see `is_slow`).
+
+A Raft follower uses this to tell a silent leader from one whose messages are only delayed.
 """
 
 
@@ -109,7 +112,8 @@ class PeerLink(Actor):
         self._channels = Channels(node, self._settings, self._serve, owner.environment.turn.on_large_input)
         self.dialers = {kind: Dialer(self, kind, owner) for kind in KINDS}
         self._heard_ns = 0  # last receive time of the previous control connection
-        self._hung_up_ns: int | None = None  # when the peer closed it, unless its address has answered since
+        # When the peer closed the control connection. Reset to None once its address answers again.
+        self._hung_up_ns: int | None = None
         self._interrupted_ns = 0  # when the control connection was last replaced
         self._paused_ns = 0  # when this process last resumed from a stall long enough to seem down
         self._busy_until_ns = 0  # the peer has announced that it may be silent until then
@@ -257,8 +261,8 @@ class PeerLink(Actor):
     async def run(self, connection: Connection) -> None:
         began_ns = self._clock.monotonic_ns()
         await connection.run(self)
-        lasted = self._clock.monotonic_ns() - began_ns >= self._settings.silence_ms * NS_PER_MS
-        self.dialers[connection.kind].on_closed(lasted)
+        was_long_lived = self._clock.monotonic_ns() - began_ns >= self._settings.silence_ms * NS_PER_MS
+        self.dialers[connection.kind].on_closed(was_long_lived)
         if self.connections[connection.kind] is connection:
             self._drop(connection.kind)
 
@@ -428,7 +432,7 @@ class PeerLink(Actor):
         self._set_alarm()
 
     def _review_heartbeats(self, now_ns: int, control: Connection) -> None:
-        """Go quiet if both sides have said that they want no heartbeats, and that still holds here."""
+        """Go quiet if both sides have said that they want no heartbeats, and this node still needs none."""
         is_late = now_ns - control.received_ns >= self._settings.silence_ms * NS_PER_MS // 2
         self._owner.hosts.set_late(self.node, is_late)
         if self._has_sent_messages:

@@ -1,7 +1,7 @@
 """Follower lag as seen by the leader, for reporting under-replicated partitions.
 
-A healthy follower is caught up if it has all committed entries or recently acknowledged new ones, unless
-it is still far behind.
+A healthy follower is caught up if it has all committed entries. It also counts as caught up if it has recently
+acknowledged new entries and is not far behind.
 """
 
 from __future__ import annotations

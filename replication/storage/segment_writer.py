@@ -82,7 +82,7 @@ class NewSegment:
         if self._part_key != (group, origin, sequence):
             self._part_key = group, origin, sequence
             self._writer.begin(group, origin, sequence)
-        self._writer.holds_writes = self._is_paced
+        self._writer.holds_writes = self._is_paced  # if paced, only buffer here, and write in `drain`
         self._writer.add(entries, dead_records)
 
     async def drain(self) -> None:

@@ -20,7 +20,7 @@ _CONTENTS = {
     "subscriptions": "its backlog",
     "topics": "its records and readers' positions",
 }
-"""What an item loses when it is deleted, also to be created again."""
+"""What an item loses when it is deleted or replaced."""
 _KEEPS_EVERYTHING: dict[str, Settings] = {"queue": QueueSettings(), "topic": TopicSettings(retention_ms=None)}
 _LENGTH_LIMITS = ("max_backlog_records", "max_backlog_bytes")
 _SHARE_DELIVERIES = "share.delivery.count.limit"

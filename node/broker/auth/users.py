@@ -209,7 +209,7 @@ class UserAdmin(BrokerService):
         new_sha512 = Salting(derived_salt(accounts.decoy_key, f"{salt_seed} {SHA_512}"))
 
         def work() -> str:
-            # `completed_hash` is empty unless the password matches the stored hash.
+            # A different password gets new salts. `completed_hash` returns "" if it does not match the stored one.
             if current_saltings is None or not completed_hash(password, stored_hash, new_sha256.salt):
                 return hash_pair(password, new_sha256, new_sha512)
             # The password is unchanged. Keep its SHA-256 hash, and compute the other with its current salt.
@@ -217,6 +217,7 @@ class UserAdmin(BrokerService):
             kept = current_saltings[SHA_512]
             return join_pair(stored_hash, hash_spellings(spellings(password), kept.salt, kept.iterations, SHA_512))
 
+        # Leave out the parts of the pair that the oldest node cannot read.
         return readable_at(self._catalogue.features, await self._tasks.offload("auth", work))
 
     def _checked_new_pair(self, name: str, pair: str) -> str:

@@ -20,8 +20,9 @@ NO_TENANT = b""
 SPARE_RUNS = 1_000
 """A sweep is due once the index has this many more runs than there are unsettled records."""
 SWEEP_GAPS_MAX = 200
+"""One sweep visits at most this many ranges of settled records."""
 SWEEP_RUNS_MAX = 10_000
-"""One sweep visits at most this many ranges of settled records, and forgets about this many runs."""
+"""One sweep forgets up to roughly this many runs."""
 SAMPLED_RUNS_MAX = 500
 """Maximum runs of leased records that are counted by tenant."""
 
@@ -64,7 +65,8 @@ class TenantIndex:
         A record that was settled, swept and then reopened by a redrive gets NO_TENANT.
         """
         runs = self.runs.within(first, last)
-        has_gaps = len(runs) <= self.runs.changes(first, last)  # n adjacent runs have only n - 1 changes
+        # `changes` counts the boundaries inside the range. If n runs cover it, there are n - 1. Gaps add more.
+        has_gaps = len(runs) <= self.runs.changes(first, last)
         if has_gaps:
             unknown = subtract([(first, last)], [(low, high) for low, high, _ in runs])
             runs += [(low, high, NO_TENANT) for low, high in unknown]
@@ -73,7 +75,7 @@ class TenantIndex:
     def next_unsettled(self, offset: int) -> Range:
         """Return the first range of unsettled offsets at or after `offset`. It may lie beyond the log."""
         for first, last, _ in self._window.runs_from(offset):
-            return max(first, offset), last
+            return max(first, offset), last  # only the first run is needed
         first = max(offset, self._window.end)
         return first, max(first, self.end)
 
@@ -104,7 +106,7 @@ class TenantIndex:
         counts: Counter[bytes] = Counter()
         budget = SAMPLED_RUNS_MAX
         for first, last in self._held_ranges():
-            last = min(last, self.runs.chunk_end(first, budget) - 1)
+            last = min(last, self.runs.chunk_end(first, budget) - 1)  # stop after about `budget` runs
             runs = self.runs.within(first, last)
             for low, high, tenant in runs:
                 counts[tenant] += high - low + 1

@@ -4,10 +4,10 @@ A handler takes (state, lease id, log time, *arguments), is deterministic and re
 `ranges` is [[first, last], ...] and `items` is [[lease id, first, last], ...]. An argument with a default was
 added later, and is only passed once the cluster has its feature level.
 
+A handler's lease id is unique to the command's place in the log. Only handlers that create a lease use it.
+
 The decorator replaces the handler's name with a builder. So `leases.ack(subscription, items)` applies nothing: it
 returns `[2, subscription, items]` for the leader to propose.
-
-The lease id is unique to the command's place in the log. Only handlers that create a lease use it.
 """
 
 from __future__ import annotations

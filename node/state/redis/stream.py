@@ -3,8 +3,8 @@
 The entries are the records that a reader of committed data sees. A delete leaves a compaction gap and a trim moves
 the start offset, so every protocol sees both. IDs stay on disk (node/records/redis/stream_ids.py).
 
-A batch's "stamp" has its records' IDs, and names the request in which a node sent those XADDs, as (incarnation,
-number). An incarnation packs the node's id, above NODE_BITS, with its start count.
+A batch's "stamp" has its records' IDs. It also identifies the request in which a node sent those XADDs, as
+(incarnation, request number). An incarnation is `node id << NODE_BITS | the node's start count`.
 
 Rule: a delete or trim never removes a record at or after the last stable offset.
 """
@@ -154,8 +154,8 @@ class StreamState:
         marks.last_id = stamp.last_id
         if stamp.request:
             incarnation, number, *predecessor = stamp.request
-            # A pipelined request also has the number of its predecessor. After any other request, the node
-            # retries no earlier one, so their outcomes are dropped.
+            # Only a pipelined request names a predecessor. The node may then still retry earlier requests, so
+            # their outcomes are kept. Without a predecessor, it will not retry them, so they are dropped.
             earlier = self.recent_requests(incarnation) if predecessor else ()
             outcomes = Stamp(stamp.runs, [incarnation, number], stamp.skipped)
             node = incarnation >> NODE_BITS

@@ -129,7 +129,8 @@ class RedisServer:
             cause = endpoint.without_secrets(str(error)).rstrip(".")
             if isinstance(error, redis.AuthenticationError):
                 raise MirrorError(f"{endpoint.url} refused the login: {cause}") from None
-            if endpoint is context.job.other and endpoint.has_tls and not endpoint.tls_cert:
+            is_external_redis = endpoint is context.job.other
+            if is_external_redis and endpoint.has_tls and not endpoint.tls_cert:
                 cause += "; if it needs a client certificate, pass --tls-cert"
             raise Unavailable(f"cannot connect to {endpoint.url}: {cause}") from None
 

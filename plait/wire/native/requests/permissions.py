@@ -29,7 +29,7 @@ class RevokePermissions(GrantPermissions):
     """Remove patterns."""
 
     everything: bool
-    """Whether to remove all patterns in the namespace, whichever are given."""
+    """Whether to remove all patterns in the namespace, and not only the given ones."""
 
 
 @request(210, "CHANGE_RIGHTS")
