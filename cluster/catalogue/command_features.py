@@ -36,8 +36,8 @@ def feature_to_propose(command: Command) -> int:
     if isinstance(command, PutIssuer) and any(name in command.fields for name in LEVEL_9_FIELDS):
         return LEVEL_9
     # A command that sets a password needs the level that can read its hashes (cluster/auth/passwords.py).
-    pair = command.password if isinstance(command, PutUser) else getattr(command, "password_hash", "")
-    sha256, sha512 = split_pair(pair)
+    hashes = command.password if isinstance(command, PutUser) else getattr(command, "password_hash", "")
+    sha256, sha512 = split_pair(hashes)
     if sha512:
         return LEVEL_9
     if has_two_spellings(sha256):  # it has keys for the password both with and without SASLprep

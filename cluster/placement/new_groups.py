@@ -48,15 +48,15 @@ def place_new_groups(new: NewGroups) -> Steps[list[Assignment]]:
     host_of = {node.node_id: node.host_id for node in new.nodes}
     host_count = len(candidates[new.groups[0]])
     voters, learners = replica_counts(new.replicas, host_count, new.default_replicas)
-    has_choice = host_count > voters + learners
-    if new.is_spread and has_choice:
+    has_spare_hosts = host_count > voters + learners
+    if new.is_spread and has_spare_hosts:
         all_candidates: set[int] = set()
         for nodes in set(candidates.values()):
             all_candidates.update(nodes)
         for node in all_candidates:
             new.loads[node].lot = draw_lot(new.groups[0], node)  # breaks ties between equally loaded nodes
     is_partitioned = len(new.existing) + len(new.groups) > 1
-    can_be_uneven = has_choice or is_partitioned
+    can_be_uneven = has_spare_hosts or is_partitioned
     if new.is_spread and not new.home and can_be_uneven:
         placed = yield from spread_topic(candidates, new.loads, host_of, new.existing, voters, learners)
     else:
@@ -73,9 +73,9 @@ def place_new_groups(new: NewGroups) -> Steps[list[Assignment]]:
 
 def _candidates(new: NewGroups) -> dict[int, tuple[int, ...]]:
     """Return each group's possible nodes: one on each host."""
-    if new.pinned in new.loads:
+    if new.pinned in new.loads:  # the topic is pinned to one of these nodes
         return dict.fromkeys(new.groups, (new.pinned,))
-    if not any(node.shard for node in new.nodes):
+    if not any(node.shard for node in new.nodes):  # every host runs a single node
         return dict.fromkeys(new.groups, tuple(new.loads))
     hosts = Hosts(new.nodes, {node for node, load in new.loads.items() if not load.down})
     partitions = range(len(new.existing), len(new.existing) + len(new.groups))

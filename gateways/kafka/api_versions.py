@@ -10,13 +10,17 @@ from gateways.kafka.schemas.api_versions import API_VERSIONS
 from gateways.kafka.session import Handlers, Request, Response
 
 PRODUCE_KEY = 0
-FEATURES = {"group.version": (68, 0, 1), "share.version": (76, 1, 1), "transaction.version": (26, 5, 2)}
+FEATURES = {
+    "group.version": (68, 0, 1),  # ConsumerGroupHeartbeat v0
+    "share.version": (76, 1, 1),  # ShareGroupHeartbeat v1
+    "transaction.version": (26, 5, 2),  # EndTxn v5
+}
 """By feature: (API key, API version, feature level). The level is advertised if that API version is served."""
 _SOFTWARE = re.compile(r"[a-zA-Z0-9]([a-zA-Z0-9.-]*[a-zA-Z0-9])?")
 
 
 def api_versions(request: Request) -> Response:
-    """List the APIs and features. The body is None if the request's own version is unsupported."""
+    """List the APIs and features. A request of an unsupported version arrives as version 0, with no body."""
     body = request.body
     apis = {key: api for key, (api, _) in sorted(request.session.routes.items())}
     if request.version >= 3:

@@ -57,9 +57,8 @@ async def consumer_group_heartbeat(request: Request) -> Response:
         if body.member_epoch == JOIN_EPOCH and await should_retry_join(request, error, topic_names):
             code = Code.COORDINATOR_LOAD_IN_PROGRESS
         return {"error_code": code, "error_message": request.message(error)}
-    interval_ms = request.broker.share_groups.member_configs(body.group_id).number(
-        "consumer.heartbeat.interval.ms"
-    )
+    configs = request.broker.share_groups.member_configs(body.group_id)  # also has those of consumer groups
+    interval_ms = configs.number("consumer.heartbeat.interval.ms")
     response: Response = {
         "member_id": member_id,
         "member_epoch": status.epoch,
@@ -67,7 +66,8 @@ async def consumer_group_heartbeat(request: Request) -> Response:
     }
     # A client sends all fields when it joins or after an error, and then needs its assignment again.
     is_full_request = heartbeat.rebalance_ms is not None and heartbeat.owned is not None
-    if status.epoch > 0 and (status.epoch != heartbeat.epoch or is_full_request):
+    is_member = status.epoch > 0
+    if is_member and (status.epoch != heartbeat.epoch or is_full_request):
         uuid = request.session.state(Topics).uuid
         assigned = _by_topic(request, status.partitions)
         response["assignment"] = {

@@ -53,7 +53,7 @@ class Keys:
             outcomes = await self._session.broker.keys.run([Operation("stat", [self.name(key)])])
             if outcomes.items[0].matched:  # the key holds a string
                 raise RedisError(WRONG_TYPE, "WRONGTYPE")
-        state = self.peek(key)
+        state = self.peek(key)  # again, because the key may have been created during the wait
         if state is None:
             return None
         stream = self._stream(key, state)

@@ -56,7 +56,7 @@ class ClockMonitor:
         self._clock = clock
         self._peers = peers
         self.voters: Callable[[Iterable[int]], list[int]] = list
-        """Picks the peers whose clocks count."""
+        """Picks the peers whose clocks count. By default, all do."""
         self._is_first_comparison = True  # a jump in the first comparison may be just downtime
         self._is_time_guessed = True  # until a time is read from disk or agreed; a guess is never stored
         self._is_system_clock_wrong = False  # as of the last comparison
@@ -87,6 +87,7 @@ class ClockMonitor:
         if stored is None:  # wait for a peer that can tell the time
             while peers.nodes_known() and not peers.nodes_up() and clock.monotonic_ns() < until_ns:
                 await self._sleep(POLL_MS)
+        # With a stored time and peers, the caller compares later, once a majority is up.
         if stored is None or not peers.nodes_known():
             await self.compare()
 
@@ -153,6 +154,7 @@ class ClockMonitor:
         status.steady_since_ns = self._clock.monotonic_ns()
         self._next_save_ns = 0  # the new time is due to be saved at once
         confirming = [peer for peer in others if peer.is_agreed and agree(peer.cluster_ms, to_ms)]
+        # A jump forward of up to this size starts no grace period.
         harmless_ms = DOWNTIME_MS if self._is_first_comparison else STEP_MS
         if confirming:
             self._adopt_jump(max(confirming, key=lambda peer: peer.grace_ms))

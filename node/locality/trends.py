@@ -1,4 +1,4 @@
-"""Decides when a partition's traffic has entered in another rack for long enough to follow it.
+"""Decides when to move a partition's leader to the rack whose nodes receive most of its client requests.
 
 Time passes in windows of equal length. Three rules keep a leadership from flapping: the rack needs a clear
 majority of the traffic, it needs that in consecutive windows, and each move multiplies the number of windows that

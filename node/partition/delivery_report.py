@@ -91,12 +91,13 @@ def report_delivery(partition: Partition, name: str, now_ms: int) -> DeliveryRep
     age = age_ms(partition, window.floor, now_ms)
     report = DeliveryReport(backlog, leased, window.counts[DELAYED], consumers, age, stuck, dead_letters)
     is_full = not window.free_capacity(dispatcher.allows_large_windows())
+    # Report a full window only if it holds back records that could otherwise be delivered.
     if is_full and window.end < min(state.last_stable_offset, window.filtered_until):
         cause = f"new messages wait while {window.outstanding:,} are unacknowledged or wait for a retry"
         stuck.append(limit_code(WINDOW_LIMIT, cause))
-    limit = _tenant_limit(partition, name) if shared.fair is not None else ""
-    if limit:
-        stuck.append(limit_code(TENANT_LIMIT, f"newer messages cannot overtake the backlog, because {limit}"))
+    reason = _tenant_limit(partition, name) if shared.fair is not None else ""
+    if reason:
+        stuck.append(limit_code(TENANT_LIMIT, f"newer messages cannot overtake the backlog, because {reason}"))
     if code := _diagnose(partition, name, report, since_settled_ms, now_ms):
         stuck.append(code)
     return report
@@ -124,18 +125,20 @@ def _diagnose(partition: Partition, name: str, report: DeliveryReport, since_set
     archive_problem = dispatcher.archive_problem(name)
     if has_ready and archive_problem:
         return f"archive_unreadable {archive_problem}"
-    if has_ready and partition.policy.next_ns is not None:
+    if has_ready and partition.policy.next_ns is not None:  # set while the rate limit blocks delivery
         return "rate_limited"
     lease_age_ms = _oldest_lease_age_ms(window, now_ms)
-    last_grant_at_ms, _ = dispatcher.activity(name)
+    last_assigned_ms, _ = dispatcher.activity(name)
+    # Delivery has stalled if the oldest lease (or else record) is old, and no consumer was given a record lately.
     waited_ms = lease_age_ms if report.leased else age
-    if waited_ms >= STALLED_MS and now_ms - last_grant_at_ms >= STALLED_MS:
+    is_stalled = waited_ms >= STALLED_MS and now_ms - last_assigned_ms >= STALLED_MS
+    if is_stalled:
         if has_ready and dispatcher.is_out_of_credit(name, single=partition.policy.single):
             return "prefetch_full"
         # Records that wait for delivery, and are neither ready nor picked, are behind their message group.
         if not has_ready and len(window.attributes.groups) and window.counts[RETURNED] > window.reserved.count:
             return "blocked_group"
-    if min(lease_age_ms, since_settled_ms) >= UNACKNOWLEDGED_MS:
+    if lease_age_ms >= UNACKNOWLEDGED_MS and since_settled_ms >= UNACKNOWLEDGED_MS:
         return "unacknowledged"
     oldest = window.states.get(window.floor) or UNDELIVERED
     awaits_transaction = oldest.kind == HELD or state.last_stable_offset <= window.floor
@@ -199,7 +202,7 @@ async def _cursor(partition: Partition, group: StreamGroup) -> int:
 
     If that needs the archive and it is slow, return the first offset that is still on the nodes' disks instead.
     """
-    if not partition.state.tier.spans:
+    if not partition.state.tier.spans:  # no entry is only in the archive, so no timeout is needed
         return await partition.stream.seek(group.last_id + 1)
     with trio.move_on_after(ARCHIVE_WAIT_S), suppress(Unavailable):
         return await partition.stream.seek(group.last_id + 1)

@@ -29,11 +29,11 @@ class LeaderCache:
 
     def leader(self, group: int) -> Leader | None:
         """Return a group's last known leader and term. A request is waiting, so also hurry any election."""
-        own = self._group_of(group)
-        if own is not None:
-            own.expedite_election()
-            if own.leader_node:
-                self._table.record_hint(group, Leader(own.leader_node, own.term))
+        local_replica = self._group_of(group)
+        if local_replica is not None:
+            local_replica.expedite_election()
+            if local_replica.leader_node:
+                self._table.record_hint(group, Leader(local_replica.leader_node, local_replica.term))
         return self._table.leader(group)
 
     def node(self, group: int) -> int:

@@ -177,7 +177,7 @@ class PeerWindow:
     def _wake_next(self) -> None:
         """Wake the first waiting queue. The queue stays first until it gets capacity or leaves."""
         if self._waiters:
-            next(iter(self._waiters)).post(None, always=True)
+            next(iter(self._waiters)).post(None, always=True)  # any message makes it run `handle`
 
 
 class PublishQueue(Actor):
@@ -318,7 +318,7 @@ class PublishQueue(Actor):
         """Return whether all in-flight publishes to the local leader were sent in the current term.
 
         A publish from an older term will be rejected, but possibly only after validation in a worker thread. No
-        later publish may overtake it before then.
+        later publish may overtake it before then. If nothing is in flight, this also updates `_term`.
         """
         group = self._forwarder.replicas.group(self._group)
         term = group.term if group is not None else 0
@@ -358,7 +358,7 @@ class PublishQueue(Actor):
             self._sequence = 0
         sequence = self._sequence
         self._sequence += 1
-        kind = int(pending.kind) if pending.kind and forwarder.features() >= LEVEL_7 else 0
+        kind = int(pending.kind) if pending.kind and forwarder.features() >= LEVEL_7 else 0  # 0 is WHOLE
         request = ForwardPublish(
             self._group,
             self._term,
@@ -375,10 +375,10 @@ class PublishQueue(Actor):
         head = [ForwardPublish.TAG, *astuple(request)]  # `to_head` without its Python call
         # Leave out the unused optional fields, which older nodes do not know.
         if after_number or kind or pending.producers:
-            while not head[-1]:
+            while not head[-1]:  # stops at the last optional field that is set
                 head.pop()
         else:
-            del head[PUBLISH_HEAD_LENGTH_MIN:]
+            del head[PUBLISH_HEAD_LENGTH_MIN:]  # none is set, so keep only the required fields
         left_ms = PUBLISH_TIMEOUT_MS - (now_ns - pending.arrived_ns) // NS_PER_MS
         window = forwarder.window(self._target)
         window.sent(pending.size_bytes)
@@ -432,7 +432,7 @@ class PublishQueue(Actor):
     def _full_error(self) -> Overloaded:
         return Overloaded(
             f"too many publishes to {self._partition_name} wait on this node; the batch was not stored; try again",
-            reason="lane",
+            reason="lane",  # the protocol's name for a publish queue
             retry_after_ms=QUEUE_RETRY_MS,
         )
 
@@ -500,6 +500,7 @@ class PublishQueue(Actor):
             self._target = step.node
             self._term = term if step.node == leader_node else 0
             return True
+        # Either all candidates were tried, or the step names this node, which is skipped without a delay.
         backoff_ms = step.backoff_ms if isinstance(step, Backoff) else 0
         # Set the alarm first. A rejection below may run a callback that publishes, which must see the backoff.
         self.host.alarm(now_ns + backoff_ms * NS_PER_MS, self, None)

@@ -71,7 +71,7 @@ class RetryingPromise(Promise[T]):
 def is_transient(error: Exception | None) -> bool:
     """Return whether a request that failed with `error` may succeed on another node or a little later."""
     if isinstance(error, Overloaded):
-        return error.reason == "asks"  # the peer link is full, not the partition
+        return error.reason == "asks"  # too many RPCs are pending on the peer link; the partition is not full
     if isinstance(error, OutcomeUnknown):
         return not error.forgotten  # the leader can no longer recognize a retry of a `forgotten` request
     # Another node would not help if the archive, the object storage with a topic's old records, is unavailable.
@@ -122,7 +122,7 @@ class RpcClient:
         search = partial(self._start_search, group, request, self._clock.monotonic_ns())
         promise: RetryingPromise[Fetched] = RetryingPromise(search, partial(self._call_leader, group, request))
         if self._leads(group):
-            promise.reject(no_replica_error())  # runs the fallback, which is the usual call to the leader
+            promise.reject(no_replica_error())  # does not fail the promise: its fallback calls the leader
         else:
             replace(request, nearest=True).handle(self._replicas, group, promise)
         return promise

@@ -6,6 +6,8 @@ refuse to open the transaction after `until_ms`.
 
 In Kafka's transaction protocol 1, the producer adds each partition itself. In protocol 2 (KIP-890), the broker
 adds it with the first write.
+
+`@rpc` takes the request's number on the wire, and then its encoding (encodings.py).
 """
 
 from __future__ import annotations
@@ -13,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from cluster.model.features import LEVEL_8, LEVEL_9
+from cluster.model.features import LEVEL_6, LEVEL_8, LEVEL_9
 from cluster.transactions.commands import (
     BeginAttempt,
     ExtendTransaction,
@@ -140,7 +142,7 @@ class StageOffsetsRpc(CoordinatorRpc[None]):
         return coordinator.replica.submit(encode_transaction_command(command))
 
 
-@rpc(175, HEADER_NO_RESULT, since=6)
+@rpc(175, HEADER_NO_RESULT, since=LEVEL_6)
 class OpenOffsetsRpc(CoordinatorRpc[None]):
     """Open a Kafka producer's transaction on a group coordinator."""
 

@@ -28,7 +28,7 @@ class PackedRanges:
         """Build the set from sorted ranges that neither overlap nor touch."""
         self._blocks = NO_BLOCKS  # a block may be empty only if it is the only one
         self._starts = NO_STARTS  # the first edge of each block, but -1 for block 0
-        self._edges = 0  # the number of edges in all blocks
+        self._edges = 0  # a count: the total length of all blocks
         self._replace(block=0, low=0, high_block=0, high=0, new=array("q", edges_of(ranges)))
 
     def __len__(self) -> int:

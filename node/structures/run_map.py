@@ -127,11 +127,11 @@ class RunMap(Generic[V]):
         first = -1
         value: V | None = None
         for keys, values in zip(self._keys, self._values, strict=True):
-            for key, following in zip(keys, values, strict=True):
+            for key, next_value in zip(keys, values, strict=True):
                 if value is not None:
                     yield first, key - 1, value
                 first = key
-                value = following
+                value = next_value
 
     def clear(self) -> None:
         self.__init__()  # type: ignore[misc]  # keeps the empty state defined in one place
@@ -144,6 +144,8 @@ class RunMap(Generic[V]):
         """Like `fill`, but yield between chunks. The map is unusable until the generator finishes."""
         self.clear()
         half = BLOCK_BOUNDARIES_MAX // 2
+        # `keys` and `values` are the block being filled. The first run allocates it, so a map without runs
+        # keeps the shared empty lists.
         keys = _NO_KEYS[0]
         values = _NO_VALUES[0]
         for first, last, value in runs:
@@ -218,7 +220,7 @@ class RunMap(Generic[V]):
         return FrozenRuns(self._starts, self._keys[:], self._values[:], self._gaps[:], self._count)
 
     def edges(self) -> array[int]:
-        """Return the edges (first, last + 1) of each range of offsets that have a value."""
+        """Return the edges (first, last + 1) of each range of assigned offsets. Touching runs form one range."""
         return run_steps(self.edges_in_steps())
 
     def edges_in_steps(self) -> Steps[array[int]]:
@@ -415,7 +417,7 @@ class RunMap(Generic[V]):
             # The slice [-1:-1] inserts before the final boundary, which is `stop`.
             self._keys[-1][-1:-1] = firsts[start : start + half]
             self._values[-1][-1:-1] = values[start : start + half]
-            self._starts[-1] = self._keys[-1][0]
+            self._starts[-1] = self._keys[-1][0]  # changes if the block held only `stop`
             if len(self._keys[-1]) > BLOCK_BOUNDARIES_MAX:
                 self._split(len(self._keys) - 1)
         self._count += len(firsts) - 1
@@ -498,6 +500,7 @@ class RunMap(Generic[V]):
 
 def _inner_edges(keys: list[int], values: list[V | None]) -> array[int]:
     """Return the boundaries after a block's first at which a range with a value begins or ends."""
+    # Two gaps are never adjacent. So if every second value is a gap, all values between them are runs.
     first_gap = 0 if values[0] is None else 1
     every_other = values[first_gap::2]
     if every_other.count(None) == len(every_other):  # runs and gaps alternate, so every boundary is an edge

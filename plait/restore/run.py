@@ -60,7 +60,7 @@ class _Interrupted(Struct, frozen=True):
     """What earlier runs have left unfinished of a selection."""
 
     numbers: list[int]
-    """The checkpoints that those runs were loading."""
+    """The numbers of the checkpoints that those runs were loading."""
     names: list[str]
     request: str
     """How they chose the checkpoint (`When.label`), or "" if that was not recorded."""
@@ -188,11 +188,11 @@ async def _find_interrupted(restore: Restore, archive: Archive, selection: Selec
     """Find out from the markers and the loading topics which checkpoints earlier runs were restoring."""
     target = restore.target
     names = _unfinished(restore, selection)
-    if not selection.only:
+    if not selection.only:  # a restore of the whole cluster leaves markers
         backup_ids = target.markers
-    elif target.markers:  # `Restore.only` refuses such a cluster
+    elif target.markers:  # --only will be refused, because a restore of the whole cluster is unfinished
         backup_ids = []
-    else:  # a loading topic's source id begins with the checkpoint's id, as a marker does
+    else:  # --only leaves no marker, but `loading` maps each name to a text that begins with its backup's id
         backup_ids = [target.loading[name] for name in names if name in target.loading]
     numbers = checkpoint_numbers(backup_ids, await cluster_id_of(archive)) if backup_ids else set()
     origin = None

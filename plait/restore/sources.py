@@ -1,12 +1,12 @@
 """What a restore reads: a backup directory, or a checkpoint of an archive.
 
-A *checkpoint* is one numbered, incremental backup in an archive. An *extent* is a blob with the messages of one
-range of offsets. A partition's *tier* is its old records, which only the archive has. It is divided into *spans*,
-and each span has a stored *list* of its extents. A partition's *import* receives its message batches, and then its
-snapshot.
+A *checkpoint* is one numbered, incremental backup. It has a *part* for each saved Raft group, with the blobs of
+its snapshot (`state`) and its *extents*: blobs that each hold the messages of one range of offsets.
 
-A *part* is one saved Raft group, and a *section* is a partition's entry in the backup's manifest. A *page* is what
-one request of an import carries. A part's `state` is the blobs of its snapshot.
+A partition's *tier* is its old records, which only the archive has. It is divided into *spans* of extents.
+
+The manifest has a *section* for each partition. A restore *imports* the partition by sending its message batches
+and then its snapshot, one *page* per request.
 """
 
 from __future__ import annotations
@@ -186,7 +186,7 @@ class ArchivedBackup:
         parts = self._parts
         if names is not None:
             parts = [saved for saved in parts if saved.part.name in names or saved.part.kind == "offsets"]
-        starts = [(saved, _start_of(saved, held or {})) for saved in parts]
+        starts = [(saved, _start_of(saved, held or {})) for saved in parts]  # (part, first needed offset)
         await self._check_tiers(starts)
         blobs = [blob for saved, start in starts for blob in _untiered_blobs(saved, start)]
         spans = [(span, start) for saved, start in starts for span in self._spans_to_download(saved, start)]
@@ -242,11 +242,11 @@ class ArchivedBackup:
     def plan(self, section: Section) -> PrepareImport:
         """Return the operation that begins or continues the import of a partition."""
         saved = self._saved(section)
-        sent = [(extent.first, extent.end) for extent in saved.extents]
+        to_send = [(extent.first, extent.end) for extent in saved.extents]
         if self._spans_to_download(saved):
-            sent.insert(0, (saved.tier.start, saved.tier.end))
+            to_send.insert(0, (saved.tier.start, saved.tier.end))
         snapshot_bytes = sum(blob.size_bytes for blob in saved.state)
-        gaps = _gaps(sent, saved.end)
+        gaps = _gaps(to_send, saved.end)
         return PrepareImport(
             section.name, section.partition, self.export_id(saved), snapshot_bytes, gaps, self.origin
         )
@@ -267,7 +267,7 @@ class ArchivedBackup:
             chunk_position=0,
             chunk=b"",
         )
-        async for page in pages(first, self._batches(saved, offset), snapshot):
+        async for page in pages(first, self._batches(saved, offset), snapshot):  # the imported function
             yield page
 
     async def _batches(self, saved: SavedPart, offset: int) -> AsyncIterator[bytes]:

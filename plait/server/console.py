@@ -58,9 +58,10 @@ def rabbitmq_api(
     from gateways.amqp.management.call import Surroundings
     from gateways.amqp.management.server import ManagementGateway
 
-    policy = _rabbitmq_api_policy(settings, address[0])
+    host, port = address
+    policy = _rabbitmq_api_policy(settings, host)
     around = Surroundings(broker, health, others, limits.connections_max, tls.client_expiry_s)
-    return ManagementGateway(tls.for_clients("rabbitmq_api"), around, *address, limits, policy)
+    return ManagementGateway(tls.for_clients("rabbitmq_api"), around, host, port, limits, policy)
 
 
 def warn_if_open(settings: Settings, listening: dict[str, str], login_required: bool) -> None:

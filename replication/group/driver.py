@@ -4,7 +4,8 @@ A single-replica group uses the same code and commits each entry as soon as the 
 
 To *fence* a replica is to take it out of service. A *quiesced* (asleep) replica has stopped its heartbeats because
 its group is idle. The *disk budget* limits how much background work may delay a write. A log that `defers` does
-not wait for its syncs, which is allowed only while the group has no other replica.
+not wait for its syncs, which is allowed only while the group has no other replica. A node limits its
+concurrent elections, so a replica may have to wait for a *slot* before it campaigns.
 
 A node's groups share a *gate*. While a backup keeps it closed, they commit entries but apply none. The gate's
 `observer` lets the backup act before a group's state changes.
@@ -101,6 +102,8 @@ class SnapshotFetcher(Protocol):
         """Exempt the transfers to a node from the disk budget for a while."""
 
 
+_RAFT_KINDS = (KIND_NOOP, KIND_MEMBERSHIP)
+"""Kinds of entries that the state machine never sees."""
 _NEVER_NS = 1 << 63
 _TICK = object()
 """Mailbox message: the Raft core's deadline may have passed."""
@@ -109,7 +112,11 @@ _POLL = object()
 
 
 class Group(Actor):
-    """The actor that runs one replica of a Raft group. Call `open` once before use."""
+    """The actor that runs one replica of a Raft group. Call `open` once before use.
+
+    Its mailbox takes Raft messages, _TICK, _POLL and deferred calls. A deferred call is a tuple
+    `(method, *arguments)`, which `handle` runs as `method(core, now_ns, *arguments)`.
+    """
 
     def __init__(
         self,
@@ -204,6 +211,7 @@ class Group(Actor):
         self._transport.update_members(self.core.membership)
         if not self._is_alone():
             self._log.defers = False  # other replicas rely on this one's syncs
+        # A damaged snapshot may leave no stored membership. The initial one then shows who the members are.
         known = self.membership if memberships else initial
         # A group's only replica has no other copy from which to repair its damage.
         if self._log.damage is not None and known is not None and list(known.members()) == [self.replica]:
@@ -248,7 +256,7 @@ class Group(Actor):
     async def wait_for_leader(self) -> None:
         """Wait until a leader is known, or this replica is fenced or stopped, or the node's disk hangs."""
         while not self.leader_node and not self._is_inactive():
-            if self._links is not None and self._links.has_withdrawn:
+            if self._links is not None and self._links.has_withdrawn:  # the disk hangs
                 return
             await self._pending.leader().wait()
 
@@ -558,7 +566,7 @@ class Group(Actor):
         """Run the Raft core's timer if it is due. An election waits while too many others run on this node."""
         self._wake_if_due(core, now_ns)
         if self._is_due(core, now_ns) and self._links is not None and self._transport.leader_is_slow(core):
-            core.leader_is_slow(now_ns, self._links.silence_ms)
+            core.leader_is_slow(now_ns, self._links.silence_ms)  # may postpone the deadline, so check it again
         if self._is_due(core, now_ns) and (self._is_alone() or self._transport.may_campaign(core)):
             core.tick(now_ns)
 
@@ -575,7 +583,7 @@ class Group(Actor):
         return deadline_ns
 
     def _on_synced(self, io: int, error: Exception | None) -> None:
-        """Handle a completed log write. This may be called while the Raft core is appending."""
+        """Handle the completion of log write `io`. This may be called while the Raft core is appending."""
         if self._raft_log.writing:  # the core is not re-entrant
             call = (RaftCore.persisted, io) if error is None else (RaftCore.fence, _write_failure(error))
             self.post(call, always=True)
@@ -687,7 +695,7 @@ class Group(Actor):
         def until_deadline() -> Iterator[Entry]:
             """Yield the state machine's entries, and leave in `reached` the last entry that was passed."""
             nonlocal reached
-            for reached in entries:
+            for reached in entries:  # assigns the outer variable
                 if reached.kind not in _RAFT_KINDS:
                     yield reached
                     if self.host.clock.monotonic_ns() >= until_ns:
@@ -762,7 +770,9 @@ class Group(Actor):
     def _hurry_if_needed(self, core: RaftCore, offer: SnapshotOffer) -> None:
         """Exempt a follower's snapshot transfer from the disk budget, if commits or other groups wait for it."""
         progress = core.progress.get(offer.target)
-        if self._snapshots is None or progress is None or self._throttle.delay_ms() is None:
+        if self._snapshots is None or progress is None:
+            return
+        if self._throttle.delay_ms() is None:  # no disk budget is in force
             return
         offers = offer.sequence - progress.paused_sequence  # messages sent since the appends were paused
         is_late = self._transport.essential and offers > ESSENTIAL_OFFERS
@@ -908,6 +918,3 @@ def _has_healthy_follower(core: RaftCore) -> bool:
 
 def _write_failure(error: Exception) -> str:
     return f"the log could not be written: {error}"
-
-
-_RAFT_KINDS = (KIND_NOOP, KIND_MEMBERSHIP)

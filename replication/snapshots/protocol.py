@@ -127,10 +127,11 @@ class TransferSlots:
         if key in self.active:
             self.active[key] = None
             return True
-        for last_seen_ns in (self._waiting, self.active):
-            for other, at_ns in list(last_seen_ns.items()):
+        # Drop the waiters and holders whose requests have stopped.
+        for times_by_key in (self._waiting, self.active):
+            for other, at_ns in list(times_by_key.items()):
                 if at_ns is not None and now_ns - at_ns > self._idle_timeout_ns:
-                    del last_seen_ns[other]
+                    del times_by_key[other]
         if key not in self._waiting and len(self._waiting) >= self._waiting_max:
             raise Overloaded(f"too many snapshot transfers are queued (limit {self._waiting_max}); try again")
         self._waiting[key] = now_ns
@@ -178,6 +179,7 @@ class PartialState(msgspec.Struct):
         return len(self.data) >= self.size_bytes
 
     def same_as(self, other: PartialState) -> bool:
+        """Return whether both are downloads of the same snapshot."""
         return (self.index, self.size_bytes, self.crc) == (other.index, other.size_bytes, other.crc)
 
     def intact(self) -> bool:

@@ -161,8 +161,8 @@ class Wal:
         self._header = next_header
         self._seed = 0  # the current file's initial value for checksums
         self._position = 0
-        self._size_bytes = 0
-        self._entries = 0
+        self._size_bytes = 0  # of the current file
+        self._entries = 0  # records in the current file
         self._seq = next_header.previous_seq
         self._spare: tuple[File, str] | None = None
         self._spares = 0  # counts the spare files, to give each a new name
@@ -300,10 +300,12 @@ class Wal:
             while await self._wait_for_work():
                 if not self._pending and not self._rotation_due():
                     await self._write_seal()  # appends that arrive during the seal are still written
-                elif not self._start_write():
+                    continue
+                has_started = self._start_write()
+                if not has_started:  # the file must be rotated first
                     self._on_full(await self._rotate())
             self.closed = True
-            self.failed = StorageFailed(WAL_CLOSED)
+            self.failed = StorageFailed(WAL_CLOSED)  # makes later appends fail
         except OSError as error:
             raise self.fail(error)
         finally:
@@ -343,9 +345,13 @@ class Wal:
                 seal_in_ns = seal_after_ns - idle_ns
                 if seal_in_ns <= 0 and not self._sealed:
                     return True
-            wait_ns = math.inf if self._sealed else seal_in_ns
+            # Nothing is due. Sleep until woken, or until the delayed write or else the seal is due.
             if delay_ns > 0:
-                wait_ns = delay_ns
+                wait_ns: float = delay_ns
+            elif self._sealed:
+                wait_ns = math.inf
+            else:
+                wait_ns = seal_in_ns
             self._wake = trio.Event()
             self._idle = True
             try:
@@ -358,6 +364,7 @@ class Wal:
         """Write the pending appends at the end of this turn, or else let `run` do it."""
         self._writing = False
         if self._idle:
+            # A scheduled write counts as `_writing`. If no turn is open, `defer` returns False.
             self._writing = self._environment.turn.defer(Stage.WAL, self._write_at_turn_end)
         if not self._writing:
             self._wake.set()
@@ -419,8 +426,8 @@ class Wal:
             table += item.table
         if table:
             header, write = self._prepare_block(batch, table)
-            brief = self.may_block_loop and header.payload_bytes < SMALL_BLOCK_BYTES
-            self._environment.tasks.submit(write, partial(self._on_written, batch, header, groups), brief)
+            may_block = self.may_block_loop and header.payload_bytes < SMALL_BLOCK_BYTES
+            self._environment.tasks.submit(write, partial(self._on_written, batch, header, groups), may_block)
         else:  # only barriers
             self._finish_write(batch)
         return True
@@ -464,7 +471,7 @@ class Wal:
                 groups[log.group] = None
                 if item.deletes:
                     removed.add(log.group)
-        if removed:
+        if removed:  # for the echo, flag the groups that this block deletes
             return tuple((group | ECHO_DELETED) if group in removed else group for group in groups)
         return tuple(groups)
 

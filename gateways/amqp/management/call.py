@@ -86,7 +86,7 @@ class Call:
         query: dict[str, str],
     ) -> None:
         self.env = env
-        self.around = around
+        self.around = around  # the broker, its health and its listeners
         self.rates = rates
         self.http = http
         self.user = user
@@ -206,7 +206,8 @@ class Call:
 
 def _is_in_use(session: BrokerSession) -> bool:
     """Return whether the session's namespace is not the default one, and has queues or topics."""
-    return bool(session.names.name and session.topology.has_topics())
+    namespace = session.names.name
+    return bool(namespace and session.topology.has_topics())
 
 
 def _parse_fields(body: bytes, shape: Any) -> Json:

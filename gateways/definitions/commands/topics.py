@@ -1,4 +1,7 @@
-"""Commands for queues, topics and subscriptions."""
+"""Commands for queues, topics and subscriptions.
+
+A `Place` is the path to an item in a definitions file, such as ("namespaces", "shop", "queues", "orders").
+"""
 
 from __future__ import annotations
 
@@ -31,6 +34,7 @@ def put_topic(state: State, place: Place, body: Any) -> Iterator[Command]:
     old = settings_to_mapping(topic.declared) if topic and topic.kind == kind else {}
     new = state.declarations(place).settings(with_dead_letter_key(state, place, body), old)
 
+    # `without_newest_defaults` omits default settings whose names an older cluster would refuse.
     if topic is None:
         yield CreateTopic(kind, key, without_newest_defaults(new), log_time_ms=0)
     elif topic.kind != kind or new["partitions"] < old["partitions"]:

@@ -92,7 +92,8 @@ async def _plan(
 ) -> list[OffsetChange]:
     """Compute one topic's new offsets, within each partition's bounds. `exact` has given offsets by partition."""
     count = (await call.find("topic", topic)).partitions
-    numbers = sorted(set(exact or request.partitions)) or range(count)
+    requested = set(exact) if exact else set(request.partitions)
+    numbers = sorted(requested) or range(count)  # by default, all partitions
     if numbers[-1] >= count:
         raise NotFound(f"{topic} has the partitions 0 to {count - 1}, not {numbers[-1]}")
     committed = dict(await call.broker.offsets.committed(group, topic).wait())

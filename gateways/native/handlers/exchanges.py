@@ -12,8 +12,9 @@ from replication.runtime.promise import Promise
 
 @handles(exchanges.DeclareExchange)
 def declare(session: Session, request: exchanges.DeclareExchange, _: memoryview) -> None:
-    flags = request.durable, request.auto_delete, request.internal
-    exchange = ExchangeInfo(request.name, request.type, *flags, request.arguments)
+    exchange = ExchangeInfo(
+        request.name, request.type, request.durable, request.auto_delete, request.internal, request.arguments
+    )
     session.reply_empty(request.correlation, session.broker.exchanges.declare(exchange))
 
 

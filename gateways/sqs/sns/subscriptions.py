@@ -91,7 +91,7 @@ async def subscribe(request: Request, params: Subscribe) -> Result:
             "Invalid parameter: Endpoint Reason: FIFO SQS Queues can not be subscribed to standard SNS topics"
         )
     attributes = {
-        RAW: "false",
+        RAW: "false",  # SNS's default for a new subscription
         ENDPOINT: None if params.endpoint == request.arn(SQS, queue) else params.endpoint,
         "SubscriptionPrincipal": f"arn:aws:iam::{ACCOUNT}:user/{request.principal.user or 'anonymous'}",
         **given,
@@ -102,7 +102,8 @@ async def subscribe(request: Request, params: Subscribe) -> Result:
     except LimitReached as error:
         raise AwsError("SubscriptionLimitExceeded", error.message) from None
     # `create` leaves an existing subscription as it is, so compare what is stored with what was asked for.
-    current = {RAW: "true", SCOPE: ATTRIBUTES_SCOPE, **request.broker.fanouts.bindings(topic).get(queue, {})}
+    implied = {RAW: "true", SCOPE: ATTRIBUTES_SCOPE}  # how a binding without these attributes behaves
+    current = {**implied, **request.broker.fanouts.bindings(topic).get(queue, {})}
     if not all(is_same(current.get(name), value) for name, value in given.items()):
         raise invalid("Attributes Reason: Subscription already exists with different attributes")
     return {"SubscriptionArn": subscription_arn(request, topic, queue)}
@@ -196,7 +197,7 @@ def _dead_letter(
     return {DEAD_LETTER: queue}
 
 
-async def _lookup(request: Request, params: SubscriptionParams) -> tuple[str, str, Mapping[str, str]] | None:
+async def _lookup(request: Request, params: SubscriptionParams) -> _Subscription | None:
     """Return a subscription's topic, queue and stored attributes."""
     if params.subscription_arn is None:
         raise invalid("SubscriptionArn Reason: no value for required parameter")
@@ -207,11 +208,11 @@ async def _lookup(request: Request, params: SubscriptionParams) -> tuple[str, st
     with suppress(NotFound):
         for queue, attributes in request.broker.fanouts.bindings(topic).items():
             if subscription_id(topic, queue) == wanted_id:
-                return topic, queue, attributes
+                return _Subscription(topic, queue, attributes)
     return None
 
 
-async def _find(request: Request, params: SubscriptionParams) -> tuple[str, str, Mapping[str, str]]:
+async def _find(request: Request, params: SubscriptionParams) -> _Subscription:
     subscription = await _lookup(request, params)
     if subscription is None:
         raise AwsError("NotFound", "Subscription does not exist")

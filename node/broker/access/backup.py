@@ -56,13 +56,13 @@ class SessionBackup(GuardedService):
         """Run one encoded operation of the backup protocol, and return its encoded result."""
         self.require_access()
         operation = decode_operation(encoded)
-        audited = self._log(operation)
+        audited = self._begin_audit(operation)
         if audited is None:
             return self._broker.archive.run(operation)
         with audited:
-            return audited.follow(self._broker.archive.run(operation))
+            return audited.follow(self._broker.archive.run(operation))  # logs the outcome when it is known
 
-    def _log(self, operation: Operation[Any]) -> AuditedRequest | None:
+    def _begin_audit(self, operation: Operation[Any]) -> AuditedRequest | None:
         """Begin the audit entry for an operation. Return None for the many that are only steps of another."""
         match operation:
             case TakeCut():
@@ -93,6 +93,7 @@ class SessionBackup(GuardedService):
         return self._broker.backup.offsets(coordinator, after)
 
     def strings(self, bucket: int, after: str) -> Promise[Page]:
+        """Read a page of Redis strings."""
         self._guard.require_administrator("back up the cluster")
         return self._broker.backup.strings(bucket, after)
 

@@ -79,9 +79,9 @@ class ExchangeMover:
         submit: Callable[[list[Any]], Promise[Any]],
         traffic: TrafficCounters,
     ) -> None:
-        self._origin = origin
+        self._origin = origin  # identifies the queue that the dead letters leave
         self._state = state
-        self._source = source
+        self._source = source  # reads that queue's records
         self._context = context
         assert context.dead_letter_router is not None
         self._router = context.dead_letter_router
@@ -89,7 +89,7 @@ class ExchangeMover:
         self._traffic = traffic
         self._term = 0  # 0 while this replica does not lead
         self._problem_by_task: dict[int, str] = {}
-        """By target or ROUTING, the running tasks: the error that is blocking each, or an empty string."""
+        """Has a key (a target or ROUTING) for each running task. The value is the error that blocks it, or ""."""
         self._send_slots = trio.Semaphore(SENDS_MAX)
 
     @property
@@ -249,12 +249,13 @@ class ExchangeMover:
         """Publish the first `records` of `entries`, unless the term has ended."""
         group = self._origin.group
         builder = BatchBuilder(producer_id=ROUTED_PRODUCERS + group, producer_epoch=0, base_sequence=sequence)
+        remaining = records
         async with self._send_slots:
             for entry in entries:
-                last = min(entry.last, entry.first + records - 1)
+                last = min(entry.last, entry.first + remaining - 1)
                 await self._pack(builder, route, entry._replace(last=last))
-                records -= entry.records
-                if records <= 0:
+                remaining -= entry.records
+                if remaining <= 0:
                     break
             if term == self._term:
                 await self._context.send_dead_letters(to, group, builder.build()).wait()

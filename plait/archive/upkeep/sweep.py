@@ -82,7 +82,7 @@ class Sweep:
     async def _sweep_packs(self) -> int:
         """Handle the next page, and return how many packs were deleted."""
         archive = self._archive
-        page = await archive.store.page(archive.packs, self._pack_cursor)
+        page = await archive.store.page(archive.packs, self._pack_cursor)  # sizes by name
         unneeded = [name for name in page if self._may_delete(name)]
         assert not any(name in self._expected_bytes for name in unneeded)
         assert all(number_of(name) <= self._oldest for name in unneeded), "a later checkpoint keeps all its packs"
@@ -125,6 +125,7 @@ class Sweep:
         self._checkpoint_cursor = last
 
     def _note(self, name: str, problem: str) -> None:
+        """Record what is wrong with an object. `problem` is empty if the listing shows nothing wrong."""
         damage = self._findings.damage
         if problem:
             damage[name] = problem

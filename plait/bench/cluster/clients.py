@@ -101,9 +101,9 @@ def clients(jobs: Sequence[Job], profiles: Path | None = None) -> Iterator[list[
 
 def combined_rate(results: Sequence[JobResult]) -> float:
     """Return the clients' combined rate per second, from the earliest start to the latest end."""
-    return sum(result.count for result in results) / (
-        max(result.ended_s for result in results) - min(result.started_s for result in results)
-    )
+    count = sum(result.count for result in results)
+    elapsed_s = max(result.ended_s for result in results) - min(result.started_s for result in results)
+    return count / elapsed_s
 
 
 def cpu_cost(results: Sequence[JobResult], nodes_s: float) -> str:

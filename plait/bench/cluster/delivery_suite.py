@@ -30,13 +30,13 @@ class DeliverySuite:
     def measure(self) -> Iterator[Measurement]:
         """Run each measurement on a fresh cluster."""
         nodes = CLUSTER_WORKLOAD.nodes
-        for name, measurements in (
+        for folder_name, measurements in (
             ("flow", self._flow),
             ("delayed", self._delayed),
             ("waiting", self._backlog_failover),
             ("inherited", self._redelivery),
         ):
-            with brokers(self._folder / name, nodes, self._profiles) as cluster:
+            with brokers(self._folder / folder_name, nodes, self._profiles) as cluster:
                 yield from measurements(cluster)
 
     def _flow(self, cluster: Brokers) -> Iterator[Measurement]:
@@ -81,7 +81,7 @@ class DeliverySuite:
         cluster.create_queue("delayed")
         time.sleep(SETTLE_S)
         empty = cluster.memory_bytes()
-        self._run(Job("fill", cluster.addresses, "delayed", count, option="next hour"))
+        self._run(Job("fill", cluster.addresses, "delayed", count, option="next hour"))  # with long delays
         cluster.wait_healthy()
         time.sleep(SETTLE_S)
         memory = cluster.memory_bytes()

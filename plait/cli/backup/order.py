@@ -38,6 +38,7 @@ def sources_first(entries: list[Entry]) -> list[TopicEntry]:
     for entry in entries:
         if isinstance(entry, ExchangeEntry):
             targets["exchange", entry.name] += alternate_nodes
+    # A reversed postorder has sources first. The roots are reversed too, so unrelated topics keep their order.
     finished = _postorder(reversed(topics), targets)
     return [topics[node] for node in reversed(finished) if node in topics]
 

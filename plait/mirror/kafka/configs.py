@@ -31,9 +31,8 @@ _OF_THE_CLUSTER = ("remote.", "local.retention.", "leader.replication.", "follow
 def describe(broker: KafkaBroker, names: Collection[str]) -> dict[str, Configs]:
     resources = [ConfigResource(ResourceType.TOPIC, name) for name in names]
     futures = broker.admin.describe_configs(resources, request_timeout=REQUEST_S) if names else {}
-    return {
-        resource.name: configs for resource, configs in results(futures, KafkaError.UNKNOWN_TOPIC_OR_PART).items()
-    }
+    existing = results(futures, KafkaError.UNKNOWN_TOPIC_OR_PART)  # leaves out the topics with this error
+    return {resource.name: configs for resource, configs in existing.items()}
 
 
 def own_values(configs: Configs) -> dict[str, str]:

@@ -23,7 +23,8 @@ def preview_log(context: Context, item: Item, source: Log, target: Log) -> Previ
     copied = {}  # by partition number, the source's offset up to which an earlier mirror has copied
     statuses = context.plait.run(Inspect(task.key)) if task.previous else []
     for number, status in enumerate(statuses):
-        if status.plan:  # a copy out of Plait, whose plan maps the other broker's offsets to Plait's
+        if status.plan:  # only a copy out of Plait has a plan
+            # `planned_end` is an offset of the other broker. Convert it to Plait's.
             copied[number] = to_source(status.plan, status.plan.planned_end)
         else:
             copied[number] = status.copied_end

@@ -44,7 +44,7 @@ class SqsService:
             endpoint.user or None, endpoint.password or None, profile_name=endpoint.options.get("profile")
         )
         config = Config(
-            max_pool_connections=CONNECTIONS_MAX + 1,
+            max_pool_connections=CONNECTIONS_MAX + 1,  # one for each worker thread, and one for the caller
             connect_timeout=10,
             retries={"mode": "standard"},
             client_cert=(endpoint.tls_cert, endpoint.tls_key or endpoint.tls_cert) if endpoint.tls_cert else None,
