@@ -16,6 +16,10 @@ async def newest(topic: plait.Topic) -> list[tuple[bytes | None, bytes | None]]:
 
 SMALL = NodeSettings(
     storage=StorageSettings(
-        wal_file_bytes=1 << 20, segment_own_bytes=1 << 18, janitor_interval_ms=50, ballast_bytes=0
+        wal_file_bytes=1 << 20,
+        segment_own_bytes=1 << 18,
+        janitor_interval_ms=50,
+        split_after_ms=50,
+        ballast_bytes=0,
     )
 )
