@@ -13,7 +13,10 @@ HEARTBEAT_S: Final = 60
 TICK_S: Final = 0.5
 """Interval at which connections send and check heartbeats."""
 FINISH_S: Final = 2.0
-"""How long a shutdown or a revoked login waits for commands in progress, and a channel for a stalled queue."""
+"""How long a shutdown or a revoked login waits for commands in progress.
+
+A channel waits equally long for a stalled queue.
+"""
 LOGIN_BYTES_MAX: Final = 16 * 1024
 """Maximum input before the connection is open."""
 HELD_BYTES_MAX: Final = 8 * 1024 * 1024

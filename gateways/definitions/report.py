@@ -1,4 +1,4 @@
-"""The response to `plait apply`, which `--json` prints."""
+"""The response to `plait apply`, which `--json` prints. A *place* is an item's path in the definitions file."""
 
 from __future__ import annotations
 
@@ -30,10 +30,12 @@ class ReportedChange(Struct):
 class Report(Struct):
     errors: list[ReportedNote]
     risks: list[ReportedNote]
+    """The changes that need --force."""
     warnings: list[ReportedNote]
     refused: bool
     changes: list[ReportedChange]
     unlisted: list[list[str]]
+    """The items that are kept although the file does not list them."""
 
 
 def make_report(plan: Plan, risks: list[Note], warnings: list[Note], refused: bool) -> Report:

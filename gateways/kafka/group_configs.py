@@ -73,5 +73,8 @@ def _kind(name: str) -> Type:
 def _canonical(name: str, text: str) -> str:
     """Spell a value as Kafka describes it. An invalid name or value is left for the catalogue to refuse."""
     with suppress(KeyError, ValueError):
-        return str(integer(0)(text.strip())) if _kind(name) is Type.INT else described(_kind(name), text)
+        if _kind(name) is Type.INT:
+            parse = integer(low=0)
+            return str(parse(text.strip()))
+        return described(_kind(name), text)
     return text

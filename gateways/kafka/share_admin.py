@@ -61,6 +61,7 @@ async def describe_share_group_offsets(request: Request) -> Response:
         if wanted.topics is not None:
             asked = {topic.topic_name: topic.partitions for topic in wanted.topics}
         else:
+            # None asks for every partition in which the group has a position.
             asked = {name: None for name in (group.topics if group else ()) if topics.get(name)}
         return {"topics": [await of_topic(wanted.group_id, name, numbers) for name, numbers in asked.items()]}
 
@@ -87,9 +88,11 @@ async def describe_share_group_offsets(request: Request) -> Response:
             result["topic_id"] = topics.uuid(view)
         return result
 
-    asked = {group.group_id: group for group in request.body.groups}
+    by_name = {group.group_id: group for group in request.body.groups}
     return {
-        "groups": [{"group_id": name} | await _outcome(request, describe(group)) for name, group in asked.items()]
+        "groups": [
+            {"group_id": name} | await _outcome(request, describe(group)) for name, group in by_name.items()
+        ]
     }
 
 

@@ -61,7 +61,7 @@ async def _tag(request: Request, params: TagQueue) -> Result:
 
 
 async def _untag(request: Request, params: UntagQueue) -> Result:
-    _check_keys(params.tag_keys or [""])  # no keys get the same error as an empty key
+    _check_keys(params.tag_keys or [""])  # an empty list gets the same error as an empty key
     removed = dict.fromkeys(_PREFIX + key for key in params.tag_keys)  # None removes an attribute
     await update_queue(
         request.broker, request.queue_name(params.queue_url), lambda queue: queue.with_attributes(removed)

@@ -243,6 +243,7 @@ class CoordinatorState:
     def snapshot(self) -> Steps[bytes]:
         """Serialize the state in the oldest format that can hold it."""
         parts: list[Any] = [self.positions.snapshot(), self.groups.snapshot()]
+        # `classic` is false without groups, and `transactions` until the first transaction command.
         if self.classic:
             parts += [self.transactions.snapshot() if self.transactions else b"", self.classic.snapshot()]
         elif self.transactions:

@@ -10,6 +10,8 @@ deposed leader could deliver records that its successor's consumers have acknowl
 
 A leader change loses the soft leases, and their records are redelivered. Lease ids derive from entries that the
 leader committed, so no other leader reuses them and a late settlement is reported as a lost lease.
+
+The records of a soft lease are *reserved* in the leader's memory, so that no other consumer gets them.
 """
 
 from __future__ import annotations
@@ -112,7 +114,7 @@ class SoftLeases:
     def is_open(self) -> bool:
         """Whether new leases may be kept in memory for now, instead of being written to the log."""
         # Each log entry owns LEASE_POSITIONS lease ids, of which its commands use at most the first
-        # ENTRY_RANGES_MAX. Soft leases take the rest of those of `entry`.
+        # ENTRY_RANGES_MAX. Soft leases take the rest of those of `entry`, except the last ENTRY_RANGES_MAX.
         ids_end = (self.entry + 1) * LEASE_POSITIONS
         has_room = self._ranges < SOFT_RANGES_MAX and self._last_id + ENTRY_RANGES_MAX < ids_end
         has_own_entry = self.entry > 0
@@ -143,6 +145,7 @@ class SoftLeases:
     def begin(self, lease: SoftLease) -> bool:
         """Start an in-memory lease and deliver its records. Return False if it must go through the log instead."""
         grant = lease.grant
+        # A soft lease must cover the whole grant. While `is_open` is false, it can cover nothing.
         runs = lease.shared.window.would_lease(lease.leased_ms, grant.ranges) if self.is_open else []
         if sum(last - first + 1 for first, last, _ in runs) != grant.records:
             return False  # for example, some records expired or were purged after selection
@@ -320,7 +323,7 @@ class SoftLeases:
         for first, last in lease.grant.ranges:
             consumer.reserved -= reserved.remove(first, last)
         for first, last in lease.grant.ranges:
-            lease.shared.window.offer(first, last)
+            lease.shared.window.offer(first, last)  # any record that is still available can be delivered again
 
     def _on_applied(self, waiter: Waiter, result: Any) -> None:
         self._others -= 1

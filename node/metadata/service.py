@@ -111,6 +111,7 @@ class Metadata:
         self.on_change: Callable[[Result | None], None] = lambda result: None
         """Called with the result of each catalogue change, or with None after a snapshot is installed."""
         self.nodes_without_space: Callable[[], list[int]] = list
+        """Returns the nodes that are short of disk space. The default returns an empty list."""
         self.on_role_change: Callable[[], None] = lambda: None
         """Called when the Raft role of the local catalogue replica changes."""
         self._bootstrap = bootstrap
@@ -196,6 +197,7 @@ class Metadata:
             command = CreateLocalTopic(*fields, owner, self.catalogue.host_of(self.node_id))
         elif owner and self.catalogue.features >= LEVEL_7:
             command = CreateOwnedTopic(*fields, owner)
+        # If it already exists with these settings, the command may be unnecessary.
         existing = self.catalogue.existing_topic(command) if self.catalogue.topic(name) else None
         if existing is not None and self.is_known_to_exist(existing):
             return existing
@@ -319,6 +321,7 @@ class Metadata:
         else:
             is_confirmed = False
             if self.catalogue.features >= LEVEL_9:
+                # Try asking only the voters. Unlike ReadIndex, that does not wake an idle Raft group.
                 is_confirmed = await self._voter_reads.confirm().wait()
             if not is_confirmed:
                 await self.replica.read_index().wait()

@@ -174,11 +174,13 @@ class DiskAlarms:
 
 def quorum_disk_pressure(group: Group, pressure: NodePressure) -> Storage:
     """Return "critical" or "low" if every possible quorum includes a disk at least that full, otherwise "none"."""
-    own = group.membership.members().get(group.replica, 0)
+    own_node = group.membership.members().get(group.replica, 0)
 
     def storage(node: int) -> Storage:
-        return pressure.storage if node == own else pressure.peer_disk_pressure.get(node, "none")
+        return pressure.storage if node == own_node else pressure.peer_disk_pressure.get(node, "none")
 
-    if not group.has_quorum(lambda node: not at_least(storage(node), "critical")):
+    has_quorum_below_critical = group.has_quorum(lambda node: not at_least(storage(node), "critical"))
+    if not has_quorum_below_critical:
         return "critical"
-    return "none" if group.has_quorum(lambda node: not at_least(storage(node), "low")) else "low"
+    has_quorum_with_space = group.has_quorum(lambda node: not at_least(storage(node), "low"))
+    return "none" if has_quorum_with_space else "low"

@@ -83,12 +83,13 @@ class DecodedBatch:
         self._rest = (parts, records_left, self.last + 1) if records_left else None
         self.deltas = deltas if has_gaps(section) else None
         """Each record's offset minus `base_offset`, or None if that is simply its index in `starts`."""
-        is_whole_batch = section is self.header
+        is_whole_batch = section is self.header  # an only section has the batch's own header
         self.weight = len(self.body) if is_whole_batch else CACHED_BYTES_MAX // CACHED_SECTIONS_MAX
         """How many bytes it counts toward CACHED_BYTES_MAX."""
         self.source = None if is_whole_batch else (entry.index, entry.term)
-        """For a section, the (index, term) of its log entry, by which `RecordCache` keeps it across a `clear`.
-        None for a whole batch, and once the last record of the last section has been read.
+        """The log entry's (index, term) while this is a section of a partly read batch, and otherwise None.
+
+        `RecordCache.clear` keeps the current section only if this is set.
         """
 
     def take_rest(self, entry: Entry, offset: int) -> Rest | None:
@@ -102,7 +103,7 @@ class DecodedBatch:
     def run(self, first: int, last: int) -> RecordRun | None:
         """Return the records first..last, stopping at any removed record. Return None if `first` was removed."""
         if self.source is not None and self._rest is None and last >= self.last:
-            self.source = None  # the whole batch has now been read
+            self.source = None  # the batch has been read to its end, so `RecordCache.clear` may drop it
         first_delta = first - self.base_offset
         last_delta = last - self.base_offset
         deltas = self.deltas
@@ -305,8 +306,10 @@ class RecordCache:
         entry = self._hot(offset) or self._from_warm(offset)
         if entry is not None:
             return self._decode(entry, offset)
+        if self._scattered is _NO_READ:
+            return None
         # Each read without read-ahead replaces the previous one, whose batches may still be here in decoded form.
-        batch = self._find_decoded(offset) if self._scattered is not _NO_READ else None
+        batch = self._find_decoded(offset)
         if batch is not None:
             self._touch(batch)
         return batch
@@ -325,8 +328,12 @@ class RecordCache:
             self._unfinished = None
         batch = self._decoded.get(entry.base_offset)
         if batch is None or batch.last < offset:
-            later = self._decoded.values() if offset > entry.base_offset else ()  # a later section of the batch
-            batch = next((section for section in later if section.first <= offset <= section.last), None)
+            batch = None
+            if offset > entry.base_offset:  # it may be in a later section of the batch
+                for section in self._decoded.values():
+                    if section.first <= offset <= section.last:
+                        batch = section
+                        break
         if batch is None:
             if self._invalid is not None:
                 invalid_offset, error = self._invalid

@@ -4,7 +4,7 @@ The archive stores batches in blobs called extents. A span is a sequence of exte
 listing. The partition's state knows only the spans. So a read needs two downloads: the listing, then the extent.
 
 Readers have no identity here. This module guesses from the offsets whether one is moving from extent to extent,
-and tells the cache what to keep and what to read ahead.
+and tells the cache what to keep and what to read ahead. A download's `items` are None until it has succeeded.
 """
 
 from __future__ import annotations
@@ -122,12 +122,13 @@ class TieredLog:
             return 0
         listing = self._cache.peek(Source(span.cluster_id, span))
         if listing is None or listing.items is None:
-            # Two blobs are needed: the listing, and an extent whose size is not known yet.
+            # Two blobs are needed: the listing, and an extent whose size is not known yet. BLOB_BYTES is the
+            # overhead that the cache counts for each.
             return span.blob.size_bytes + PAGE_BYTES + 2 * BLOB_BYTES
         place = self._place(span, listing.items, offset)
         source = self._source(place, place.index)
         download = self._cache.peek(source)
-        if download is None or download.cause:
+        if download is None or download.cause:  # not started, or failed
             return source.contents.blob.size_bytes + BLOB_BYTES
         return 0
 
@@ -177,7 +178,7 @@ class TieredLog:
         upcoming = self._leave_neighbour(place)
         download = self._get(source, seen, upcoming[: REQUEST_EXTENTS - 1])
         if download.items is not None:
-            # A request may start only where all its REQUEST_EXTENTS lie within AHEAD_EXTENTS.
+            # Each request fetches one extent and the next few. The last must still end within AHEAD_EXTENTS.
             request_starts = upcoming[: AHEAD_EXTENTS - REQUEST_EXTENTS + 1]
             for number, later in enumerate(request_starts):
                 self._cache.read_ahead(later, upcoming[number + 1 : number + REQUEST_EXTENTS])

@@ -22,7 +22,7 @@ from plait.wire.queue_arguments import AMQP_PRIORITY
 
 EXPIRATION_MS_MAX = 10 * 365 * 86_400_000
 _OPTIONS = delivery.ONCE | {delivery.GROUP, delivery.PRIORITY}
-"""Plait's delivery options, which a publisher may set although their names have a reserved prefix."""
+"""The header names of Plait's delivery options. A publisher may set them despite their reserved prefix."""
 RESERVED_PREFIXES = ("plait.", "amqp.")
 
 
@@ -90,7 +90,7 @@ def translate_properties(encoded: bytes) -> Incoming:
     priority = properties.get("priority", b"\0")[0]  # the property is one byte
     if priority:
         headers[delivery.PRIORITY] = b"%d" % min(priority, delivery.PRIORITY_MAX)
-        headers[AMQP_PRIORITY] = b"%d" % priority
+        headers[AMQP_PRIORITY] = b"%d" % priority  # the original value, up to 255
     if cc or bcc:
         headers.update(keys_header(name, keys) for name, keys in ((CC, cc), (BCC, bcc)) if keys)
     headers[AMQP_PROPERTIES] = encoded

@@ -12,8 +12,8 @@ backup a whole cluster is being restored from.
 The `Follower` is the process that does the loading. A standby has exactly one marker, and a promotion adds
 another. Until the promotion ends, the queues and topics are *loading*, and refuse publishes.
 
-The rule for deleting: unless the operator names a checkpoint, the standby keeps what it has loaded from another
-archive, or from a checkpoint beyond this archive's last.
+Rule: data that was loaded from another archive, or from a checkpoint beyond this archive's last, is deleted only
+if the operator names a checkpoint.
 """
 
 from __future__ import annotations
@@ -152,39 +152,43 @@ class Follower:
         if not is_of_cluster(self._marker, backup.checkpoint.cluster_id):
             raise BackupInvalid(f"{self._archive.url} now holds another cluster; pass the standby's own archive")
         loader = Loader(self._cluster, backup, "standby")
-        continued = loader.continued(target.loading)  # the names that the standby has begun to load
-        before = self._loaded
-        if before and await is_same_history(self._archive, backup.origin, before.origin):
+        begun_names = loader.continued(target.loading)  # the names that the standby has begun to load
+        previous = self._loaded
+        if previous and await is_same_history(self._archive, backup.origin, previous.origin):
             # This process loaded the previous checkpoint, so it need not ask the cluster what it holds.
             survey = Survey()
-            for (name, partition), saved in before.partitions.items():
-                if name in continued:
+            for (name, partition), saved in previous.partitions.items():
+                if name in begun_names:
                     survey.held[name, partition] = saved.end
         else:
-            before = None
+            previous = None  # there is no checkpoint to compare with
             survey = await take_survey(self._cluster, target, self._archive, backup)
-        if self._requested_number is None:
-            survey.check_history(self._archive, number)
+        is_automatic = self._requested_number is None  # the operator has not named this checkpoint
+        if is_automatic:
+            survey.check_history(self._archive, number)  # raises if the standby holds another archive's data
             # Going back means discarding data: the standby is past this checkpoint, or must reload a topic.
-            would_go_back = survey.reached > number or not survey.misfits.isdisjoint(continued)
+            would_go_back = survey.reached > number or not survey.misfits.isdisjoint(begun_names)
             if is_fallback and would_go_back:
                 return  # waiting for the newest is cheaper than going back
-            survey.check_not_beyond(self._archive, last=number, number=number)
-        # Records in tiered storage stay in the archive if the nodes can read them there.
-        await backup.share_tiers(self._cluster, needs_proof=self._requested_number is None)
+            survey.check_not_beyond(self._archive, last=number, number=number)  # raises if it is past `number`
+        # Records in tiered storage stay in the archive if the nodes can read them there. With `needs_proof`,
+        # a test read must show that.
+        await backup.share_tiers(self._cluster, needs_proof=is_automatic)
         await check_limits(backup, target.limits, backup.topics)
-        await backup.check_arrived(survey.held, before)
+        await backup.check_arrived(survey.held, previous)
 
         topics = list(backup.topics.values())
         sections = loader.sections
-        if before:  # send only what is new or has changed
+        if previous:  # send only what is new or has changed
             topics = [
-                topic for topic in topics if topic.name not in continued or topic != before.topics.get(topic.name)
+                topic
+                for topic in topics
+                if topic.name not in begun_names or topic != previous.topics.get(topic.name)
             ]
             sections = [
                 section
                 for section in sections
-                if section.name not in continued or _has_changed(section, before, backup)
+                if section.name not in begun_names or _has_changed(section, previous, backup)
             ]
         self._loaded = None
         await loader.drop_others(target.loading, survey.misfits)

@@ -1,4 +1,4 @@
-"""Saves messages in a busy group of three voters, where a commit needs only one of the two followers.
+"""Reduces Raft traffic in a busy group of three voters, where a commit needs only one of the two followers.
 
 The leader sends small entries to the faster follower at once. The slower one, the *spare*, gets them in batches,
 since a batch costs about as much as one entry. If a commit is late, both followers get everything at once until
@@ -31,6 +31,7 @@ def on_heartbeat(core: RaftCore, entries: int) -> None:
         core.dirty = True  # send it what was held back
     members = core.membership
     has_only_three_voters = len(core.progress) == 2 and len(members.voters) == 3 and not members.joint
+    # With `pushes_commit`, every follower must learn of each commit at once.
     if entries < BUSY_ENTRIES or not has_only_three_voters or core.settings.pushes_commit:
         end(core)
     elif core.spare is None:
@@ -47,6 +48,7 @@ def may_wait(core: RaftCore, spare: Progress, last_index: int) -> bool:
         return False
     if core.now_ns < spare.readers_until_ns:  # clients read from it
         return False
+    # `down` has the unreachable nodes, and `transferring_to` the target of a leadership transfer.
     if core.down or core.transferring_to or core.uncommitted_bytes > SMALL_BYTES:
         return False
     for progress in core.progress.values():

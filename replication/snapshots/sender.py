@@ -121,7 +121,7 @@ class SnapshotSender:
             slots = self._throttled_slots if throttled else self._slots
             if not slots.try_acquire(key, self._clock.monotonic_ns()):
                 if key in self._uploads:  # a slow receiver has lost its slot, but must not lose its snapshot
-                    self._upload_for(key, log)
+                    self._upload_for(key, log)  # restarts the idle timeout
                 promise.resolve(self._wait_response())
                 return
             try:
@@ -231,7 +231,7 @@ class SnapshotSender:
                 return SnapshotMoved(log.snapshot_index).to_response()
             job.record_read(step_entries, step_began_ns)
             entries += step_entries
-            asked_for_rest = step_bytes == size_bytes
+            asked_for_rest = step_bytes == size_bytes  # this step asked for all the bytes still wanted
             size_bytes -= payload_bytes_of(step_entries)
             if entries and (asked_for_rest or size_bytes <= 0):
                 break

@@ -8,7 +8,8 @@ Intact local entries are reused. Entries that are damaged or may conflict with t
 same atomic step.
 
 *Live* entries have messages that are still needed. A *part* is one group's section of a segment file. `through` is
-the number of the last write-ahead log (WAL) file in a flush.
+the number of the last write-ahead log (WAL) file in a flush. A part's *sequence* tells it apart from the group's
+other parts in the same flush.
 """
 
 from __future__ import annotations
@@ -69,7 +70,7 @@ class SnapshotInstall:
         self.job = Job(coordinator.throttle, TRANSFER_LOAD_PERCENT, coordinator.throttle.is_hurried)
         self._coordinator = coordinator
         self._log = log
-        self._agreed_index = agreed_index
+        self._agreed_index = agreed_index  # the caller knows that the log matches the leader's up to here
         self._known_damage = tuple(log.damages)
         self._repaired = [damage.segment for damage in self._known_damage if damage.segment]
         self._matches_through = self._matching_index()  # local entries up to this index match the leader's
@@ -309,7 +310,8 @@ class SnapshotInstall:
         """
         cuts = list(self._log.truncated_ranges)
         if not self.keeps_suffix:
-            # Drop the ranges that the new one covers.
+            # The new range hides all entries after the last matching index. An old range is still needed only if
+            # it applies to later WAL files, or begins at an earlier index.
             cuts = [cut for cut in cuts if cut.through > through or cut.index < self._matches_through]
             cuts.append(TruncatedRange(through, self._matches_through))
         damaged = [(damage.first_index, damage.last_index) for damage in self._known_damage]
@@ -381,7 +383,8 @@ class InstallCoordinator:
         if index < log.snapshot_index or (index == log.snapshot_index and log.damage is None):
             raise InstallRefused(f"the log has a snapshot at {log.snapshot_index}, which is not before {index}")
         # If damage hides the local term at `index`, the install would discard the later entries. Refuse that while
-        # they may match the leader's log, because this replica may have acknowledged them.
+        # they may match the leader's log, because this replica may have acknowledged them. They cannot match if
+        # their terms are older than the snapshot's, and a "lost" log is not trusted at all.
         is_unverifiable = log.term_at(index) is None and agreed_index < index < log.last_index
         if is_unverifiable and term <= log.last_term and log.damage_kind != "lost":
             raise InstallRefused(

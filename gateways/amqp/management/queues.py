@@ -49,8 +49,10 @@ async def find_all(call: Call, vhost: str | None) -> list[Queue]:
     for kind in ("queue", "topic"):
         async for view in paced(call.env.clock, await session.topology.topics(kind)):
             key = session.names.qualify(view.name)
-            # The cluster-wide session's names include the namespace, and those of one virtual host do not.
-            namespace, name = session.names.owner(key) if vhost is None else (vhost, view.name)
+            if vhost is None:  # the cluster-wide session's names include the namespace
+                namespace, name = session.names.owner(key)
+            else:
+                namespace, name = vhost, view.name
             queues.append(Queue(vhost or call.vhost_of(namespace), name, key, view))
     return sorted(queues, key=lambda queue: (queue.vhost, queue.name))
 

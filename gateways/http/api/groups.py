@@ -24,8 +24,8 @@ async def find_group(call: Call, name: str) -> Json:
         call,
         "group",
         name,
-        lambda overview: [group for group in overview.groups if group.name == name],
-        lambda overview: overview.groups_complete,
+        select=lambda overview: [group for group in overview.groups if group.name == name],
+        is_complete=lambda overview: overview.groups_complete,
     )
 
 
@@ -40,7 +40,7 @@ async def describe(call: Call, name: str) -> Json:
     error = None
     if row["members"]:
         members, error = await try_detail(call, _members(call, name))
-    row["denied"] = call.denials.group(name, row["topics"])
+    row["denied"] = call.denials.group(name, row["topics"])  # the actions that this user may not take
     return row | {"members_detail": members, "detail_error": error}
 
 

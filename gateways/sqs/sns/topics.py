@@ -101,6 +101,7 @@ async def create_topic(request: Request, params: CreateTopic) -> Result:
     with_defaults = _attributes(request, name)
     stored = request.broker.fanouts.attributes(name)
     for key, text in attributes.items():
+        # An empty value asks for the attribute to be absent.
         matches = is_same(with_defaults.get(key), text) if text else key not in stored
         if not matches:
             raise invalid("Attributes Reason: Topic already exists with different attributes")
@@ -189,7 +190,8 @@ def checked_attribute(topic: str, name: str, value: str) -> str | None:
             raise invalid(f"{name} is {value:.20}, not {MESSAGE_SIZES[0]} to {MESSAGE_SIZES[-1]}")
         return value
     if name in ("Policy", "DeliveryPolicy"):
-        return msgspec.json.encode(json_object(value)).decode() if policy(name, value) else None
+        checked = policy(name, value)  # raises unless it is empty or a JSON object
+        return msgspec.json.encode(json_object(checked)).decode() if checked else None
     if name == "ArchivePolicy":
         if json_object(value or "{}") == {}:
             return None

@@ -105,6 +105,7 @@ class SessionPolicies(GuardedService):
         changes = await broker.previews.of_policies(policies_after)
         is_native = any(native_settings(policy.definition) for policy in put)
         async for topic, old, new in paced(broker.overview.clock, changes):
+            # `new` is None if the queue would be deleted.
             needs_right = is_native or (not old.rules.by_amqp and may_discard(old, new or old))
             if needs_right and not guard.may(topic.name, "configure"):
                 name = repr(topic.name) if guard.may_list(topic.name) else f"a {topic.kind} that it cannot list"
@@ -144,6 +145,7 @@ class SessionPolicies(GuardedService):
 
     @property
     def _host(self) -> str:
+        """The name of the session's virtual host."""
         return self._definitions.hosts.name_of(self._guard.names.name)
 
     def _require_member(self) -> None:
@@ -171,7 +173,7 @@ class SessionPolicies(GuardedService):
             if not guard.may_all("read"):
                 guard.refuse(f"read permission on every name ('*'), which a policy with {name} needs")
             if key == "dead-letter":
-                guard.key("write", target)
+                guard.key("write", target)  # raises without that permission
             elif key in ("dead-letter-exchange", "alternate-exchange"):
                 self._exchanges.require("write", target)
             elif not guard.may_all("write"):

@@ -114,7 +114,8 @@ class TopicAdmin(BrokerService):
 
         A partition without a leader fails the request. With `available`, it is listed with a `failure` instead.
         """
-        if not (local and self._metadata.is_known_to_exist(self._catalogue.topic(name))):
+        is_local_copy_enough = local and self._metadata.is_known_to_exist(self._catalogue.topic(name))
+        if not is_local_copy_enough:
             await self._metadata.read_barrier(name)
         topic = self._resolver.find(name)
         await self._replicas.open_idle([topic])
@@ -171,7 +172,7 @@ class TopicAdmin(BrokerService):
         topic = await self._metadata.change(name, settings, self._limits.max_record_bytes, expected)
         # A partition answers this request once it uses the settings of this version of the catalogue.
         barrier = SettingsBarrierRpc(self._catalogue.version)
-        # These partitions are not waited for. There are none if `settings` pause the queue.
+        # Skip the unavailable partitions. A pause must reach every partition, so the list is then empty.
         unavailable = self._unavailable(topic, settings)
         needed = sorted(set(range(len(topic.groups))).difference(unavailable))
         confirmations = {number: self._rpc.call(topic.groups[number], barrier) for number in needed}
@@ -291,7 +292,7 @@ class TopicAdmin(BrokerService):
                 stuck += stuck_by_group.get(info.subscription, ())
             reasons = list(stuck)
             if info.stuck:
-                reasons += info.stuck
+                reasons += info.stuck  # a Redis group comes with its own reasons
             described.append(replace(info, stuck=reasons or UNSET))
         return described
 
@@ -390,7 +391,7 @@ class TopicAdmin(BrokerService):
                 )
             except AlreadyExists:
                 existing = self._catalogue.topic(name)
-                if existing is None:  # just deleted, so treat it like another connection's queue
+                if existing is None:  # just deleted; "" stands for another connection, so that this retries
                     owner: str | None = ""
                 else:
                     owner = getattr(existing.settings, "exclusive", None)  # None unless it is exclusive

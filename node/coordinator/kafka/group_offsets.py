@@ -31,7 +31,9 @@ class CoordinatorParts(Protocol):
 
     positions: OffsetStore
     groups: GroupMembership
+    """The groups whose partitions the broker assigns."""
     classic: ClassicGroups
+    """The groups whose partitions a Kafka client assigns."""
     transactions: CoordinatedTransactions
 
 

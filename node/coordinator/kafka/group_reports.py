@@ -1,6 +1,6 @@
 """Describes a coordinator partition's groups of all types, for Kafka's admin requests and `plait group`.
 
-In a *classic* group, a Kafka client assigns the partitions. In the groups of `assigned`, the broker does.
+In a *classic* group, a Kafka client assigns the partitions. In an *assigned* group, the broker does.
 """
 
 from __future__ import annotations
@@ -88,7 +88,16 @@ def report_group(
         return None
     members = _report_members(group) if with_members else []
     protocol = group.protocol if group.state == STABLE else ""
-    return GroupReport(name, True, group.state, group.protocol_type, protocol, group.topics, topic_ids, members)
+    return GroupReport(
+        name,
+        is_classic=True,
+        state=group.state,
+        protocol_type=group.protocol_type,
+        protocol=protocol,
+        topics=group.topics,
+        topic_ids=topic_ids,
+        members=members,
+    )
 
 
 def _report_members(group: ClassicGroup) -> list[MemberReport]:

@@ -125,12 +125,12 @@ class FairOrder:
             return
         self.in_order_end = selection.oldest + wanted
         # If the whole backlog fits into this selection, its order is irrelevant, unless a suspect or `admit` may
-        # end the selection early.
-        fits_all = self.in_order_end >= self.backlogs.index.end
+        # end the selection early. The turns are then skipped, and all records go by age.
+        fits_all = self.in_order_end >= self.backlogs.index.end  # it reaches the end of the indexed records
         if not fits_all or self._window.suspects or selection.admit is not None:
             self._take_turns(rotation, selection)
-        found_nothing = selection.records_left == wanted and not selection.is_blocked
-        if selection.is_out_of_time or found_nothing:  # the rest is delivered by age
+        turns_took_nothing = selection.records_left == wanted and not selection.is_blocked
+        if selection.is_out_of_time or turns_took_nothing:  # the rest is delivered by age
             selection.oldest_records += selection.records_left
             selection.records_left = 0
         self.backlogs.listed -= wanted - selection.records_left
@@ -161,8 +161,10 @@ class FairOrder:
     def next_suspicion(self, priority: int, end: int) -> int | None:
         """Return how many leases in a row the next record has lost, which is above 0 for a suspect.
 
-        Returns None if delivery is by age, so that the caller must look at the oldest record itself. After a
-        result of 0, the caller expects ordinary records, so the next `select` stops before any suspect.
+        Returns None if delivery is by age, so that the caller must look at the oldest record itself.
+
+        Any other result also binds the next `select`, which begins with this record. If the result is 0, that
+        `select` stops before any suspect, because the caller expects ordinary records.
         """
         selection = Selection(priority, records_left=1, end=end, budget=1)
         self._may_take_suspect = True
@@ -170,7 +172,7 @@ class FairOrder:
         if (rotation := self._prepare(selection)) is None:
             return None
         while (tenant := self._next_tenant(rotation, selection)) is not None:
-            tenant.was_served = False  # or `select` would begin with another tenant
+            tenant.was_served = False  # keeps `select` from passing over this tenant
             if (head := self._head(tenant, selection)) is not None:
                 first, _ = head
                 suspicion = self._suspicion(first)
@@ -299,7 +301,8 @@ class FairOrder:
             if self._suspicion(first) and not self._may_take_suspect:
                 return first - 1
             # Stop where the record state changes, since the next record may be a suspect.
-            last = min(last, self._window.states.chunk_end(first, runs=0) - 1)
+            next_state_change = self._window.states.chunk_end(first, runs=0)
+            last = min(last, next_state_change - 1)
         if selection.admit is not None:
             return first + selection.admit(first, last) - 1
         return last

@@ -206,13 +206,13 @@ class Browser:
             # Below `filtered_until`, the subscription has already dropped the records that fail its filter.
             if matcher and record.offset >= shared.window.filtered_until and not matcher.matches(record):
                 continue
-            name = state_name(shared, record.offset, state, now_ms)
-            is_expired_or_aborted = name == ""
-            if is_expired_or_aborted or query.state not in ("", name):
+            shown_state = state_name(shared, record.offset, state, now_ms)
+            is_expired_or_aborted = shown_state == ""
+            if is_expired_or_aborted or query.state not in ("", shown_state):
                 continue
-            if query.order == "offset" or name == READY:  # delivery order lists only ready messages
+            if query.order == "offset" or shown_state == READY:  # delivery order lists only ready messages
                 size_bytes = len(record.value or b"") + len(record.key or b"") + len(record.packed_headers)
-                page.add(describe_message(shared, record, state, name), size_bytes)
+                page.add(describe_message(shared, record, state, shown_state), size_bytes)
         return run.last_offset + 1
 
     # Pending leases

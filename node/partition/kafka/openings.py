@@ -45,7 +45,7 @@ class Openings:
         """Record the coordinator's permission. Return False if the partition would refuse the transaction."""
         if self._state.transactions.check_begin(log_time_ms, producer_id, serial, until_ms) is not None:
             return False
-        self._allowed.pop(producer_id, None)
+        self._allowed.pop(producer_id, None)  # so that the new permission goes to the end of the dict
         self._allowed[producer_id] = _Opening(serial, until_ms)
         if len(self._allowed) > OPENINGS_KEPT:
             del self._allowed[next(iter(self._allowed))]

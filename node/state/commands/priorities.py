@@ -22,7 +22,7 @@ def set_priorities(state: State, _: int, log_time_ms: int, runs: Ranges, /) -> N
     # Only records inside the in-flight window can have a priority, so extend it over all of these.
     window.fill_to(highest + 1)
     window.end = max(window.end, highest + 1)
-    attributes = window.own_attributes()
+    attributes = window.own_attributes()  # a writable index, in place of any shared empty one
     # The ready set is ordered by priority, so take lowest..highest out of it, and let `offer` put it back. That is
     # cheap, because the runs lie close together.
     old_levels = {level for _, _, level in attributes.priority_runs(lowest, highest)}
@@ -37,4 +37,5 @@ def set_priorities(state: State, _: int, log_time_ms: int, runs: Ranges, /) -> N
 
 @command(291, since=8)
 def finish_priorities(state: State, _: int, log_time_ms: int, /) -> None:
+    """Record that the partition has no scaled priorities left."""
     state.has_exact_priorities = True

@@ -53,7 +53,7 @@ NO_INTERVAL = 0
 """The interval without --follow, which asks for a single checkpoint."""
 KEEP_MS = 7 * 86_400_000
 NOT_GIVEN = -1
-"""The default of --keep. None is taken: it means that the user passed "none"."""
+"""The default of --keep. It cannot be None, which means that the user passed "none"."""
 DURATION_MS_MAX = 1 << 42
 READS_IN_FLIGHT = 32
 COLUMNS = ("checkpoint", "time", "messages", "stored_bytes", "uploaded_bytes")

@@ -126,7 +126,7 @@ class OpenBatch:
         """Fast path for value-only records. They move to `builder` when any other record is added."""
         self.builder: BatchBuilder | PriorityBatchBuilder | None = None
         self.records = 0
-        """The record count, set by `encode`."""
+        """The record count after `encode`. Before that it is 0, and `count` has the number."""
         self.rejected: dict[int, PlaitError] = {}
         """Errors of invalid records that were removed from the batch, by insertion index."""
         self._encoded_indexes: list[int] | None = None
@@ -430,8 +430,8 @@ class Accumulator:
             self._settle(sequencer.expire(now_s))
             self._send(buffer, now_s)
         if buffer.due and buffer.open is not None:
-            # `next_time_s` is None for a full window if all its batches have timed out and still await responses.
-            # The open batch could then wait forever. Closing it lets the sequencer enforce its deadline.
+            # A full window has no timer left once all its batches have timed out without a response. Close the
+            # open batch then too, because only a closed batch has a deadline.
             should_close = sequencer.has_room or sequencer.next_time_s(now_s) is None
             if should_close:
                 self._close(buffer, buffer.open)

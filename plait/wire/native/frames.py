@@ -187,7 +187,7 @@ class FrameReader:
         data = self._data
         start = self._at + _BOTH_LENGTHS.size
         end = self._at + self._needed
-        head_end = start + int.from_bytes(data[start - 2 : start], "big")
+        head_end = start + int.from_bytes(data[start - 2 : start], "big")  # the head length precedes the head
         if head_end > end:
             raise _malformed("its head is longer than the frame")
         head = decode_plain(data[start:head_end])

@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeVar
 
-from msgspec import structs
 from msgspec.structs import replace
 
 from node.broker.access.guard import GuardedService
@@ -36,7 +35,7 @@ class SessionClassicGroups(GuardedService):
         if guard.is_granted(key, "group"):
             # As in Kafka, an unreadable topic does not fail the join. It is only left out.
             names = [name for name in names if guard.may(guard.names.qualify(name), "read")]
-        profile = structs.replace(profile, topics=[guard.key("read", name) for name in names])
+        profile = replace(profile, topics=[guard.key("read", name) for name in names])
         return self._if_readable(key, lambda: self._broker.classic_groups.join(key, member_id, is_new, profile))
 
     def sync(self, group: str, caller: Caller, assignments: dict[str, Assignment]) -> Promise[Synced]:
