@@ -263,7 +263,7 @@ class TransactionTable:
             self._expire_idle()
             created = Transaction(command.producer_id, 0, command.timeout_ms, now_ms, now_ms)
         elif previous.state == ONGOING:
-            self._fence(previous, FENCED, previous=None)
+            self._fence(previous, FENCED, may_resume_with=None)
             if not previous.has_ended:
                 return None
             return self._begin(command)  # the aborted transaction had no participants, so it has already ended
@@ -362,8 +362,8 @@ class TransactionTable:
         created.number = number
         created.previous = presented
         if existing is not None:
-            # Only native transactions, whose `number` is 0, leave an outcome.
-            created.outcomes = existing.outcomes if existing.number else _outcomes_after(existing)
+            # Only native transactions leave an outcome.
+            created.outcomes = existing.outcomes if was_kafka else _outcomes_after(existing)
         self._ended.pop(name, None)  # `_reindex` adds it again as the least idle
         return granted
 
@@ -395,6 +395,7 @@ class TransactionTable:
         known = self._by_name.get(command.name)
         held = (command.producer_id, command.epoch)
         if known is not None and not command.committed:
+            # `_fence` sets only `previous`. A commit or abort in protocol 2 also sets `successor`.
             is_aborted_by_broker = known.previous == held and not known.successor
             if is_aborted_by_broker:  # the producer may now ask for the raised epoch
                 return known.decision
@@ -413,7 +414,8 @@ class TransactionTable:
         """
         transaction = self._by_name.get(command.name)
         held = ProducerEpoch(command.producer_id, command.epoch)
-        if transaction is None or transaction.previous != held or transaction.state == IDLE:  # not a retry
+        if transaction is None or transaction.previous != held or transaction.state == IDLE:
+            # A new request, which decides the transaction. In the state IDLE, `previous` comes from InitProducer.
             transaction = self._of_producer(command)
             if transaction.is_decided:
                 raise finishing_error(command.name)
@@ -425,6 +427,7 @@ class TransactionTable:
             self._decide(transaction, COMMITTING if command.committed else ABORTING, "")
             transaction.previous = held
         elif transaction.decision.committed != command.committed:
+            # The transaction was already decided the other way.
             # Report the broker's abort as fencing: Kafka Streams recovers from that, but not from a state error.
             if transaction.epoch > command.epoch:  # `_fence` has raised it
                 raise _fenced_error(command.name, transaction, command.epoch)
@@ -466,16 +469,16 @@ class TransactionTable:
 
     # Helpers
 
-    def _fence(self, transaction: Transaction, reason: str, previous: ProducerEpoch | None) -> None:
+    def _fence(self, transaction: Transaction, reason: str, may_resume_with: ProducerEpoch | None) -> None:
         """Abort an ongoing transaction that its producer has not ended, and raise a Kafka producer's epoch.
 
-        `previous` is the id and epoch with which that producer may ask for the new epoch, or None if it may not.
+        The producer may ask for the new epoch by presenting `may_resume_with`. With None, it is fenced for good.
         """
         self._decide(transaction, ABORTING, reason)
         is_kafka = transaction.number > 0
         if is_kafka:
             transaction.epoch += 1
-            transaction.previous = previous
+            transaction.previous = may_resume_with
 
     def _decide(self, transaction: Transaction, state: int, reason: str) -> None:
         transaction.state = state

@@ -39,7 +39,7 @@ async def list_offsets(request: Request) -> Response:
     uncommitted = reads_uncommitted(request.body)
 
     async def serve(name: str, partition: int, wanted: Any, epoch: int) -> Response:
-        at = wanted.timestamp
+        at = wanted.timestamp  # a time in ms; a negative one is replaced by the name of its lookup
         if at < 0:
             if at not in _SPECIAL_TIMESTAMPS:
                 raise KafkaError(Code.UNSUPPORTED_VERSION)
@@ -52,7 +52,8 @@ async def list_offsets(request: Request) -> Response:
         if at in ("start", "end"):
             # Clients compare positions by epoch first, so the epoch must not be higher than that of the record at
             # the offset. The current epoch is safe only for the high watermark. Otherwise it is -1, for unknown.
-            return {"offset": located.offset, "leader_epoch": epoch if at == "end" and uncommitted else -1}
+            is_high_watermark = at == "end" and uncommitted
+            return {"offset": located.offset, "leader_epoch": epoch if is_high_watermark else -1}
         match = located.match
         if match is None:
             return {}
@@ -123,8 +124,8 @@ async def _each_partition(request: Request, name_field: str, number_field: str, 
                 seen.add(identity)
                 work.append((topic, requested, result))
 
-    # The pacer checks its time slice once per ITEMS_PER_CHECK of cost. In a large request every partition costs
-    # that much, so that all workers yield when the slice ends, and not just one.
+    # The pacer keeps a large request from blocking the event loop. A cost of ITEMS_PER_CHECK makes it check the
+    # time before every partition. With a lower cost, one worker would yield while the others kept running.
     cost = ITEMS_PER_CHECK if len(work) > PARTITIONS_AT_ONCE else 0
 
     async def worker() -> None:

@@ -74,7 +74,7 @@ class PublishPipeline:
     def publish(self, correlation: int, name: str, partition: int, batch: memoryview, wait_ms: int) -> None:
         """Pass a batch to the broker. `wait_ms` limits the wait under backpressure; -1 uses the default."""
         size_bytes = len(batch)
-        if size_bytes * PINNED_BYTES_FACTOR < len(batch.obj):  # type: ignore[arg-type]  # FrameReader's are bytes
+        if size_bytes * PINNED_BYTES_FACTOR < len(batch.obj):  # type: ignore[arg-type]  # `obj` is always bytes
             batch = memoryview(bytes(batch))
         try:
             promise = self._session.broker.publisher.publish(

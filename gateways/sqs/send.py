@@ -165,7 +165,7 @@ def _store(
 
     async def after_matching() -> Result:
         unsent = [message.headers for message in messages if isinstance(message, Outgoing)]
-        await fifo.match_earlier_scope(request.broker, queue, unsent)
+        await fifo.match_earlier_scope(request.broker, queue, unsent)  # changes the headers in place
         return await result_of(_publish(request, queue, messages, respond))
 
     return after_matching()
@@ -193,7 +193,7 @@ def _publish(
 
     async def respond_with_originals() -> Result:
         """Look up the ids to report, since a duplicate must get those of the message that it repeats."""
-        await when_done(copies, dict).wait()  # only waits: the result is an unused empty dict
+        await when_done(copies, dict).wait()  # waits for all publishes; `dict` builds a dummy response
         stored = [
             message
             for message, copy_count in zip(messages, copies, strict=True)

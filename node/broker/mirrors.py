@@ -4,7 +4,8 @@ A *mirror* is a `plait mirror` process, which copies queues and topics from or t
 first *claims* each name in the cluster's metadata, and gets an epoch that fences earlier runs. A topic that it
 copies into is *locked* against other publishers until the mirror *finishes*.
 
-`visibility.wait` waits until the other connected nodes have applied a change too.
+`visibility.wait` waits until the other connected nodes have applied a change too. A lookup with `kind=""` accepts
+both queues and topics.
 """
 
 from __future__ import annotations

@@ -71,7 +71,7 @@ class Namespace:
 
     def owner(self, key: str) -> tuple[str, str]:
         """Return the namespace that a key belongs to, and its name there."""
-        if not collides(key, self._is_registered):
+        if not collides(key, self._is_registered):  # `collides` ignores a leading ESCAPE
             return "", key
         if key.startswith(ESCAPE):
             return "", key.removeprefix(ESCAPE)
@@ -79,7 +79,7 @@ class Namespace:
         return namespace, name
 
     def ambiguous_owner(self, name: str) -> str | None:
-        """Return this namespace if the key of `name` does not show which namespace it is from, or else None.
+        """Return None if the key of `name` shows its namespace. Otherwise return this namespace's name.
 
         While "shop" is not registered, the key "shop.orders" may be from "shop" or from the default namespace.
         """

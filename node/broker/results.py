@@ -84,7 +84,7 @@ class TopicInfo(Struct, frozen=True):
     warnings: list[str] | UnsetType = UNSET
     """About the replication factor, `leader_rack`, or the partitions that a change has not reached."""
     homes: list[int] | UnsetType = UNSET
-    """For each partition, the host near its clients, or 0."""
+    """For each partition, its home: the host near its clients, or 0 if it has none."""
     policy: str | UnsetType = UNSET
     operator_policy: str | UnsetType = UNSET
     setting_sources: dict[str, str] | UnsetType = UNSET

@@ -4,6 +4,10 @@ The replicated state knows nothing of a selection until its lease is applied, so
 the meantime to avoid selecting them twice. A double selection would be wasteful but safe, because
 `SharedSubscription.lease` skips records that are already leased.
 
+The subscription's "window" tracks the delivery state of the offsets below `window.end`. Those in `window.ready`
+can be leased, and later offsets were never delivered. State is stored as ranges of offsets. A "budget" limits how
+many stored ranges a lease touches, which bounds the time to apply it.
+
 A message group is delivered in order, so only its oldest record, its "head", is ready. In a fair queue
 (node/delivery/fairness/), tenants take turns, and a record may "overtake" older ones.
 """
@@ -49,7 +53,7 @@ class LeaseSelector:
 
     @property
     def reserved_count(self) -> int:
-        """The number of records that are reserved for consumers."""
+        """The number of records that are reserved for consumers, and not for eviction."""
         return self._shared.window.reserved.count - self._shared.evicting
 
     def reset(self) -> None:
@@ -98,10 +102,12 @@ class LeaseSelector:
         shared = self._shared
         if shared.fair is not None:
             priority, _, end = self._next_priority(limit, self._end(next_offset))
-            suspicion = shared.fair.next_suspicion(priority, self._overtaking_end(end, limit))
-            if suspicion is not None:
-                records_before = 0 if suspicion else limit
-                return records_before, suspicion
+            lost_leases = shared.fair.next_suspicion(priority, self._overtaking_end(end, limit))
+            if lost_leases == 0:  # the next record is no suspect, and the selection will stop before any
+                return limit, 0
+            if lost_leases is not None:  # the next record is a suspect
+                return 0, lost_leases
+        # Delivery is by age.
         return shared.window.next_suspect(limit, ENTRY_RANGES_MAX)
 
     def _next_priority(self, limit: int, end: int) -> _Next:
@@ -145,11 +151,11 @@ class LeaseSelector:
         ranges_max = selection.budget
         if ranges_max <= 0:
             return []
-        fair.select(selection)
+        fair.select(selection)  # fills in `ranges` and `oldest_records`, and uses up `budget`
         for first, last in selection.ranges:
             self._shared.window.ready.remove_at_priority(priority, first, last)
         chosen = self._reserve(selection.ranges, ranges_max)
-        if selection.oldest_records:
+        if selection.oldest_records:  # this many more are to be selected by age
             chosen += self._choose_oldest(
                 priority, selection.oldest_records, next_offset, max(1, selection.budget)
             )
@@ -270,11 +276,11 @@ class LeaseSelector:
         shared = self._shared
         for index, (first, last) in enumerate(chosen):
             cost = shared.cost(first, last)
-            if shared.gaps:
+            if shared.gaps:  # offsets that compaction has removed
                 cost += shared.gaps.count_overlapping(first, last)
             if cost > budget:
                 until = self._budget_end(first, max(1, budget))
-                if until <= last:
+                if until <= last:  # the offsets from `until` on do not fit
                     shared.window.put_back(until, last)
                     for low, high in chosen[index + 1 :]:
                         shared.window.put_back(low, high)

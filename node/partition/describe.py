@@ -52,6 +52,7 @@ def partition_stats(partition: Partition) -> PartitionStats:
     shared = {
         name: (
             subscription.backlog_records(state.next_offset),
+            # Soft leases exist only in the leader's memory.
             subscription.window.leased_count + dispatcher.soft.records(name),
             dispatcher.consumer_count(name),
         )
@@ -106,7 +107,8 @@ def _tenant_fields(partition: Partition) -> dict[str, list[dict[str, Any]]]:
                 {"tenant": load.name.decode(errors="backslashreplace"), "ready": load.ready, "leased": load.leased}
                 for load in shared.fair.busiest()
             ]
-            unread = partition.state.next_offset - shared.fair.backlogs.index.end
+            first_unread = shared.fair.backlogs.index.end
+            unread = partition.state.next_offset - first_unread
             if unread > 0:  # the leader has not read the tenants of these records yet
                 unread = min(unread, shared.backlog_records(partition.state.next_offset))
                 tenants[name].append({"tenant": None, "ready": unread, "leased": 0})

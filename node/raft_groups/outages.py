@@ -43,7 +43,7 @@ BRIDGE_ANSWERS = 3
 class NodeList(Message):
     """A request lists nodes, and its response those that the peer reaches. An empty request asks about all.
 
-    The list is the whole head.
+    On the wire, the message's head is this list itself, and not a list of fields.
     """
 
     nodes: list[int]
@@ -120,6 +120,7 @@ class Outages(Actor):
         return bool(self.bridges) or (self._bridges_changed_ns is not None and self._bridges_changed_ns > time_ns)
 
     def handle(self, messages: list[Any]) -> None:
+        """Ask peers about the unreachable nodes. An alarm repeats this every ASK_MS while there are any."""
         unreachable = self.unreachable_nodes()
         if not unreachable:
             self._answers.clear()

@@ -2,6 +2,9 @@
 
 The leader does this once, before it stores the batch. Records are parsed only if the decompressed batch contains
 the name of an option.
+
+A *run* is a range of consecutive records with equal headers or options. A large compressed batch is decompressed
+in several *sections*. Other batches have one.
 """
 
 from __future__ import annotations
@@ -107,17 +110,19 @@ def parse_options(
     section_start = 0
     is_on_event_loop = max_decoded_bytes < DECODED_BYTES_MAX
     for body, section in sections(batch, header, max_decoded_bytes):
-        runs = [(0, _NO_HEADERS)]  # (first index, encoded headers) of records with equal headers
+        # Each run is (its first index in the section, its encoded headers).
         if is_strict or _contains_option_name(as_bytes(body)):
             if is_on_event_loop and header.count > INLINE_PARSE_RECORDS:
                 return None
             runs = header_runs(body, section.count)
         elif section is header:  # the batch has only this section
             return []
+        else:
+            runs = [(0, _NO_HEADERS)]
         if is_on_event_loop and sum(len(headers) for _, headers in runs) > INLINE_HEADER_BYTES:
             return None
-        in_batch = [(section_start + first, headers) for first, headers in runs]
-        _add_options(option_runs, in_batch, section_start + section.count, cache, is_strict)
+        runs_in_batch = [(section_start + first, headers) for first, headers in runs]
+        _add_options(option_runs, runs_in_batch, section_start + section.count, cache, is_strict)
         section_start += section.count
     # One run without options that covers the whole batch is reported as no runs.
     return [] if option_runs == [OptionRun(0, header.count - 1, NO_OPTIONS)] else option_runs
@@ -182,6 +187,7 @@ def resolve_attributes(
     option_runs: Sequence[OptionRun], log_time_ms: int, settings: QueueSettings, features: int = FEATURES
 ) -> Iterator[RecordAttributes]:
     """Combine delivery options with queue defaults, turning delays and TTLs into absolute log times."""
+    # Older nodes know only the levels 0 to 9, so AMQP priorities are scaled for them.
     level_of = settings.rules.priority_level if features >= LEVEL_7 else settings.rules.scaled_priority_level
     for first, last, delivery, amqp_priority, message_id in option_runs:
         priority = min(delivery.priority, settings.max_priority)

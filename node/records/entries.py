@@ -13,7 +13,8 @@ Log time is the leader's clock. The forward incarnation and request identify a p
 so that its retry is recognized.
 
 An "incarnation" identifies one run of a node's process, and rises with each restart. A "merged" batch combines
-single records of several idempotent producers.
+single records of several idempotent producers. A "stamp" holds the records' Redis stream IDs. LEVEL_n is a feature
+level of the cluster (cluster/model/features.py).
 """
 
 from __future__ import annotations

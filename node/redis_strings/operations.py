@@ -63,7 +63,7 @@ class Operation(Struct, array_like=True, gc=False):
     names: list[str]
     values: list[Value] = []
     deadline: str = "never"
-    """How to set the expiry: "never", "keep", or with `deadline_ms`: "at" it, "after" it, or "extend" by it."""
+    """How to set the expiry: "never", "keep", "at", "after" or "extend". The last three use `deadline_ms`."""
     deadline_ms: int = 0
     conditions: list[str] = []
     """Any of "absent", "present", "equal", "persistent", "volatile", "later" and "earlier".

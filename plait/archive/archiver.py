@@ -28,6 +28,7 @@ RETRY_S_MAX = 60.0
 REPORT_S = 10
 """The timeout of a report to the cluster."""
 SINGLE_ATTEMPTS = 5
+"""How often `write_single` tries to write its checkpoint."""
 
 
 class _OpenArchive(Struct):

@@ -276,7 +276,7 @@ class RealTasks:
         if limiter is None:
             limiter = trio.CapacityLimiter(1)
             self._limiters[thread_queue] = limiter
-        self._poller.trio_waits += 1
+        self._poller.trio_waits += 1  # tells the poller that blocking would delay this task
         try:
             return await trio.to_thread.run_sync(work, limiter=limiter)
         finally:

@@ -33,7 +33,7 @@ class Turn:
 
     def __init__(self) -> None:
         self.on_large_input: Callable[[], None] = lambda: None
-        """Called while more than LARGE_INPUT_BYTES arrive that one turn will have to handle."""
+        """Called while an input above LARGE_INPUT_BYTES arrives, so that the node can tell peers it is busy."""
         self._depth = 0
         self._stages: list[list[Callable[[], None]]] = [[] for _ in range(Stage.LAST + 1)]
 

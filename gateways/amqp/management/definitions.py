@@ -21,7 +21,7 @@ from plait.wire.native.requests.exchanges import PREDECLARED
 from plait.wire.queue_arguments import parse_declaration
 from replication.runtime.pacing import paced
 
-NOT_SILENT = ("login", "topic permission", "parameter")
+KINDS_REPORTED_AS_ERRORS = ("login", "topic permission", "parameter")
 """The kinds of unsupported definitions that make an import answer with an error, and not only log a warning.
 
 They change who may do what or where messages go, and an error is the only way to tell the caller.
@@ -89,7 +89,7 @@ async def _exported_queue(call: Call, queue: queues.Queue) -> Json:
     if settings.rules.by_amqp:
         with suppress(PlaitError):
             flags = {name: row[name] for name in ("durable", "auto_delete")}
-            declared = parse_declaration(queue.name, queue.vhost, row["arguments"], **flags).settings(None)
+            declared = parse_declaration(queue.name, queue.vhost, row["arguments"], **flags).settings()
             rebuilt = settings_from(queue.view.kind, declared)
             names = set(known_settings(queue.view.kind)) - {"attributes", "dead_letter_namespace"}
             if all(getattr(rebuilt, name) == getattr(settings, name) for name in names):
@@ -122,13 +122,14 @@ async def load(call: Call, vhost: str | None = None) -> None:
             item.vhost = vhost
     for queue in definitions.queues:
         queue.type = None  # RabbitMQ exports this field, but reads only the argument x-queue-type
-    unmapped = (await Importer(call.around.broker, call.principal, call.cluster).run(definitions)).unmapped
+    report = await Importer(call.around.broker, call.principal, call.cluster).run(definitions)
+    unmapped = report.unmapped
     for note in unmapped:
         _logger.warning("not imported", kind=note.kind, vhost=note.vhost, name=note.name, why=note.reason)
     failures = [
         f"{note.kind} {note.name!r:.100}: {note.reason}"
         for note in unmapped
-        if note.failed or note.kind in NOT_SILENT
+        if note.failed or note.kind in KINDS_REPORTED_AS_ERRORS
     ]
     if failures:
         shown = "; ".join(failures[:FAILURES_SHOWN])

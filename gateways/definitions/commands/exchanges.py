@@ -31,6 +31,7 @@ def put_exchange(state: State, place: Place, body: Any) -> Iterator[Command]:
     host = state.names.host_at(place)
     name = place.name
     given = convert(body, schema.Exchange)
+    # A built-in exchange may be listed without fields, or with only its own type.
     if name in PREDECLARED and given in (schema.Exchange(), schema.Exchange(PREDECLARED[name])):
         return  # the file lists this built-in exchange only to give it bindings
     default_type = "direct" if given.sns is None else "fanout"
@@ -92,6 +93,7 @@ def _replace_attributes(
     state: State, host: str, exchange: str, queue: str, new: Mapping[str, str | None]
 ) -> Iterator[Command]:
     """Replace the SNS attributes of a subscription, or of the topic itself if `queue` is empty."""
+    # None removes an attribute, so every old one is removed unless `new` has it.
     unset = dict.fromkeys(state.tables.exchanges.attributes.get((host, exchange, queue)))
     if unset or new:
         yield ConfigureFanout(host, exchange, queue, create=False, attributes={**unset, **new}, log_time_ms=0)

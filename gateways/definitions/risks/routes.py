@@ -1,8 +1,8 @@
-"""Finds the messages and dead letters that would lose a route.
+"""Finds the messages and dead letters that would lose a route if the definitions `after` replaced `before`.
 
 Each exchange is compared on its own. If every exchange still passes a message to each queue and exchange that it
-did, then every path through several of them is kept too. One difference is allowed: a new binding may take a
-message from the alternate exchange, if that brings it to a queue.
+did, then every path through several of them is kept too. One difference is allowed: a message that used to go to
+the alternate exchange may now match a new binding instead, provided that it still reaches a queue.
 
 Bindings are compared through *samples*: a few made-up messages that stand for all that a binding matches.
 """
@@ -32,7 +32,7 @@ from plait.wire.plural import listing
 UNUSED_WORD = "\0"
 """A word for sample routing keys that only a wildcard matches."""
 WORDS_PER_HASH_SIGN = (0, 1, 256)
-"""How many words replace a "#" in sample keys. No pattern has 256 "*", so only a "#" matches 256 words."""
+"""How many words replace a "#" in sample keys. 256 is too many for any pattern without a "#" to match."""
 HASH_SIGNS_MAX = 4
 """A pattern with more "#" than this gets no samples."""
 
@@ -271,8 +271,8 @@ def _compare_dead_letters(
         return
     # If the queue that `dead_letter` names does not exist, dead letters are kept until it does. So even such a
     # setting must not be removed, unless another route is sure to take them.
-    are_all_kept = new.settings.dead_letter or (new_route.targets and new_route.is_certain)
-    if old.settings.dead_letter and not are_all_kept:
+    has_sure_destination = new.settings.dead_letter or (new_route.targets and new_route.is_certain)
+    if old.settings.dead_letter and not has_sure_destination:
         yield Note(place, f"would drop the dead letters that now wait for {old.settings.dead_letter!r}")
 
 

@@ -44,7 +44,7 @@ _Row = tuple[Any, ...]
 
 # fmt: off
 def _destination_rows(kind: str, path: str, new: type, changed: type) -> list[_Row]:
-    """Return the operations that queues and topics share."""
+    """Return the operations that queues and topics share. `new` and `changed` are request body types."""
     return [
         ("GET", f"{kind}s", partial(resources.destinations, kind=kind), f"List {kind}s",
          page(responses.Destination), ListQuery),

@@ -5,8 +5,9 @@ waiting on all of them if necessary, and then leases from one at a time so that 
 It leaves out a partition without a leader: at once if its nodes are known to be down, after STRAGGLER_MS if
 another partition has records, and otherwise when the search for its leader fails.
 
-This serves SQS's ReceiveMessage, AMQP's basic.get (with `hold`) and Kafka's share fetches. A *lease* hides records
-from other consumers until they are *settled*: acknowledged, requeued or rejected.
+This serves SQS's ReceiveMessage, AMQP's basic.get and Kafka's share fetches. A *lease* hides records from other
+consumers until they are *settled*: acknowledged, requeued or rejected. basic.get sets the option `hold`, which
+gives leases without a deadline.
 
 A client may retry a request under the same id. Each such *attempt* has the same lease *owner*, and so gets the
 records that an earlier attempt leased. A request is *abandoned* when its caller stops waiting.
@@ -106,17 +107,15 @@ class Receiver(BrokerService):
         return self._resolver.retry_if_stale(start)
 
     def owner_of(self, options: ReceiveOptions) -> str:
-        """Return the owner id of a request's leases.
-
-        The id's form tells the partition how to treat them. Leases with `hold` have no deadline, and end with this
-        node. For SQS (COUNTED_REQUEST), every timeout counts toward `max_deliveries`. A Kafka share fetch's
-        request id is already an owner id.
-        """
+        """Return the owner id of a request's leases. Its form tells the partition how to treat them."""
         if options.hold:
+            # These leases have no deadline, and end when this node stops.
             return node_owner(self._metadata.node_id, self._metadata.incarnation, options.request_id)
         if options.request_id.startswith(COUNTED_REQUEST) and self._catalogue.features >= LEVEL_7:
+            # For SQS, every lease timeout counts toward `max_deliveries`.
             return sqs_owner(options.request_id.removeprefix(COUNTED_REQUEST))
         if options.partition is not None and is_share_owner(options.request_id):
+            # The request id of a Kafka share fetch is already an owner id.
             return options.request_id
         return anonymous_owner(options.request_id)
 
@@ -221,6 +220,9 @@ class _Request:
     def run_on_one_partition(self, partition: int) -> Promise[ReceivedRecords]:
         """Like `run`, without the cost of a task."""
         promise: Promise[ReceivedRecords] = Promise()
+        options = self._options
+        records = min(options.max_records, RECEIVE_RECORDS_MAX)
+        size_bytes = min(options.max_bytes, RECEIVE_BYTES)
 
         def on_result(call: Promise[ReceiveResult]) -> None:
             if call.error is not None:
@@ -234,11 +236,8 @@ class _Request:
                 received.available = call.result().available
                 promise.resolve(received)
 
-        options = self._options
         if options.max_records:
             self._asked[partition] = None
-        records = min(options.max_records, RECEIVE_RECORDS_MAX)
-        size_bytes = min(options.max_bytes, RECEIVE_BYTES)
         self._call(partition, records, size_bytes, wait=True).then(on_result)
         return promise
 
@@ -286,7 +285,7 @@ class _Request:
         self._abandon_calls()
         for call in list(self._calls.values()):
             call.reject(_abandoned_error())
-        for partition in {**self._asked, **self._runs}:
+        for partition in {**self._asked, **self._runs}:  # `_runs` may also have an earlier attempt's records
             self._requeue(partition)
 
     async def _find_available(self, *, wait: bool) -> list[int]:
@@ -377,7 +376,8 @@ class _Request:
         The leader does that while it upgrades its stored priorities. An empty result would tell the client that
         the queue is empty.
         """
-        return result.available and self._options.hold and not (self._runs or self._abandoned)
+        is_withheld = result.available  # set only if the call leased nothing
+        return is_withheld and self._options.hold and not self._runs and not self._abandoned
 
     def _keep(self, partition: int, result: ReceiveResult) -> None:
         if result.runs:

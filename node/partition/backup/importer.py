@@ -81,7 +81,8 @@ class Importer:
         state = self._partition.state
         progress = state.imported
         start = state.tier.end
-        if progress.dropped.count_within(0, 0):  # the dropped offsets begin at 0
+        is_offset_0_dropped = progress.dropped.count_within(0, 0) > 0
+        if is_offset_0_dropped:  # the import then starts after the first dropped range
             _, last_dropped = progress.dropped[0]
             start = last_dropped + 1
         return ImportStatus(
@@ -108,12 +109,14 @@ class Importer:
                     raise self._refused(
                         f"holds another checkpoint, number {origin.number}", "delete it, and run the restore again"
                     )
-            if has_same_id and not progress.is_active:
+            is_already_complete = has_same_id and not progress.is_active
+            if is_already_complete:
                 return IMPORT_COMPLETE
             topic = self._context.topic(partition.topic.name)
             if topic is None or not topic.is_loading:
                 raise self._refused("is not being restored", "run the restore again")
-            if not has_same_id or progress.is_final:
+            is_still_following = has_same_id and not progress.is_final
+            if not is_still_following:
                 # Check the request as if it were the import's first page, without contents.
                 empty = Page(
                     PAGE_FORMAT,
@@ -169,6 +172,7 @@ class Importer:
                 return
             self._trim_snapshot = None
             time_slice = TimeSlice(self._context.clock)
+            # The result is a PartitionState only if decoding succeeds.
             decoded: object = await time_slice.finish(
                 imports.SnapshotDecoder(partition.state.restored(bytes(snapshot))).steps()
             )
@@ -220,7 +224,8 @@ class Importer:
         progress = self._partition.state.imported
         if page.is_queue != partition.state.is_queue:
             raise self._refused(f"is a {partition.topic.kind}, and the page is not from one")
-        if partition.publishes.proposed_next:
+        has_received_messages = partition.publishes.proposed_next != 0
+        if has_received_messages:
             raise self._refused("has received messages", "move them elsewhere, delete it, and restore again")
         is_same_export = progress.export_id == page.export_id and progress.snapshot_bytes == page.snapshot_bytes
         if progress.is_active and not is_same_export:
@@ -280,6 +285,7 @@ class Importer:
             raise self._overloaded("is still creating its subscriptions")
         topic = self._context.topic(partition.topic.name)
         has_stale_topic = topic is not None and topic.restore != partition.topic.restore
+        # `configure_commands` only builds commands. If there are any, the state lags behind the settings.
         if has_stale_topic or configure_commands(partition.topic, state, self._context):
             raise self._overloaded("is still applying its settings")
 

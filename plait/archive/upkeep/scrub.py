@@ -83,11 +83,16 @@ class Scrub:
                 await self._check(name, references)
                 self._credit_bytes -= self._cost_bytes(name, references)
             self._queue.popleft()
+            # The cycle continues after this name if the archiver restarts.
             self._findings.scrubbed = name if self._queue else ""
             if is_kept and trio.current_time() > until_s:
                 return
 
     def _is_kept(self, name: str, references: References) -> bool:
+        """Return whether an object has not expired.
+
+        A pack that was uploaded after the oldest kept checkpoint always stays. Any other stays only while needed.
+        """
         if is_checkpoint_name(name):
             return number_of(name) >= self._findings.oldest_kept
         if number_of(name) > self._findings.oldest_kept:
@@ -147,6 +152,7 @@ class Scrub:
             await self._archive.checkpoint(number_of(name))
             return ""
         if name not in self._uploads and name not in references.needed_bytes:
+            # Neither its checksum nor its blobs are known, so get the checksum from its checkpoint.
             self.add_checkpoint(await self._archive.checkpoint(number_of(name)))
         if name in self._uploads:
             return await self._compare_checksum(self._uploads[name])

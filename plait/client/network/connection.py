@@ -434,18 +434,7 @@ class Connection:
                     forking.track(stream)
                     await self._handshake(stream, core, address, exchange, next_step)
             except (OSError, TimeoutError, anyio.BrokenResourceError, anyio.EndOfStream, PlaitError) as error:
-                self._record_error(error)
-                if self._failover.is_trying_nearer:  # never fatal: the client returns to its configured addresses
-                    self._failover.on_nearer_failed()
-                    return
-                # The result is a TLS error if that rules out connecting to any address, and otherwise None.
-                self.fatal = self._failover.on_failed_attempt(error)
-                if isinstance(error, AuthenticationFailed) and self._may_log_in_later():
-                    self._refusals += 1
-                elif isinstance(error, PlaitError) and not error.retriable and not isinstance(error, TlsFailed):
-                    self.fatal = error  # a retry would get the same response
-                if isinstance(error, Unavailable) and error.missing_nodes is not None:
-                    self._no_majority = error
+                self._on_connect_error(error)
             else:
                 self._no_majority = None
                 self._refusals = 0
@@ -458,6 +447,21 @@ class Connection:
                 forking.untrack(stream)
                 with anyio.move_on_after(CLOSE_S, shield=True):
                     await stream.aclose()
+
+    def _on_connect_error(self, error: Exception) -> None:
+        """Record why an attempt to connect failed, and set `fatal` if no retry can succeed."""
+        self._record_error(error)
+        if self._failover.is_trying_nearer:  # never fatal: the client returns to its configured addresses
+            self._failover.on_nearer_failed()
+            return
+        # The result is a TLS error if that rules out connecting to any address, and otherwise None.
+        self.fatal = self._failover.on_failed_attempt(error)
+        if isinstance(error, AuthenticationFailed) and self._may_log_in_later():
+            self._refusals += 1
+        elif isinstance(error, PlaitError) and not error.retriable and not isinstance(error, TlsFailed):
+            self.fatal = error  # a retry would get the same response
+        if isinstance(error, Unavailable) and error.missing_nodes is not None:
+            self._no_majority = error
 
     def _location(self) -> dict[str, Any]:
         """Return the HELLO options that say where the client is."""

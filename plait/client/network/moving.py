@@ -31,7 +31,7 @@ class Movable(Protocol):
 
 async def detach_consumers(by_tag: Mapping[int, Movable]) -> bool:
     """Return whether all consumers have detached. They attach again on the next connection."""
-    consumers = dict.fromkeys(by_tag.values())
+    consumers = dict.fromkeys(by_tag.values())  # a copy, because `by_tag` can change during the wait
 
     def may_move() -> bool:
         """Return whether every consumer may move, and none was added since they were suspended."""

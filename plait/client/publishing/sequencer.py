@@ -1,6 +1,6 @@
 """Ordering, retries and idempotence for one partition's batches. Does no I/O.
 
-Up to five batches are in flight, or one without idempotence, because the broker would store those behind a refused
+Up to five batches are in flight. Without idempotence only one is, since later batches could overtake a refused
 one. After a transient error or a disconnect, failed batches are resent in order once nothing else is in flight.
 
 An idempotent batch keeps its producer id, epoch and sequence across retries (Kafka protocol guide, "Record Batch";
@@ -213,7 +213,7 @@ class Sequencer:
         for batch in in_flight:
             batch.maybe_stored = True
             if batch.failed:
-                # It has timed out and is not resent, so its sequence may be missing.
+                # It has timed out and is not resent, so with idempotence it may leave a sequence gap.
                 self._has_sequence_gap = self._idempotent
             elif self._idempotent:
                 self._retries.append(batch)
@@ -262,13 +262,7 @@ class Sequencer:
             return True
         if self._has_sequence_gap:
             if not self._in_flight:  # no batch with the old id is left
-                self._identity = None
-                self._has_sequence_gap = False
-                for later in self._waiting:
-                    # Under the old id, the broker would reject this batch, and newer ones would overtake it. But a
-                    # batch that may be stored keeps its id, so that the broker can deduplicate it.
-                    if not later.maybe_stored:
-                        later.sequence = None
+                self._drop_identity_after_gap()
             return False
         if self._identity is None:
             return False
@@ -278,8 +272,17 @@ class Sequencer:
         self._next_sequence = (self._next_sequence + batch.count) & _SEQUENCE_MASK
         return True
 
+    def _drop_identity_after_gap(self) -> None:
+        self._identity = None
+        self._has_sequence_gap = False
+        for later in self._waiting:
+            # Under the old id, the broker would reject this batch, and newer ones would overtake it. But a
+            # batch that may be stored keeps its id, so that the broker can deduplicate it.
+            if not later.maybe_stored:
+                later.sequence = None
+
     def _final_error(self, batch: Batch, error: PlaitError, now_s: float) -> PlaitError | None:
-        """Return the error that fails the batch, or None to retry it."""
+        """Return the error that fails the batch, or else prepare its retry and return None."""
         if isinstance(error, SequenceOutOfOrder) and self._idempotent:
             return self._final_sequence_error(batch, error)
         if error.unknown:

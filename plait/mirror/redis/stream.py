@@ -61,7 +61,9 @@ class StreamCopier:
         original = next(self._source.entries(self.key, entry.id, entry.id), None)
         info = self._source.info(self.key)
         may_be_removed = entry.id < info.first_id or entry.id <= info.max_deleted_id
-        if original != entry and not (original is None and may_be_removed):
+        if original is None and may_be_removed:
+            return
+        if original != entry:
             raise self._diverged()
 
     def copy(self) -> None:
@@ -94,8 +96,8 @@ class StreamCopier:
         self._check_same_stream(info)
         if info.first_id <= self.last_id:  # trimming has not passed the copy
             return 0
-        # The source has removed every entry that the target has ever gained. Any further removed entry was
-        # missed, unless it is among the `entries` that were just read.
+        # The source now starts after the end of the copy. So `info.removed` is the sum of three counts: the
+        # entries that the target has counted, those that were removed just after this read, and the missed ones.
         removed_after_read = sum(1 for entry in entries if entry.id < info.first_id)
         missed = info.removed - self._target_added - removed_after_read
         # Entries that were gone before the very first copy are no loss. Until then, `last_id` is 0.
@@ -115,6 +117,7 @@ class StreamCopier:
 
     def _check_same_stream(self, info: StreamInfo) -> None:
         """Raise MirrorError if the source ends before the copy, or its counters cannot account for the copy."""
+        # A source that starts after the end of the copy must have removed at least as many entries as were copied.
         has_only_later_entries = info.first_id > self.last_id
         if info.last_id < self.last_id or (has_only_later_entries and info.removed < self._target_added):
             raise self._diverged()
@@ -170,6 +173,7 @@ class StreamCopier:
     def _set_position(self, last_id: int, added: int) -> None:
         """Set the target's last ID and count of added entries, to cover entries removed before their copy."""
         if (last_id, added) != (self.last_id, self._target_added):
+            # XSETID refuses a count below the stream's length.
             added = max(added, self._describe_target().length)
             self._target.call("XSETID", self.key, format_id(last_id), "ENTRIESADDED", added)
             self.last_id = last_id

@@ -4,8 +4,8 @@ All shards accept on the configured client addresses. Each also has ports of its
 that go to a partition's leader. The supervisor keeps them bound, so a shard that restarts gets the same ones.
 
 A shard is one of several node processes on a host. Shard N's own client port is the configured port + offset + N.
-Its peer port is the configured one + 2 * offset + N, except that shard 0 uses the configured one itself. The code
-calls this distance `step`.
+Its peer port is the configured one + 2 * offset + N, except that shard 0 uses the configured one itself. A `step`
+is what is added to a configured port: offset + N, or 2 * offset + N.
 """
 
 from __future__ import annotations
@@ -131,6 +131,7 @@ class Ports:
         if step is None:
             return shared, _advertised(advertised, configured, shared, step=0)
         own, advertised = self._reserve_own(name, configured, advertised, step)
+        # A shard listens on all sockets reserved under its address. So this makes it accept on the shared port.
         self.reserved[own] += self.reserved[shared]
         return own, advertised
 
@@ -153,7 +154,7 @@ class Ports:
     def _reserve(self, setting: str, address: Address, flag_prefix: str = "") -> Address:
         """Bind every IP address of the host, and return the address with its port chosen.
 
-        An error names the flag of `setting`, preceded by the text `flag_prefix`.
+        An error names `flag_prefix` and then the flag of `setting`, as in "--peer plus --shard-port-offset".
         """
         host, port = address
         sockets = []
@@ -210,7 +211,7 @@ def _shifted(address: Address, step: int) -> Address:
 def _bind(family: int, address: tuple[object, ...]) -> socket.socket | None:
     """Bind a port that only sockets with SO_REUSEPORT can share from now on. Return None for an unknown family.
 
-    The option is set last, or a second broker could join the first one's port unnoticed.
+    SO_REUSEPORT is set after binding. Otherwise a second broker could bind the first one's port unnoticed.
     """
     try:
         bound = socket.socket(family)
