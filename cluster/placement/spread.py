@@ -49,7 +49,10 @@ def spread_topic(
     voters: int,
     learners: int,
 ) -> Steps[dict[int, list[Placement]]]:
-    """Place a topic's new Raft groups, given each one's candidate on each host.
+    """Place a topic's new Raft groups, and return the replicas of each, with its leader first.
+
+    `candidates` has the nodes that each new group may use, one on each host. `existing` has the topic's earlier
+    groups. Each `yield` ends a step, after which the caller may let other work run.
 
     All leaders are placed first, so that they are exactly even. The groups that have the same candidates are
     placed in a row, which keeps both the shards and the hosts even.
@@ -65,8 +68,10 @@ def spread_topic(
         load.replicas += 1
         counts.add(load.node)
         counts.copy_to([load])
-        if len(candidates[group]) > voters + learners:
-            load.lot = draw_lot(group, load.node)  # a new tie-breaker gives the node other partners next time
+        has_more_hosts_than_replicas = len(candidates[group]) > voters + learners
+        if has_more_hosts_than_replicas:
+            # The lot breaks ties between nodes. Draw a new one, so that the same nodes are not always together.
+            load.lot = draw_lot(group, load.node)
 
     # Place the leaders. So far, `counts` has only leaders.
     for nodes, groups in by_candidates.items():

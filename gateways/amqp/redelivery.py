@@ -17,6 +17,7 @@ def mark_redelivery(scope: Scope, queue: str, envelope: Envelope, deliveries: in
     count = deliveries - 1
     if not count and envelope.deaths and _is_quorum(scope, queue):
         rejections = (death for death in envelope.deaths if death.reason == "rejected")
+        # `death.name` is the name of the queue within its namespace. It may be empty.
         count = sum(death.count for death in rejections if _is_quorum(scope, death.name or death.queue))
     if count and scope.broker.topology.counts_deliveries(queue):
         return True, with_headers(envelope.properties, {"x-delivery-count": count})

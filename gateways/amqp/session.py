@@ -1,9 +1,15 @@
 """AMQP state of one connection, without I/O: its channels, backpressure, heartbeats and closing.
 
-The *driver* (gateways/common/connection.py) does the I/O. A publish that exceeds the client's quota is
-*deferred*: `_throttle` keeps it in `_pause` until it may run. There are three ways to close with an error.
-`finish` first lets the received commands take effect. `fail` drops them, but waits until the client's messages
-are requeued. `end` waits for nothing.
+The *driver* (gateways/common/connection.py) does the I/O. Input is slowed in two separate ways:
+
+- A publish that exceeds the client's quota is *deferred*: `_throttle` keeps it in `_pause` until it may run.
+- `reading_paused` stops all commands. `_adjust` lists the reasons, such as too much memory in use.
+
+There are three ways to close with an error:
+
+- `finish` first lets the received commands take effect.
+- `fail` drops them, but waits until the client's messages are requeued.
+- `end` waits for nothing.
 """
 
 from __future__ import annotations
@@ -127,10 +133,11 @@ class Session:
         self._channels: dict[int, SessionChannel] = {}
         self._states: dict[type[SessionState], SessionState] = {}
         self._pauses = 0
-        """How many messages `pause_until` is waiting for."""
+        """How many messages `pause_until` is waiting for. Unrelated to the quota's `_pause`."""
         self._held_bytes = 0
         """The size of the waiting commands and uncommitted publishes."""
         self._held = HeldInput(node.pressure.input, HELD_BYTES_MAX)
+        """Checks `_held_bytes` against the memory limits. Its `update` returns True if reading must stop."""
         self._is_stalled = False
         """Whether the connection held over half of HELD_BYTES_MAX at the last tick, and released none since."""
         self._output_bytes_max = 0  # the size of a full write buffer above which reading pauses
@@ -250,7 +257,8 @@ class Session:
         if self._throttle is not None and self.product == IMPATIENT_CLIENT and self._pause.is_full:
             self._throttle.overflow_bytes = OVERFLOW_BYTES_PER_TICK
             self.proceed()
-        # Raise the limit on held bytes while no publish completes; see STALLED_BYTES_MAX.
+        # A connection that holds much input and releases none for a whole tick is stalled. It gets the higher
+        # limit STALLED_BYTES_MAX, so that reading can go on.
         if self._blocked or self._held_bytes <= HELD_BYTES_MAX // 2:
             self._held.size_bytes_max = HELD_BYTES_MAX
             self._is_stalled = False

@@ -28,6 +28,8 @@ SIZE = struct.Struct(">i")
 REQUEST_HEADER = struct.Struct(">hhih")
 """API key, version, correlation id and the length of the client id."""
 _RESPONSE_HEADER = struct.Struct(">ii")
+_TINY_READ_BYTES = 64
+_SMALL_CHUNK_BYTES = 4096
 
 
 class FrameSplitter:
@@ -45,7 +47,8 @@ class FrameSplitter:
             self._chunks.append(data)
             self.pending_bytes += len(data)
             if self.pending_bytes < self._needed_bytes:
-                if len(data) < 64 and len(self._chunks[-2]) < 4096:  # tiny reads must not cost an object each
+                # Join a tiny read to the previous chunk, so that such reads do not cost an object each.
+                if len(data) < _TINY_READ_BYTES and len(self._chunks[-2]) < _SMALL_CHUNK_BYTES:
                     self._chunks[-2:] = [b"".join(self._chunks[-2:])]
                 return
             data = b"".join(self._chunks)

@@ -36,6 +36,7 @@ class _Source(Struct):
     """After a read that found nothing: the group, and what to wait for before reading again."""
 
     async def read(self, read: GroupRead, group: StreamGroupHandle) -> list[Reply] | None:
+        """Run the request `read` on this stream. Return None if it asks for new entries and there are none."""
         if self.after_id is not None:
             return list(map(delivery_reply, await group.read_history(read.consumer, self.after_id, read.limit)))
         deliveries, wakeup = await group.read(read)
@@ -203,4 +204,4 @@ def _parse_position(position: bytes) -> int | None:
     return None if after_id == ID_MAX else after_id  # Redis represents > as the highest ID
 
 
-HANDLERS: Handlers = {"XREADGROUP": Command(in_turn(read_group), -7, blocking=True)}
+HANDLERS: Handlers = {"XREADGROUP": Command(in_turn(read_group), arity=-7, blocking=True)}

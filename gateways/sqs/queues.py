@@ -104,7 +104,8 @@ async def _create(request: Request, params: CreateQueue) -> Result:
                 f"You must wait {COOLDOWN_S} seconds after deleting a queue before you can create another with "
                 "the same name.",
             )
-        new = replace(new, settings=replace(new.settings, **queue_tags.with_tags(new, params.tags)))
+        tagged_settings = replace(new.settings, **queue_tags.with_tags(new, params.tags))
+        new = replace(new, settings=tagged_settings)
         settings = {"max_age_ms": RETENTION_S_DEFAULT * 1_000} | attributes.settings(new)
         try:
             await broker.admin.create("queue", name, settings).wait()
@@ -155,7 +156,8 @@ def _check_same(queue: SqsQueue, attributes: Attributes, tags: dict[str, str]) -
 
 async def _get_url(request: Request, params: GetQueueUrl) -> Result:
     name = request.stored_name(params.queue_name)
-    queue = await find_any(request.broker, name, current=not is_known(request.broker, name))
+    must_refresh_metadata = not is_known(request.broker, name)
+    queue = await find_any(request.broker, name, current=must_refresh_metadata)
     return {"QueueUrl": request.queue_url(queue.name)}
 
 

@@ -79,12 +79,13 @@ class BrokerService:
         """
         skipped = {number for number in self._unavailable(topic) if number >= needed}
         groups = paced(self._clock, enumerate(topic.groups))
-        calls = {index: self._rpc.call(group, request) async for index, group in groups if index not in skipped}
+        calls = {number: self._rpc.call(group, request) async for number, group in groups if number not in skipped}
         await all_of(calls.values()).wait()
-        required = {index: call for index, call in calls.items() if index < needed or not is_transient(call.error)}
-        if not required:  # all have failed, so `result` raises the first error
-            required = calls
-        return {index: call.result() for index, call in required.items()}
+        # Leave out the transient failures of partitions that need not answer. `result` raises any other error.
+        kept = {number: call for number, call in calls.items() if number < needed or not is_transient(call.error)}
+        if not kept:  # all have failed, so `result` raises the first error
+            kept = calls
+        return {number: call.result() for number, call in kept.items()}
 
     def _spawn(self, name: str, work: Awaitable[T]) -> Promise[T]:
         return spawn(self._tasks, f"broker/{name}", work)

@@ -32,14 +32,20 @@ def purge(shared: SharedSubscription, log_time_ms: int, first: int, before: int,
     first = max(first, window.floor)
     if first >= before:
         return 0, before
+    # A small window is rebuilt from the records that stay, which completes the purge in one step.
     if first == window.floor and len(window.states) <= SWEEP_RUNS_MAX:
         swept = _sweep(shared, before, leased)
         if swept is not None:
             return swept, before
-    until = min(before, shared.chunk_end(first, PURGE_RUNS_MAX)) if first < window.end else before
-    window.ready.remove(first, until - 1)  # cheaper than removing run by run
-    last = until - 1
-    return shared.drop(log_time_ms, last, first, leased), until
+
+    # Otherwise drop one chunk. Beyond the window's end, a chunk may have any size.
+    resume_at = before
+    if first < window.end:
+        resume_at = min(before, shared.chunk_end(first, PURGE_RUNS_MAX))
+    last = resume_at - 1
+    window.ready.remove(first, last)  # cheaper than removing run by run
+    dropped_count = shared.drop(log_time_ms, first=first, last=last, leased=leased)
+    return dropped_count, resume_at
 
 
 def _sweep(shared: SharedSubscription, before: int, leased: bool) -> int | None:
@@ -52,15 +58,17 @@ def _sweep(shared: SharedSubscription, before: int, leased: bool) -> int | None:
     kept: list[Run] = []
     dropped: list[Range] = []
     for first, last, state in window.states:
-        if state.kind not in spared:
-            if first < before and state.kind == LEASED:
-                # The history keeps the lease, so that a late ack of these records can succeed.
-                shared.history.record(DROPPED, first, min(last, before - 1), state)
-            elif first < before:
-                extend(dropped, first, min(last, before - 1))
-            first = max(first, before)  # the part from `before` on is kept
-        if first <= last:
+        if state.kind in spared or first >= before:
             kept.append((first, last, state))
+            continue
+        last_dropped = min(last, before - 1)
+        if state.kind == LEASED:
+            # The history keeps the lease, so that a late ack of these records can succeed.
+            shared.history.record(DROPPED, first, last_dropped, state)
+        else:
+            extend(dropped, first, last_dropped)
+        if last >= before:
+            kept.append((before, last, state))
     attributes = window.attributes.subset(((first, last) for first, last, _ in kept), PURGE_RUNS_MAX)
     if attributes is None:
         return None
@@ -68,7 +76,9 @@ def _sweep(shared: SharedSubscription, before: int, leased: bool) -> int | None:
         extend(dropped, window.end, before - 1)
     for first, last in dropped:
         shared.history.record(DROPPED, first, last)
-    backlog_before = shared.backlog_records(max(before, window.end))
+    new_end = max(before, window.end)
+    old_backlog = shared.backlog_records(new_end)
+    # The old containers may be large, so they are freed later, a little at a time.
     shared.garbage += [*window.attributes.take_garbage(), *window.ready.take_garbage()]
-    window.replace(kept, attributes, max(before, window.end))
-    return backlog_before - shared.backlog_records(window.end)
+    window.replace(kept, attributes, new_end)
+    return old_backlog - shared.backlog_records(window.end)

@@ -31,7 +31,7 @@ Waiter = Callable[[Any], None]
 QueuedCommand = tuple[list[Any], Waiter]
 """A command and the callback for its result."""
 Cut = Callable[[str, Sequence[int], int], Iterable[Sequence[int]]]
-"""Splits a leased offset range into cheaper parts, given (subscription, (lease id, first, last), maximum cost)."""
+"""`cut(subscription, item, budget)` splits an item into smaller items that each cost about `budget` or less."""
 
 
 def combine_results(commands: int, waiter: Waiter) -> Waiter:

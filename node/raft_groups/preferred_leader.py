@@ -153,7 +153,7 @@ class LeaderBalancer(Actor):
         # Check all leaderships again while work is left. Otherwise only those gained from now on.
         self._gained = None if misplaced or self._is_urgent else {}
         if self._low_disk:
-            self._transfer(misplaced)
+            self._transfer(misplaced)  # publishes are waiting, so the peers are not asked first
         else:
             self._offer_all(misplaced)
         has_progressed = len(misplaced) < self._previous_misplaced_count
@@ -216,7 +216,9 @@ class LeaderBalancer(Actor):
                 return 0  # keep leading until a follower has caught up
             self._times_chosen[successor.node] = self._times_chosen.get(successor.node, 0) + 1
             return successor.replica
-        return self._chosen(group, is_healthy) if self._use_preferred else 0
+        if not self._use_preferred:
+            return 0
+        return self._chosen(group, is_healthy)  # the preferred leader
 
     def _serves_better(self, node: int) -> bool:
         if self._low_disk:

@@ -2,7 +2,8 @@
 
 Each replica has its own log, even if it replaces an earlier replica of the same group on this node. An *initial*
 replica is one with which its group was created. Its log id is simply the group id. Entries arrive from the leader
-marked with the group id, so it can write them unchanged. A later replica has another log id, and re-encodes them.
+marked with the group id, so an initial replica writes them unchanged. A later replica has another log id, and
+re-encodes them.
 
 Rule: only `drop` deletes a log, and never that of the cluster's metadata. It first unregisters the replica, and it
 waits while a backup still reads the log. Its caller decides that the replica was removed (node/replicas.py).

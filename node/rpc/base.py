@@ -233,6 +233,7 @@ def run_rpc(request: Rpc[T], replicas: LocalReplicas, group: int, promise: Promi
             partition = replicas.partition_of(group)
             if partition is not None:
                 partition.limits.refused(done.error)  # records the error if a limit caused it
+            # Reject the promise, after ReadIndex if the client would not retry the error.
             refuse(partial(replicas.read_index, group), promise, done.error)
             return
         result = done.result()
@@ -248,7 +249,10 @@ def run_rpc(request: Rpc[T], replicas: LocalReplicas, group: int, promise: Promi
 
 
 def post(replicas: LocalReplicas, group: int, message: Any, promise: Promise[T], *, always: bool = False) -> None:
-    """Post a message to the local partition actor. Reject `promise` if the actor is missing, full or stopped."""
+    """Post a message to the local partition actor. Reject `promise` if the actor is missing, full or stopped.
+
+    With `always`, even a full mailbox takes the message.
+    """
     partition = replicas.partition_of(group)
     if partition is None:
         promise.reject(no_replica_error())

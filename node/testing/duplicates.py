@@ -91,9 +91,16 @@ class Duplicates:
         return self._commit_or_seek(partial(commit, subscription, key), subscription, key, positions, *rest)
 
     def _commit_group(
-        self, commit: Commit, group: str, member: str, generation: int, key: str, *rest: Any
+        self,
+        commit: Commit,
+        group: str,
+        member: str,
+        generation: int,
+        key: str,
+        positions: Sequence[tuple[int, int]],
+        *rest: int,
     ) -> Promise[None]:
-        return self._commit_or_seek(partial(commit, group, member, generation, key), group, key, *rest)
+        return self._commit_or_seek(partial(commit, group, member, generation, key), group, key, positions, *rest)
 
     def _commit_or_seek(
         self, commit: Commit, name: str, key: str, positions: Sequence[tuple[int, int]], *rest: int
@@ -121,17 +128,22 @@ class Duplicates:
     def _commit_kafka(
         self, commit: Commit, group: str, member: str, generation: int, instance: Any, offsets: list[GroupOffset]
     ) -> Promise[None]:
-        lost = dict(self._faults.noted(("lost", group, member)) or {})
+        # The highest offset that this member may commit, for each partition that the fault has hit.
+        caps = dict(self._faults.noted(("lost", group, member)) or {})
         stored = []
         for committed in offsets:
             topic = self._broker.access.catalogue.topic_by_id(committed.topic_id)
-            place = f"{committed.topic_id}/{committed.partition}"
-            if topic is not None and place in lost:  # the member will also get these messages again
-                self._faults.note(("repeated", topic.name, group, place), committed.offset)
-            elif topic is not None and member and self._strike(topic.name, (group, place), committed.offset):
-                lost[place] = committed.offset - 1
-                self._faults.note(("lost", group, member), lost)
-            stored.append(replace(committed, offset=min(committed.offset, lost.get(place, committed.offset))))
+            partition = f"{committed.topic_id}/{committed.partition}"
+            offset = committed.offset
+            if topic is not None:
+                if partition in caps:  # already hit, so the member will also get these later messages again
+                    self._faults.note(("repeated", topic.name, group, partition), offset)
+                elif member and self._strike(topic.name, (group, partition), offset):
+                    caps[partition] = offset - 1
+                    self._faults.note(("lost", group, member), caps)
+            if partition in caps:
+                offset = min(offset, caps[partition])
+            stored.append(replace(committed, offset=offset))
         return commit(group, member, generation, instance, stored)
 
     def _classic_heartbeat(self, heartbeat: Commit, group: str, caller: Caller) -> Promise[None]:
@@ -148,7 +160,9 @@ class Duplicates:
             return heartbeat(request, match)
         removed = heartbeat(replace(request, epoch=-1), match)  # this epoch leaves the group
         removed.then(partial(self._forget_member, request.group, request.member))
-        return removed if request.epoch < 0 else removed.and_then(lambda _: heartbeat(request, match))
+        if request.epoch < 0:  # the member was leaving anyway
+            return removed
+        return removed.and_then(lambda _: heartbeat(request, match))
 
     def _forget_member(self, group: str, member: str, _: object) -> None:
         self._faults.note(("lost", group, member), None)

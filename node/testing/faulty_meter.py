@@ -97,7 +97,7 @@ class FaultyMeter(Meter):
     def _throttle(self, keys: Sequence[str]) -> int:
         """If a throttle hits, pause the connection.
 
-        If there is no connection, return the delay in ms, or else 0.
+        Return the ms that the caller must wait itself, which is 0 unless there is no connection to pause.
         """
         fault = self._faults.strike("throttle", *keys)
         if fault is None:

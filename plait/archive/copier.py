@@ -1,15 +1,15 @@
 """Copies what has changed in the cluster to the archive, and builds the index of the next checkpoint.
 
-The record at an offset never changes, so the copier reads only the *live* offsets (not yet consumed or deleted)
-that no extent covers. To replace a damaged or mostly unused pack, it forgets that pack's blobs, and so copies them
-again.
-
 A *cut* is a consistent snapshot of the whole cluster, with one *part* per Raft group. A *pack* is a stored object
 that holds many compressed *blobs*. An *extent* is a blob with the messages of one range of offsets. A checkpoint's
 *index* says which blobs hold each Raft group.
 
 A *checkpoint* is one numbered, incremental backup. A partition's *tier* is the old records that its nodes have
 offloaded to the archive. Only a topic with tiered storage has one, and only its parts have a `local_retention`.
+
+The record at an offset never changes, so the copier reads only the *live* offsets (not yet consumed or deleted)
+that no extent covers. To replace a damaged or mostly unused pack, it forgets that pack's blobs, and so copies them
+again.
 """
 
 from __future__ import annotations
@@ -81,7 +81,7 @@ class Copier:
         """Update `index` to match the cut. An unavailable partition keeps its entry in the `previous` index.
 
         `serves_nodes` says that the nodes use this archive for tiered storage, so it already has the records that
-        they have offloaded (each partition's *tier*). Any other archive gets a copy of those records too.
+        they have offloaded. Any other archive gets a copy of those records too.
         """
         parts = cut.parts
         if not serves_nodes:

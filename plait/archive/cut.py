@@ -59,12 +59,12 @@ async def open_cut(cluster: Cluster, skip_unavailable: bool, known_version: int 
 def check_omitted(omitted: list[Omitted], skip_unavailable: bool) -> None:
     """Raise Unavailable unless a backup may lack the `omitted` partitions, which the cut could not reach."""
     if any(partition.name == OFFSETS_TOPIC for partition in omitted):
-        advice = "because committed offsets cannot be skipped"
+        advice = "bring the nodes back, because committed offsets cannot be skipped"
     elif omitted and not skip_unavailable:
-        advice = "or pass --skip-unavailable to back up the rest"
+        advice = "bring the nodes back, or pass --skip-unavailable to back up the rest"
     else:
         return
-    raise Unavailable(f"cannot read {abridged(omitted)}; no backup was written: bring the nodes back, {advice}")
+    raise Unavailable(f"cannot read {abridged(omitted)}; no backup was written: {advice}")
 
 
 async def state_chunks(cluster: Cluster, cut: Cut, part: Part) -> AsyncIterator[StateChunk]:

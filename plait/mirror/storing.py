@@ -44,7 +44,8 @@ def store_pages(context: Context, pages: Sequence[tuple[Task, Page]]) -> None:
             task, page = waiting.popleft()
             if task.problem:
                 continue
-            head, rest = _split(page, room_bytes, at_least=0 if request else 1)
+            batches_min = 0 if request else 1  # an empty request takes one batch even if it does not fit
+            head, rest = _split(page, room_bytes, at_least=batches_min)
             request.append((task, head))
             room_bytes -= PAGE_OVERHEAD_BYTES + sum(map(_size_bytes, head.batches))
             if rest is not None:

@@ -87,7 +87,7 @@ class Guard:
         """The key that each waiting read is for."""
         self._attachments: dict[Attachment, tuple[str, str]] = {}
         """The keys of each attached consumer's queue or topic, and of its group."""
-        self._host_is_gone = False
+        self._host_is_gone = False  # whether the session's virtual host is deleted, or being deleted
         self._is_dry_run = False
         self._predates_logins = not control.enforced()  # the session began while authentication was off
         self._update_host_is_gone()
@@ -162,6 +162,7 @@ class Guard:
         key = self.names.qualify(name)
         if self.may_view_group(key, topics=(), operation=operation):
             return key
+        # The user may not view the group. The check for using it raises the error that says why.
         return self.used_group_key(name, operation)
 
     def may_view_group(self, key: str, topics: Iterable[str], operation: str = "describe") -> bool:
@@ -180,7 +181,8 @@ class Guard:
 
         As in Kafka, an ACL on the group lets a member subscribe to a topic that it cannot read.
         """
-        return "describe" if self.acl("group", "read", group_key) else "read"
+        acl_allows_group = self.acl("group", "read", group_key)
+        return "describe" if acl_allows_group else "read"
 
     def require_group_topics(self, key: str, topics: Iterable[str]) -> None:
         """Check that the user may see a description of a group that names these topics."""
@@ -296,7 +298,7 @@ class Guard:
             self._refuse_name(right, key)
 
     def require_some(self, right: Right, anywhere: bool = False) -> None:
-        """Check that the user has `right` on some name in the session's namespace, or in any."""
+        """Check that the user has `right` on some name in the session's namespace, or with `anywhere` in any."""
         key = self.names.qualify("name")  # any name will do, because only its namespace counts
         has_right_anywhere = anywhere and any(granted == right for _, granted in self._control.rules(self.user))
         if not (has_right_anywhere or self.may_share(right, key)):
@@ -537,7 +539,7 @@ class Guard:
             shown_right = "configure"
         elif right == "any" and self.may(key, "use"):  # the user has a right, but an ACL hides the name
             shown_right = "describe"
-        elif right in ("any", "use", *DENIED_BY["any"]):  # the rights to look up or describe a name
+        elif right in ("any", "use", "describe", "describe_configs"):  # these follow from a granted right
             shown_right = "read, write or configure"
         _, name = self._split_key(key)
         self.refuse(

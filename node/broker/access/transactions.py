@@ -30,7 +30,7 @@ class SessionTransactions(GuardedService):
         """The transactions that this session began, by id with namespace. They need no check of their owner."""
 
     def begin(self, name: str, timeout_ms: int, attempt: int = 0) -> Promise[ProducerEpoch]:
-        name = self._name(name)
+        name = self._guard.transaction_key(name)
 
         def remember(begun: ProducerEpoch) -> ProducerEpoch:
             if len(self._begun) >= NAMES_CACHED:
@@ -53,7 +53,7 @@ class SessionTransactions(GuardedService):
             # Either right is enough.
             if not guard.may(name, "read"):
                 guard.require("write", name)
-        return self._run_in_transaction(key, lambda stored: self._broker.transactions.join(stored, joined))
+        return self._run_in_transaction(key, lambda qualified: self._broker.transactions.join(qualified, joined))
 
     def acknowledge(
         self, key: TransactionKey, name: str, partition: int, subscription: str, items: Sequence[Sequence[int]]
@@ -62,7 +62,10 @@ class SessionTransactions(GuardedService):
         subscription = self._guard.group_key(subscription)
         self._guard.require_own_producer(key.producer_id)
         return self._run_in_transaction(
-            key, lambda stored: self._broker.transactions.acknowledge(stored, name, partition, subscription, items)
+            key,
+            lambda qualified: self._broker.transactions.acknowledge(
+                qualified, name, partition, subscription, items
+            ),
         )
 
     def commit(
@@ -75,20 +78,23 @@ class SessionTransactions(GuardedService):
         positions: Sequence[tuple[int, int]],
         seek_epoch: int,
     ) -> Promise[None]:
+        """Commit a consumer's offsets as part of a transaction. `end` commits the transaction itself."""
         name = self._guard.key("read", name)
         subscription = self._guard.group_key(subscription)
         self._guard.require_own_producer(key.producer_id)
         arguments = subscription, member, generation, name, positions, seek_epoch
-        return self._run_in_transaction(key, lambda stored: self._broker.transactions.commit(stored, *arguments))
+        return self._run_in_transaction(
+            key, lambda qualified: self._broker.transactions.commit(qualified, *arguments)
+        )
 
     def end(self, key: TransactionKey, committed: bool) -> Promise[Decision]:
         """Commit or abort. Aborting a transaction that another session began is audited."""
 
-        def end(stored: TransactionKey) -> Promise[Decision]:
-            if committed or self._begun.get(stored.name) == stored:
-                return self._broker.transactions.end(stored, committed)
-            with self._guard.log("abort transaction", stored.name) as audited:
-                return audited.follow(self._broker.transactions.end(stored, committed))
+        def end(qualified: TransactionKey) -> Promise[Decision]:
+            if committed or self._begun.get(qualified.name) == qualified:
+                return self._broker.transactions.end(qualified, committed)
+            with self._guard.log("abort transaction", qualified.name) as audited:
+                return audited.follow(self._broker.transactions.end(qualified, committed))
 
         return self._run_in_transaction(key, end)
 
@@ -110,17 +116,14 @@ class SessionTransactions(GuardedService):
         described = self._broker.transactions.describe(self._guard.transaction_key(name, "describe"))
         return self._guard.localized(described.map(lambda info: self._require(info, "describe")))
 
-    def _name(self, name: str) -> str:
-        return self._guard.transaction_key(name)
-
     def _run_in_transaction(
         self, key: TransactionKey, request: Callable[[TransactionKey], Promise[T]]
     ) -> Promise[T]:
         """Add the namespace to a transaction's key, and run `request` with it if the user may use it."""
-        stored = replace(key, name=self._name(key.name))
-        if self._begun.get(stored.name) == stored:
-            return request(stored)
-        return self._after_check(stored.name, lambda: request(stored))
+        qualified = replace(key, name=self._guard.transaction_key(key.name))
+        if self._begun.get(qualified.name) == qualified:
+            return request(qualified)
+        return self._after_check(qualified.name, lambda: request(qualified))
 
     def _after_check(self, name: str, request: Callable[[], Promise[T]], is_begin: bool = False) -> Promise[T]:
         """Ask the coordinator who owns a transaction, and run `request` unless the user may not use it."""

@@ -59,13 +59,13 @@ class PartitionTransfers(BrokerService):
 
     async def describe_imports(self, name: str) -> list[ImportStatus]:
         await self._metadata.read_barrier()
-        calls = [self._rpc.call(group, DescribeImportRpc()) for group in self._resolver.find(name, kind="").groups]
+        calls = [self._rpc.call(group, DescribeImportRpc()) for group in self._resolver.find(name).groups]
         return [await call.wait() for call in calls]
 
     def _call(self, name: str, partition: int, request: Rpc[T]) -> Promise[T]:
         try:
             check_features(LEVEL_6, self._catalogue.features)
-            group = self._resolver.raft_group(name, partition, kind="")
+            group = self._resolver.raft_group(name, partition, kind="")  # of a queue or a topic
         except PlaitError as error:
             return rejected(error)
         return self._rpc.call(group, request)

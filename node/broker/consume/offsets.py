@@ -60,7 +60,7 @@ class CommittedOffsets(BrokerService):
             topic = self._resolver.find(name, kind="topic")
             coordinator = coordinator_of(self._catalogue, subscription)
             check_positions(topic, positions, self._catalogue.features)
-            known = resolve_seek_epoch(seek_epoch, topic.topic_id)
+            seek_epoch = resolve_seek_epoch(seek_epoch, topic.topic_id)
         except PlaitError as error:
             return rejected(error)
-        return self._rpc.call(coordinator, CommitOffsetsRpc(subscription, topic.topic_id, positions, known))
+        return self._rpc.call(coordinator, CommitOffsetsRpc(subscription, topic.topic_id, positions, seek_epoch))

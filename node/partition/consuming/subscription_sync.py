@@ -49,7 +49,7 @@ SUBSCRIPTION_ID_SHIFT = 32
 Queues use their plain Raft group id, so the two cannot collide.
 """
 LATE_START_MS = 1_000
-"""A partition may learn of a new subscription late. From this delay on, a start at the "end" means the log's end
+"""If a partition learns of a new subscription at least this late, a start at the "end" means where the log ended
 when the subscription was created. The subscription would otherwise miss what was published in between.
 """
 
@@ -285,7 +285,9 @@ class SubscriptionSync:
             )
             # Consumers may have attached before the local catalogue had the subscription.
             self._scanners[subscription_id].poll(self._dispatcher.consumer_count(subscription.name) > 0)
-        if (target or subscribed.outbox.target.queue) and subscription_id not in self._movers:
+
+        dead_letter_queue = target or subscribed.outbox.target.queue
+        if dead_letter_queue and subscription_id not in self._movers:
             epoch = 0  # the producer epoch of the last batch sent, for the command that confirms its move
 
             def send(queue: str, source: int, batch: bytes) -> Promise[Published]:

@@ -19,15 +19,17 @@ def is_dead_letter(headers: Headers, producer_id: int, *, is_restored: bool) -> 
 
     Its headers alone do not tell, because it keeps them when it is redriven or a client republishes it. So the
     producer id counts too: only the broker's own movers have ids from OUTBOX_PRODUCERS on.
+
+    `is_restored` says whether the queue was restored from a backup.
     """
     names = {name for name, _ in headers}
     if REASON not in names or producer_id < OUTBOX_PRODUCERS:
         return False
     if is_outbox_of_queue(producer_id) or SUBSCRIPTION in names:
-        return True
-    # The remaining producer ids belong to redrives, so an earlier redrive put this former dead letter here. A
-    # restored queue is taken to be the queue that it was returned to, where it is an ordinary message again. Any
-    # other queue that is redriven is taken to be a dead-letter queue.
+        return True  # a queue or a shared subscription dead-lettered it into this queue
+    # The message was once dead-lettered, and an earlier redrive moved it here. The reason has to be guessed:
+    # - In a restored queue, assume that the redrive returned it for another attempt. It is an ordinary message.
+    # - In any other queue, assume that the redrive moved it between dead-letter queues. It is still a dead letter.
     return not is_restored
 
 
@@ -44,6 +46,7 @@ def scheduled_headers(record: Record, window: InflightWindow, *, target_has_dela
         headers.append(_time_header(DELIVER_AT, deliver_at_ms))
     elif target_has_delay:  # the target's default delay must not apply
         headers.append(_time_header(DELAY, 0))
+    # This loop runs once if the record expires, and otherwise not at all.
     for _, _, expires_at_ms in window.attributes.expiry.within(record.offset, record.offset):
         headers.append(_time_header(EXPIRES_AT, expires_at_ms))
         # Keep the TTL header, which AMQP consumers see as `expiration`. It does not prolong the message's life,

@@ -52,7 +52,8 @@ class TimestampSearch:
 
     async def first_stored_at(self, log_time_ms: int, end: int) -> Match | None:
         """Find the first batch that was stored at or after a log time, whatever its timestamps."""
-        # Skip records that were stored earlier: those that a retention of 1 ms would have trimmed at that time.
+        # Skip records that were stored earlier. The index finds them with its query for retention: at
+        # `log_time_ms`, a retention of 1 ms would trim only such records.
         offset = self._state.time_index.trim_point(log_time_ms, retention_ms=1, retention_bytes=None)
         while entries := await self._read(offset, end, lambda span: span.stored_ms >= log_time_ms):
             for entry in entries:
@@ -116,7 +117,7 @@ class TimestampSearch:
             return []
         kept = self._state.compaction.kept(first, last)
         work = partial(_first_and_latest, batch, timestamp_ms, kept)
-        matches = decode_inline(work, header.count)
+        matches = decode_inline(work, header.count)  # None if the batch is too large for that, or damaged
         try:
             return matches if matches is not None else await decode_in_thread(self._tasks, work)
         except BatchInvalid:  # stored without being decoded; leave the error to the consumer
@@ -127,13 +128,14 @@ def _first_and_latest(batch: Buffer, timestamp_ms: int, kept: Sequence[Range], m
     """Search one batch. Raises BatchInvalid if it is malformed or decompresses beyond `max_bytes`."""
     header = read_header(batch)
     matches = []
+    at_least_ms = timestamp_ms
     for record in iterate(batch, max_bytes):
-        if record.timestamp_ms >= timestamp_ms:
+        if record.timestamp_ms >= at_least_ms:
             # A malformed record may claim an offset outside its batch.
             offset = min(max(record.offset, header.base_offset), header.last_offset)
             if overlaps(kept, offset, offset):
                 matches.append(Match(offset, record.timestamp_ms, header.leader_epoch))
-                timestamp_ms = record.timestamp_ms + 1  # from here on, only a later record matters
+                at_least_ms = record.timestamp_ms + 1  # from here on, only a later record matters
                 del matches[1:-1]  # keep the first and the latest
     return matches
 

@@ -117,7 +117,11 @@ def implicit_id(log_time_ms: int, offset: int) -> int:
 
 
 class BatchIds:
-    """The IDs of one batch entry's offsets, including those of removed records."""
+    """The IDs of one batch entry's offsets, including those of removed records.
+
+    For each run of consecutive IDs, `_first_ids` has its first ID and `_starts` its position in the batch.
+    `_starts` has one more item: the position at which the last run ends.
+    """
 
     __slots__ = ("_base_offset", "_first_ids", "_starts")
 
@@ -132,7 +136,7 @@ class BatchIds:
     def between(self, first: int, last: int) -> list[int]:
         """Return the IDs of the offsets first..last."""
         ids: list[int] = []
-        run_starts = self._starts  # the position in the batch at which each run of consecutive IDs starts
+        run_starts = self._starts
         start = first - self._base_offset
         stop = last + 1 - self._base_offset
         first_run = max(0, bisect_right(run_starts, start) - 1)

@@ -25,7 +25,8 @@ async def pause(
     name
         Subscription name.
     """
-    await (await client.topic(topic, create=False)).change_subscription(name, paused=True)
+    handle = await client.topic(topic, create=False)
+    await handle.change_subscription(name, paused=True)
     emit(options, {"paused": name}, f"paused subscription {name} of topic {topic}")
 
 
@@ -42,7 +43,8 @@ async def resume(
     name
         Subscription name.
     """
-    await (await client.topic(topic, create=False)).change_subscription(name, paused=False)
+    handle = await client.topic(topic, create=False)
+    await handle.change_subscription(name, paused=False)
     emit(options, {"resumed": name}, f"resumed subscription {name} of topic {topic}")
 
 
@@ -66,7 +68,8 @@ def purge(
             return exit_code
 
     async def work(client: Client) -> None:
-        await (await client.topic(topic, create=False)).seek_subscription(name, "end", kind="shared")
+        handle = await client.topic(topic, create=False)
+        await handle.seek_subscription(name, "end", kind="shared")
         emit(options, {"purged": name}, f"purged subscription {name} of topic {topic}")
 
     return with_client(options, work)

@@ -55,7 +55,7 @@ class Lease:
         self.last = first + count - 1
         self.deliveries = deliveries
         self.open_records = count
-        """The number of unsettled records: those from `first` to `last` that are not in `ahead`."""
+        """The number of unsettled records: those from `first` to `last`, except any settled out of order."""
         self.ahead: list[int] | None = None
         """Offsets that were settled out of order."""
         self.renewed_s = now_s
@@ -178,7 +178,7 @@ class LeaseTracker:
         """Whether a transaction has ever taken over a record, which then no longer counts as open."""
         self.check_usable: Callable[[], None] = lambda: None
         """Raises if the client is closed, or belongs to another event loop or process."""
-        self._dirty = dirty
+        self._dirty = dirty  # tells the consumer that it has work, such as settlements to send
         self._leases: dict[Lease, None] = {}
         self._settlements: dict[tuple[int, str, int, str], Settlement] = {}
         """The unsent settlements, by (partition, action, span_ms, error)."""

@@ -210,7 +210,7 @@ class Browsable:
 
         def build_request(number: int, priority: int, offset: int, remaining: int) -> Request:
             return Peek(
-                0,
+                0,  # every request begins with its correlation id, which the connection fills in
                 self.name,
                 number,
                 self._subscription,

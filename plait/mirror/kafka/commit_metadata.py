@@ -51,7 +51,8 @@ class MetadataClient:
     def __init__(self, settings: dict[str, Any]) -> None:
         self._settings = {_NAMES[name]: value for name, value in settings.items() if name in _NAMES}
         self._settings["ssl_check_hostname"] = settings.get(_HOST_CHECK) != "none"
-        has_other_tls = any("ssl." in name for name in settings.keys() - {*_NAMES, _HOST_CHECK})
+        untranslated = settings.keys() - {*_NAMES, _HOST_CHECK}
+        has_other_tls = any("ssl." in name for name in untranslated)
         self.can_log_in = self._settings.get("sasl_mechanism") in _MECHANISMS and not has_other_tls
         """Whether kafka-python supports the given SASL mechanism and TLS settings."""
         self._client: Any = None

@@ -2,6 +2,8 @@
 
 A transactional id belongs to the user who initialized it, also between transactions. Another user needs write
 permission on the id to see, use or fence it.
+
+A `name` that comes with a partition `number` is a topic. Any other, including `key.name`, is a transactional id.
 """
 
 from __future__ import annotations
@@ -74,9 +76,11 @@ class SessionProducers(GuardedService):
 
     async def led_here(self) -> list[ProducerStatus]:
         self._guard.require_login()
+        pacer = self._broker.topology.pacer()  # lets other tasks run during a long list
+        producers = await self._broker.producers.led_here()
         return [
             self._localize(producer)
-            async for producer in self._broker.topology.pacer().each(await self._broker.producers.led_here())
+            async for producer in pacer.each(producers)
             if self._guard.names.has(producer.name)
             and self._guard.may_use_transaction(producer.name, producer.user, "describe")
         ]
@@ -98,19 +102,19 @@ class SessionProducers(GuardedService):
         name, owner = guard.transaction_owner(key.name)
         return replace(key, name=name), owner
 
-    def _checked_name(self, name: str) -> str:
+    def _checked_name(self, transactional_id: str) -> str:
         """On the coordinator, check that the user may use a transactional id. Return it with its namespace."""
-        key = self._guard.transaction_key(name)
+        qualified_id = self._guard.transaction_key(transactional_id)
         if not self._guard.unrestricted:
-            owner = self._broker.producers.owner(key)
+            owner = self._broker.producers.owner(qualified_id)
             if owner is not None:
-                self._require(key, owner)
-        return key
+                self._require(qualified_id, owner)
+        return qualified_id
 
-    def _require(self, key: str, owner: str, operation: str = "write") -> None:
-        if not self._guard.may_use_transaction(key, owner, operation):
-            name = self._guard.names.unqualify(key)
-            self._guard.refuse(f"write permission on {name!r}, the id of another user's transaction")
+    def _require(self, qualified_id: str, owner: str, operation: str = "write") -> None:
+        if not self._guard.may_use_transaction(qualified_id, owner, operation):
+            transactional_id = self._guard.names.unqualify(qualified_id)
+            self._guard.refuse(f"write permission on {transactional_id!r}, the id of another user's transaction")
 
     def _localize(self, status: ProducerStatus) -> ProducerStatus:
         unqualify = self._guard.names.unqualify

@@ -2,8 +2,9 @@
 
 A group references the entries that it has not read yet, and those that it has pending.
 
-Rule: with ACKED, no referenced entry is removed. A trim spares pending entries itself, and relies on the leader to
-end it before the first unread one. It stops if a group has since moved back, or been created, before that point.
+Rule: with ACKED, no referenced entry is removed. A trim skips the pending entries. To protect the unread ones, the
+leader chooses an `end` up to which all groups have read. If a group is behind that point when the command is
+applied, because it is new or was moved back, the trim stops.
 
 Each handler takes (state, lease id, log time, *arguments), and `since` is its feature level; see declaration.py.
 """
@@ -108,7 +109,9 @@ def plan_trim(state: State, trim: Trim, position: TrimPosition, end: int) -> Tri
         budget = min(budget, trim.limit)
     if budget <= 0:
         return TrimStep(ranges=[], pending={}, following=None)
-    # Take the lowest IDs that any group has pending. `groupby` drops the repeats.
+
+    # Find the pending entries that this step examines: those with the lowest IDs in any group.
+    # `groupby` drops the repeats.
     merged = heapq.merge(*(group.pending.ids(position.first_id) for group in groups))
     ids = [entry_id for entry_id, _ in islice(groupby(merged), STEP_ENTRIES)]
     pending: dict[int, int] = {}  # those IDs, by offset
@@ -116,11 +119,14 @@ def plan_trim(state: State, trim: Trim, position: TrimPosition, end: int) -> Tri
         for entry_id in ids:
             if entry_id in group.pending:
                 pending[group.pending[entry_id].offset] = entry_id
-    following = None
+
     # If there may be more pending entries before `end`, this step ends after the last one that it has seen.
+    following = None
     if len(ids) == STEP_ENTRIES and max(pending) + 1 < end:
         end = max(position.offset, max(pending) + 1)
         following = TrimPosition(ids[-1] + 1, end)
+
+    # Choose the oldest entries until the budget is used up. With ACKED, skip the pending ones.
     kept = [(offset, offset) for offset in sorted(pending)] if trim.ref == References.ACKED else []
     ranges: list[Range] = []
     # Every range has at least one entry, so this many ranges are enough to use up the budget.
@@ -150,17 +156,21 @@ def trim(
     if not ranges:
         return 0, following
     length_before = stream.length
-    _, highest = ranges[-1]
-    new_start = highest + 1
-    survivors = subtract(stream.live(0, new_start), ranges)
+    _, last_removed = ranges[-1]
+    survivors = subtract(stream.live(0, last_removed + 1), ranges)  # older entries that stay
+    # With DELETE, the groups forget the pending entries that this step removes. Note which exist beforehand.
     live_pending = list(filter(stream.is_live, pending)) if rule.ref == References.DELETE else []
+
     # Move the start offset up to the first entry that stays. The ranges after it become gaps in the log.
     if survivors:
         new_start, _ = survivors[0]
+    else:
+        new_start = last_removed + 1
     state.trim(new_start)
     gaps = [(first, last) for first, last in ranges if first >= state.start_offset]
     if gaps and not state.compaction.is_full:  # before feature level 7, the number of gaps is limited
         state.compaction.add_gaps(gaps)
+
     for offset in live_pending:
         if not stream.is_live(offset):  # this step has removed it
             groups.drop_references(pending[offset])
