@@ -30,7 +30,10 @@ class Binding(Struct, frozen=True, gc=False):
 
     @property
     def is_plain(self) -> bool:
-        """Whether it binds a queue without a routing key or arguments. Only such a binding has attributes."""
+        """Whether it binds a queue without a routing key or arguments.
+
+        Only such a binding can have attributes, such as those of an SNS subscription. They are stored separately.
+        """
         return self.to == "queue" and not (self.routing_key or self.arguments)
 
     @property

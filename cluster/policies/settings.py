@@ -81,14 +81,14 @@ def overlay(declared: Settings, policies: AppliedPolicies, dead_letter: str | No
     base = replace(declared, **native) if native else declared
     merge = _Merge(base, policies)
     if isinstance(base, QueueSettings):
-        merge.limits()
-        merge.dead_letters(base)
-        merge.delivery_limit(base)
-        merge.delayed_retry()
+        merge.apply_limits()
+        merge.apply_dead_letters(base)
+        merge.apply_delivery_limit(base)
+        merge.apply_delayed_retry()
         if "overflow" not in native:
-            merge.overflow(base)
+            merge.apply_overflow(base)
     else:
-        merge.retention()
+        merge.apply_retention()
     merge.store_lower_argument("consumer-timeout")
     values = merge.values
     if merge.arguments:
@@ -105,8 +105,9 @@ def _native_values(declared: Settings, policies: AppliedPolicies, dead_letter: s
             continue
         own = getattr(declared, name)
         field = NATIVE[name]
-        is_lower = field.metadata["policy"] == "lower" and lower(value, own) == value
-        if own == field.default or is_lower:
+        lower_value_wins = field.metadata["policy"] == "lower"
+        wins_as_lower = lower_value_wins and lower(value, own) == value
+        if own == field.default or wins_as_lower:
             values[name] = dead_letter if name == "dead_letter" else value
     if "leader_rack" in values:
         values["leader_rack"] = check_rack("leader_rack", values["leader_rack"])  # turns a number into text
@@ -138,7 +139,9 @@ def may_discard(old: Settings, new: Settings) -> bool:
     """Return whether a change of settings can remove messages that would otherwise stay."""
     for name in _RETENTION_LIMITS:
         old_limit = getattr(old, name, None)
-        if lower(old_limit, getattr(new, name, None)) != old_limit:
+        new_limit = getattr(new, name, None)
+        is_lowered = lower(old_limit, new_limit) != old_limit  # `lower` treats None as unlimited
+        if is_lowered:
             return True
     for name in _REMOVING:
         new_value = getattr(new, name, None)
@@ -154,7 +157,7 @@ class _Merge:
         self.values: dict[str, Any] = {}
         self.sources: dict[str, str] = {}
         self.arguments: dict[str, Any] = {}
-        """The `x-` arguments that the policies set, for behaviour that no setting expresses. See `_record`."""
+        """The `x-` arguments that the policies set, for behaviour that no setting expresses."""
         self._declared = declared
         self._policies = policies
         self._definition = policies.definition
@@ -164,7 +167,7 @@ class _Merge:
         self._is_amqp = declared.rules.by_amqp
         self._is_quorum = declared.rules.is_quorum
 
-    def retention(self) -> None:
+    def apply_retention(self) -> None:
         """Apply the limits of a topic. On a stream, the policy wins even over a lower argument."""
         if "max-age" in self._definition:
             self._set("retention_ms", interval_ms(self._definition["max-age"]), "max-age")
@@ -172,7 +175,7 @@ class _Merge:
         if size_bytes is not None:
             self._set("retention_bytes", min(max(1, size_bytes), QUANTITY_MAX), "max-length-bytes")
 
-    def limits(self) -> None:
+    def apply_limits(self) -> None:
         """Apply each of a queue's limits, unless it has declared a lower one."""
         for key, (setting, highest) in _LIMITS.items():
             if key in self._definition:
@@ -184,7 +187,7 @@ class _Merge:
                 if self._is_amqp:
                     self.store_lower_argument(key)
 
-    def dead_letters(self, declared: QueueSettings) -> None:
+    def apply_dead_letters(self, declared: QueueSettings) -> None:
         exchange = "dead-letter-exchange"
         routing_key = "dead-letter-routing-key"
         strategy = "dead-letter-strategy"
@@ -201,9 +204,9 @@ class _Merge:
             self._set("dead_letter_routing_key", self._definition[routing_key], routing_key)
         # A stored "at-most-once" may be the default and not the client's choice, so the policy overrides it.
         if self._is_quorum and self._definition.get(strategy) == "at-least-once":
-            self._record(strategy, "at-least-once")
+            self._store_argument(strategy, "at-least-once")
 
-    def delivery_limit(self, declared: QueueSettings) -> None:
+    def apply_delivery_limit(self, declared: QueueSettings) -> None:
         """Apply `delivery-limit`.
 
         It counts redeliveries, so `max_deliveries` is one higher. A negative limit means none.
@@ -223,34 +226,30 @@ class _Merge:
             max_deliveries = limit + 1 if 0 <= limit < DELIVERIES_MAX else None
             self._set("max_deliveries", max_deliveries, "delivery-limit")
 
-    def delayed_retry(self) -> None:
+    def apply_delayed_retry(self) -> None:
         for key in RETRY_KEYS:
             if key in self._definition:
-                self._record(key, self._definition[key])
+                self._store_argument(key, self._definition[key])
 
-    def overflow(self, declared: QueueSettings) -> None:
+    def apply_overflow(self, declared: QueueSettings) -> None:
         """Apply RabbitMQ's overflow mode. On a quorum queue, the policy wins even over a declared mode."""
-        # An AMQP client chooses a mode with `x-overflow`. That cannot express "block", so an AMQP queue that
-        # blocks has had its mode chosen through the native setting.
-        if "x-overflow" in self._declared_arguments:
-            has_default_mode = False
-        elif self._is_amqp:
-            has_default_mode = declared.overflow != "block"
-        else:
-            has_default_mode = declared.overflow == "refuse"
+        has_default_mode = self._has_default_overflow(declared)
         length_keys = [key for key in ("max-length", "max-length-bytes") if key in self._definition]
+        # The key "overflow" has either a native mode, which is in OVERFLOWS, or one of RabbitMQ's.
         given_mode = self._definition.get("overflow")
         is_rabbitmq_mode = given_mode is not None and given_mode not in OVERFLOWS
         if is_rabbitmq_mode and (has_default_mode or self._is_quorum):
             source_key = "overflow"
             mode = self._definition["overflow"]
             if self._is_amqp:
-                self._record(source_key, mode)
+                self._store_argument(source_key, mode)
         elif self._is_amqp and has_default_mode and length_keys:  # a length limit brings RabbitMQ's default mode
             source_key = length_keys[0]
             mode = "drop-head"
         else:
             return
+
+        # Translate RabbitMQ's mode into a native one.
         # A quorum queue has no "reject-publish-dlx", and treats it as "drop-head".
         evicts = mode == "drop-head" or (self._is_quorum and mode == "reject-publish-dlx")
         # A queue without a limit of its own gets the cluster's default limit, which must never drop messages.
@@ -261,14 +260,22 @@ class _Merge:
         else:
             self._set("overflow", "refuse", source_key)
 
+    def _has_default_overflow(self, declared: QueueSettings) -> bool:
+        """Return whether no client has chosen the queue's overflow mode."""
+        if "x-overflow" in self._declared_arguments:
+            return False
+        if self._is_amqp:
+            return declared.overflow != "block"  # a client can choose "block" only through the native setting
+        return declared.overflow == "refuse"
+
     def store_lower_argument(self, key: str) -> None:
         """Store the lower of the policy's value and the declared argument, if the policy has the key."""
         value = self._definition.get(key)
         if value is not None:
             own = self._declared_arguments.get(f"x-{key}")
-            self._record(key, lower(value, own) if type(own) is int else value)
+            self._store_argument(key, lower(value, own) if type(own) is int else value)
 
-    def _record(self, key: str, value: str | int) -> None:
+    def _store_argument(self, key: str, value: str | int) -> None:
         """Store a key as the `x-` argument in effect, which cluster/model/rules.py reads."""
         self.arguments[f"{POLICY_PREFIX}x-{key}"] = value
 

@@ -124,18 +124,20 @@ def _empty_after_pause(request: Request) -> Promise[Result]:
 def _settle_all(
     request: Request, queue: SqsQueue, received: ReceivedRecords, action: str, span_ms: int
 ) -> list[Promise[Settled]]:
-    source = request.broker.cluster_id, received.topic_id
+    expected_ids = request.broker.cluster_id, received.topic_id
     settled = []
     for partition, runs in received.runs.items():
         items = [(leased.lease_id, leased.run.first_offset, leased.run.last_offset) for leased in runs]
-        settled.append(request.broker.receiver.settle(*queue.source, source, partition, action, span_ms, items))
+        settled.append(
+            request.broker.receiver.settle(*queue.source, expected_ids, partition, action, span_ms, items)
+        )
     return settled
 
 
 def _messages(
     request: Request, params: ReceiveMessage, queue: SqsQueue, received: ReceivedRecords
 ) -> Iterator[tuple[str, bool, Result]]:
-    """Yield each message with its group id, and whether it was received before."""
+    """Yield (message group id, whether it was received before, its entry in the response) for each message."""
     cluster_id = request.broker.cluster_id
     system_names = {*params.attribute_names, *params.message_system_attribute_names}
     for partition, runs in received.runs.items():
@@ -158,9 +160,9 @@ def _messages(
                         system = {name: value for name, value in system.items() if name in system_names}
                     if system:
                         result["Attributes"] = system
-                chosen = (
-                    _chosen(message.attributes, params.message_attribute_names) if message.attributes else None
-                )
+                chosen = None
+                if message.attributes:
+                    chosen = _chosen(message.attributes, params.message_attribute_names)
                 if chosen:
                     result["MD5OfMessageAttributes"] = attributes_md5(chosen)
                     result["MessageAttributes"] = {

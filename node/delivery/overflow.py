@@ -4,7 +4,8 @@ Rule: overflow removes only records that wait for delivery or for the end of a d
 leased, locked by a transaction, or already being dead-lettered.
 
 A subscription's `window` stores the states of its unsettled records, from offset `floor` to `end`. Records from
-`end` on were never delivered, and have no stored state.
+`end` on were never delivered, and have no stored state. The state kind RETURNED covers every record that is ready
+for delivery, even its first. Before a record changes state, `window.leave` removes it from the old one's indexes.
 """
 
 from __future__ import annotations
@@ -20,9 +21,8 @@ EVICT_RUNS_MAX = 100
 
 def drop_oldest(shared: SharedSubscription, log_time_ms: int, limit: int, next_offset: int) -> int:
     """Drop up to `limit` of the oldest unleased records, and return their number."""
-    return sum(
-        shared.drop(log_time_ms, last, first) for first, last in shared.window.oldest_free(limit, next_offset)
-    )
+    chosen = shared.window.oldest_free(limit, next_offset)
+    return sum(shared.drop(log_time_ms, first=first, last=last) for first, last in chosen)
 
 
 def dead_letter_oldest(shared: SharedSubscription, log_time_ms: int, limit: int, next_offset: int) -> int:
@@ -36,7 +36,7 @@ def dead_letter_oldest(shared: SharedSubscription, log_time_ms: int, limit: int,
             assert state.kind in (RETURNED, DELAYED), "overflow must not take a leased or locked record"
             window.leave(low, high, state)
             shared.dead_letter(low, high, state, OVERFLOW)
-        if last >= window.end:
+        if last >= window.end:  # these records have no stored state, so the loop above did not find them
             first = max(first, window.end)
             window.end = last + 1
             shared.dead_letter(first, last, UNDELIVERED, OVERFLOW)
@@ -65,4 +65,5 @@ def evict(
 def count_evictable(shared: SharedSubscription, limit: int, before: int) -> int:
     """Count the unleased records below offset `before` that one command can evict, up to `limit`."""
     chosen = shared.window.oldest_free(limit, before, EVICT_RUNS_MAX)
+    # The window may reach beyond `before`, so count only the part of each range below it.
     return sum(min(last, before - 1) - first + 1 for first, last in chosen if first < before)

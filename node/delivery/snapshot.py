@@ -1,4 +1,4 @@
-"""Snapshot codec of a shared subscription."""
+"""Snapshot codec of a shared subscription. A *run* is a range of offsets whose records have the same state."""
 
 from __future__ import annotations
 
@@ -37,14 +37,14 @@ def _snapshot(
     end: int, runs: FrozenRuns[RecordState], attributes: Steps[list[Any]] | None, rules: Rules
 ) -> Steps[list[Any]]:
     """Encode a copy of the record states. Without `attributes`, the rules are left out too."""
-    numbers = yield from runs.numbered()
-    number_of = numbers.__getitem__  # called for every run, and faster than a lambda
+    number_by_state = yield from runs.numbered()
+    number_of = number_by_state.__getitem__  # called for every run, and faster than a lambda
     packed_runs = yield from runs.packed(number_of)
     extras = []
     if attributes is not None:
         encoded_attributes = yield from attributes
         extras = [encoded_attributes, rules.encoded()]
-    states = yield from pack_rows(map(RecordState.to_snapshot, numbers))
+    states = yield from pack_rows(map(RecordState.to_snapshot, number_by_state.keys()))
     return [SNAPSHOT_FORMAT, end, states, packed_runs, *extras]
 
 
@@ -70,7 +70,7 @@ def restore_subscription(
         table.append(RecordState(*state))
         if len(table) % STEP_ITEMS == 0:
             yield
-    packed = runs if isinstance(runs, bytes) else pack(array("q", runs))
+    packed = runs if isinstance(runs, bytes) else pack(array("q", runs))  # a list in formats 1 and 2
     yield from subscription.window.states.fill_in_steps(
         (first, last, table[number]) for first, last, number in unpack_runs(packed)
     )

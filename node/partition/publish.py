@@ -5,11 +5,13 @@ The state here covers publishes that are not committed yet. It is not replicated
 Begin with `PublishHandler.offer`, which answers retries, validates the batch and asks for admission. `_decide`
 acts on the answer, at once or after backpressure, and `_propose` builds the log entry. `on_committed` responds.
 
-A batch with a negative producer id has no idempotent producer of its own.
+Terms:
+- A batch with a negative producer id has no idempotent producer of its own.
+- A "merged" batch holds single records of several idempotent producers, which a node has combined.
+- Producer ids from OUTBOX_PRODUCERS on belong to the broker itself, when it moves dead letters or redrives them.
+- To "lease" a record is to assign it to a consumer. Most records can be leased before their batch commits.
 
-A "merged" batch holds single records of several idempotent producers, which a node has combined. Producer ids from
-OUTBOX_PRODUCERS on belong to the broker itself, when it moves dead letters or redrives them. `refuse` confirms the
-leadership before it rejects a publish for good, since a deposed leader may have outdated state.
+`refuse` confirms the leadership before it rejects a publish for good: a deposed leader may have outdated state.
 """
 
 from __future__ import annotations
@@ -223,6 +225,7 @@ class PublishHandler:
         self._waiting: dict[int, Publish] = {}  # by admission ticket
         self._in_flight: dict[tuple[int, int, int], Publish] = {}  # by (producer, epoch, first sequence)
         self._by_forward_id: dict[ForwardId, Publish] = {}  # waiting or proposed publishes
+        # The partition replaces these placeholder callbacks with its own.
         self.evict: Callable[[Evict], None] = lambda outcome: None
         self.has_spare_memory: Callable[[], bool] = lambda: False
         self.on_refused: Callable[[PlaitError], None] = lambda error: None
@@ -231,7 +234,8 @@ class PublishHandler:
         self.may_drop_from: Callable[[int], bool] = lambda group: False
         """Whether a full queue drops the routed dead letters of a Raft group, instead of making them wait."""
         self.proposed_next = state.next_offset  # the offset after the last proposed record
-        self._unleasable: list[int] = []  # by batch, the first offset that cannot be leased until applied
+        self._unleasable: list[int] = []
+        """For each batch with records that must commit before they are leased, the first such offset."""
         self._newest_expiry_ms = 0  # with a length limit: when the first TTL in the newest batch ends, or 0
         self.proposals: list[tuple[Proposal, Publish]] = []
         self.openings: Openings | None = None
@@ -317,8 +321,8 @@ class PublishHandler:
     def validator(self, publish: Publish, *, queued: bool) -> Callable[[int], list[OptionRun] | None] | None:
         """Return the potentially slow check to run before `offer`, or None if the batch needs none.
 
-        The caller stores the check's result in `publish.header_options`. `queued` says that earlier batches of the
-        client are still being checked, which this one must not overtake.
+        The check takes a limit on the decoded bytes. The caller stores its result in `publish.header_options`.
+        `queued` says that earlier batches of the client are still being checked, which this one must not overtake.
         """
         if self.settings is not None:
             if self.settings.rules.has_strict_priorities:
@@ -352,8 +356,8 @@ class PublishHandler:
             self._partition, base_offset, log_time_ms, publish.throttle_ms, duplicate, start_offset
         )
         publish.promise.resolve(published)
-        for retry, duplicate in publish.retries:
-            retry.resolve(Published(self._partition, base_offset, log_time_ms, publish.throttle_ms, duplicate))
+        for retry, is_duplicate in publish.retries:
+            retry.resolve(Published(self._partition, base_offset, log_time_ms, publish.throttle_ms, is_duplicate))
         self._release_permit(publish, now_ns)
 
     def release_client(self, client: str) -> None:
@@ -458,13 +462,14 @@ class PublishHandler:
         )
 
     def _handle_duplicate(self, publish: Publish) -> bool:
+        """Give a producer's retry the result of its original batch. Return False if `publish` is not a retry."""
         header = publish.header
         if header.producer_id < 0:
             return False
         original = self._producers.find(header)
         if original is None:
             return False
-        if isinstance(original, Duplicate):
+        if isinstance(original, Duplicate):  # the original has committed
             publish.promise.resolve(
                 Published(
                     self._partition, original.base_offset, self._state.log_time_ms, throttle_ms=0, duplicate=True
@@ -472,7 +477,7 @@ class PublishHandler:
             )
         elif original.key in self._in_flight:
             self._in_flight[original.key].retries.append((publish.promise, True))  # answered as a `duplicate`
-        else:
+        else:  # the original is in flight as part of a merged batch
             self._retry_of_part(original.key).then(publish.promise.complete_from)
         return True
 
@@ -552,7 +557,7 @@ class PublishHandler:
         except PlaitError as error:
             return error
         header = publish.header
-        end = self.proposed_next
+        end = self.proposed_next  # the end of the queue, before this batch
         if publish.kind == BatchKind.REJECTED:
             publish.dropped = range(header.count)
             return None
@@ -566,17 +571,21 @@ class PublishHandler:
             return None
         rejected = self.length.rejected(header.count, publish.sizes, end, publish.zero_ttl)
         fitting_records = next(rejected, header.count)  # the number of records before the first rejected one
-        is_blocked = is_from_exchange and not fitting_records and limit.records != 0
-        if is_blocked and self.length.admits_oversized(1, publish.sizes[:1], end):
-            fitting_records = 1  # a dead letter that can never fit must not block the others
+        # What exceeds the limit by itself can never fit. `admits_oversized` lets it in once no message waits.
+        if is_from_exchange:
+            # Dead letters can be resent in parts, so this applies only to the first, which blocks the others.
+            first_is_rejected = fitting_records == 0
+            allows_records = limit.records != 0
+            if first_is_rejected and allows_records and self.length.admits_oversized(1, publish.sizes[:1], end):
+                fitting_records = 1
         if fitting_records == header.count:
             return None
         is_indivisible = not is_from_exchange and publish.kind == BatchKind.WHOLE
         if is_indivisible and self.length.admits_oversized(header.count, publish.sizes, end):
-            return None  # otherwise it could never be published
+            return None
         full_error = self._admission.refuse_as_full(now_ns).error(self._name, self._partition)
         if is_from_exchange and isinstance(full_error, Overloaded):
-            full_error.details["fits"] = fitting_records
+            full_error.details["fits"] = fitting_records  # tells the sender how many records there is room for
         return full_error
 
     def _zero_ttl_indexes(self, publish: Publish) -> list[Range]:
@@ -712,6 +721,7 @@ class PublishHandler:
             publish.options = option_runs_of(publish.batch, publish.header, settings, publish.header_options)
         except PlaitError as error:
             return error
+        # Also note the first batch that may have an SQS MessageGroupId (see `has_sqs_groups`).
         # The SQS gateway publishes without a producer id, so batches of idempotent clients need no search.
         is_from_idempotent_client = publish.producers or 0 <= publish.header.producer_id < OUTBOX_PRODUCERS
         may_be_from_sqs = not is_from_idempotent_client and not settings.rules.by_amqp
@@ -727,16 +737,18 @@ class PublishHandler:
                 f"messages, and {OPTION_CHANGES_MAX:,} is the limit; nothing was stored: publish them in smaller "
                 "batches"
             )
-        large = self.has_spare_memory()
-        if state.dedup.is_full(self.log_time_ms, large) and any(run.delivery.dedup for run in publish.options):
-            held = f"{len(state.dedup):,} deduplication ids"
-        elif state.attributed_records >= (RECORDS_WITH_OPTIONS_LARGE_MAX if large else RECORDS_WITH_OPTIONS_MAX):
-            held = f"{state.attributed_records:,} messages with delivery options"
+        has_memory = self.has_spare_memory()
+        records_max = RECORDS_WITH_OPTIONS_LARGE_MAX if has_memory else RECORDS_WITH_OPTIONS_MAX
+        is_dedup_full = state.dedup.is_full(self.log_time_ms, has_memory)
+        if is_dedup_full and any(run.delivery.dedup for run in publish.options):
+            usage = f"{len(state.dedup):,} deduplication ids"
+        elif state.attributed_records >= records_max:
+            usage = f"{state.attributed_records:,} messages with delivery options"
         else:
             return None
+        condition = "" if has_memory else " while its node is short of memory"
         return Overloaded(
-            f"{self._name} has {held}, which is its limit{'' if large else ' while its node is short of memory'}; "
-            "nothing was stored; try again later",
+            f"{self._name} has {usage}, which is its limit{condition}; nothing was stored; try again later",
             reason="specials",
             retry_after_ms=OPTIONS_RETRY_MS,
         )
@@ -764,7 +776,7 @@ class PublishHandler:
         """
         if any(attrs.deliver_at_ms or attrs.group or attrs.dedup for attrs in attributes):
             return 0
-        credit = self.length.credit()
+        credit = self.length.credit()  # how many more messages the AMQP consumers can take
         if not credit:
             return 0
         return max(0, credit - self.length.ready_records(self.proposed_next))

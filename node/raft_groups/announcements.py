@@ -94,7 +94,7 @@ class Announcements(Actor):
         """Announce the address at which clients reach one of this node's listeners."""
         self._addresses[self.node_id][listener] = address
         self._missing[listener] = MissingListener(listener)
-        self._outboxes.clear()
+        self._outboxes.clear()  # so that every peer is told again
         self._schedule()
 
     def listeners_opened(self) -> None:
@@ -245,6 +245,8 @@ class Announcements(Actor):
         self._schedule()
 
     def _schedule(self, wait_ms: int = 0) -> None:
+        """Have `handle` run after `wait_ms` and the pause between rounds, unless it is already due sooner."""
         when_ns = max(self.host.clock.monotonic_ns() + wait_ms * 1_000_000, self._next_round_ns)
-        if any(self._addresses.values()) and (self.alarm_ns is None or when_ns < self.alarm_ns):
+        any_node_advertises = any(self._addresses.values())
+        if any_node_advertises and (self.alarm_ns is None or when_ns < self.alarm_ns):
             self.host.alarm(when_ns, self, None)

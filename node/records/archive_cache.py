@@ -120,6 +120,7 @@ class ArchiveCache:
         """Like `get`, but only if that saves time and costs other readers nothing."""
         if source in self._slots or not self._has_room_ahead():
             return
+        # For a store with a low latency this is 0 or less, so nothing is read ahead.
         useful_downloads = self.downloader.latency_ms // LATENCY_MS_PER_DOWNLOAD - 1
         if len(self._running.slots) < min(useful_downloads, DOWNLOADS_MAX):
             self._start(source, following)
@@ -167,6 +168,7 @@ class ArchiveCache:
         return has_failed and self._clock.monotonic_ns() >= slot.download.ended_ns + RETRY_MS * NS_PER_MS
 
     def _start(self, source: Source, following: Sequence[Source], cause: str = "") -> _Slot:
+        """Start one request to the store. For a retry, `cause` says why the previous download failed."""
         downloads = [self._add_running(source, cause)]
         for later in following:
             if later in self._slots or not later.follows(downloads[-1].source) or not self._has_room_ahead():
@@ -188,7 +190,7 @@ class ArchiveCache:
         self._running.remove(slot)
         slot.size_bytes = _memory_bytes(download)
         self._make_room(slot.size_bytes)
-        self._spare.add(slot)
+        self._spare.add(slot)  # `_reserve` can only move a slot that is in a pool
         if download.items is not None:  # it succeeded; a failed one stays spare
             pool = self._held if download in self._awaited else self._ahead
             self._reserve(slot, pool, SHORT_HOLD_MS)

@@ -14,7 +14,7 @@ _PRECISION = Context(prec=20, traps=[])
 
 
 def add(current: bytes, increment: bytes) -> bytes | str:
-    """Return the sum as bytes, or the reason for a refusal as a string."""
+    """Return the sum of two signed 64-bit integers as bytes, or the reason for a refusal as a string."""
     if not (_INTEGER.fullmatch(current) and -(2**63) <= int(current) < 2**63):
         return "not_integer"
     total = int(current) + int(increment)

@@ -5,8 +5,8 @@ batch names the one before it, and the leader refuses it unless it has accepted 
 refused one are refused too, and the sender resends them together.
 
 A batch is *unacknowledged* if its client expects no response, as with Kafka's acks=0. Such batches wait without a
-time limit while their client is connected. After it leaves, their promises are *abandoned*. They then wait beyond
-their deadline only while the partition keeps storing some of them and the node has memory.
+time limit while their client is connected. After it leaves, their promises are *abandoned*. They then fail at
+their deadline, unless the partition is still storing some of them and the node has free memory.
 """
 
 from __future__ import annotations
@@ -87,13 +87,19 @@ class _Sender(Actor):
             forwarder = self._publisher.forwarder
             is_storing = forwarder.now_ns() < self._storing_until_ns
             may_pass_deadline = is_storing and forwarder.pressure.memory_percent < 100
-            return time_left_ns <= 0 and entry.promise.abandoned and not may_pass_deadline
+            if time_left_ns > 0 or may_pass_deadline:
+                return False
+            return entry.promise.abandoned  # the deadline applies only once the client has left
         if entry.promise.abandoned:
             return True
-        # Only a producer without an id needs to wait here for a leader. An idempotent one can retry safely.
-        if isinstance(refusal, NotLeader) and entry.header.producer_id < 0:
-            return time_left_ns < SEARCH_MS * NS_PER_MS  # another search would end after the deadline
-        return time_left_ns <= 0 or not isinstance(refusal, Overloaded)
+        if isinstance(refusal, NotLeader):
+            is_idempotent = entry.header.producer_id >= 0
+            if is_idempotent:
+                return True  # the producer can safely retry by itself
+            return time_left_ns < SEARCH_MS * NS_PER_MS  # another search for a leader would end too late
+        if isinstance(refusal, Overloaded):
+            return time_left_ns <= 0
+        return True
 
     def _send(self) -> None:
         if self._is_sending:  # a result that is known at once must not recurse

@@ -17,12 +17,12 @@ from msgspec.structs import replace
 from node.slow_hosts.delays import CAUSES, Cause, Delays, RecentDelays
 
 SLOW_SECONDS = 6
-"""A host records its delays once a second. It is judged by the delay that this many recent records reach."""
+"""A host records its delays once a second. It is judged by the Nth highest recent delay, where this is N."""
 PEER_SECONDS = 3
-"""A host reports to its peers the delay that this many of its recent records reach.
+"""A host reports its Nth highest recent delay to its peers, where this is N.
 
-That is fewer than SLOW_SECONDS. So when all hosts slow down together, each sees its peers' delays rise before its
-own count, and does not judge itself slow.
+It is less than SLOW_SECONDS, so the reported delay rises sooner than the judged one. When all hosts slow down
+together, each therefore sees that its peers are slow too, and does not set itself aside.
 """
 FACTOR = 3
 """A host becomes slow at this multiple of its peers' delay, plus the cluster's tolerance."""
@@ -61,7 +61,7 @@ class Slowness(Struct, frozen=True):
 
 def delays_for_peers(recent: RecentDelays) -> Delays:
     """Return the delays to report. A measure with too few samples, as for a seldom used disk, gives its lowest."""
-    return recent.lowest() | recent.reached_in(PEER_SECONDS)
+    return recent.lowest() | recent.reached_in(PEER_SECONDS)  # dicts by measure; the second overrides the first
 
 
 def find_slowness(
@@ -119,7 +119,7 @@ class Recovery:
     def __init__(self) -> None:
         self.slowness: Slowness | None = None
         self._well_ms = WELL_MS
-        self._until_ms: int | None = None
+        self._until_ms: int | None = None  # when the latest slowness ends or ended
 
     def update(self, now_ms: int, measured: Slowness | None) -> None:
         if measured is not None:

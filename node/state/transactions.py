@@ -232,7 +232,7 @@ class Transactions:
         """Like `begin`, but without the limits, which the leader has already checked with `check_begin`.
 
         The transaction's first batch follows in the log, so a refusal here would lose records of a transaction
-        that may commit. It does nothing only if the transaction has ended, or the producer has an open one.
+        that may commit. So this opens it unless it has already ended, or the producer has an open one.
         """
         if producer_id not in self.open and serial > self._fences.last_ended(producer_id):
             self.open[producer_id] = OpenTransaction(serial, log_time_ms, until_ms, has_level_7=True)
@@ -279,20 +279,22 @@ class Transactions:
             return _not_open(producer_id, epoch)
         all_acked = transaction.acked.get(subscription, PackedRanges())
         requested = normalize((first, last) for _, first, last in items)
-        # The new ranges merge with the acknowledged ones that they overlap or touch.
+        # Check the limit on ranges. New ones merge with the acknowledged ones that they overlap or touch.
         touching: list[tuple[int, int]] = []
         for first, last in requested:
             touching += all_acked.overlapping(first - 1, last + 1)
         nearby_acked = normalize(touching)
-        added_ranges = len(normalize((*nearby_acked, *requested))) - len(nearby_acked)
+        merged = normalize((*nearby_acked, *requested))
+        added_ranges = len(merged) - len(nearby_acked)
         if transaction.range_count + added_ranges > transaction.limits.ranges:
             return _too_large(transaction, "this partition", "nothing was acknowledged")
         shared = self._shared.get(subscription)
         if shared is None:
-            return Settled(0, requested)
+            return Settled(records=0, lost=requested)
         locked, lost = transaction_locks.lock_acked(shared, items, nearby_acked)
         for first, last in locked:
-            transaction.acked.setdefault(subscription, all_acked).add(first, last)
+            transaction.acked[subscription] = all_acked  # it is new if this is the subscription's first ack
+            all_acked.add(first, last)
         acked_count = 0 if lost else sum(last - first + 1 for _, first, last in items)
         return Settled(acked_count, lost)
 
@@ -313,11 +315,14 @@ class Transactions:
             self._fences = Fences()
         self._fences.end(log_time_ms, producer_id, serial, until_ms)
         transaction = self.open.get(producer_id)
-        if transaction is None or transaction.epoch > serial:
+        if transaction is None:
+            return False
+        open_serial = transaction.epoch
+        if open_serial > serial:  # a delayed outcome of an earlier transaction
             return False
         if transaction.committed is None:
             # If the outcome is that of a later transaction, this one was left behind, and is aborted.
-            transaction.committed = committed and transaction.epoch == serial
+            transaction.committed = committed and open_serial == serial
         budget = self._deduplicate(log_time_ms, transaction, budget)
         budget = self._release_published(log_time_ms, transaction, budget)
         self._release_acked(log_time_ms, transaction, budget)
@@ -393,13 +398,17 @@ class Transactions:
     def _find(self, producer_id: int, epoch: int) -> OpenTransaction | None:
         """Return the transaction if it still accepts records and acks."""
         transaction = self.open.get(producer_id)
-        if transaction is None or epoch_of(transaction.epoch) != epoch or transaction.committed is not None:
+        if transaction is None:
+            return None
+        serial = transaction.epoch
+        if epoch_of(serial) != epoch or transaction.committed is not None:
             return None
         return transaction
 
     def newest_serial(self, producer_id: int) -> int:
         transaction = self.open.get(producer_id)
-        return max(self._fences.last_ended(producer_id), -1 if transaction is None else transaction.epoch)
+        open_serial = -1 if transaction is None else transaction.epoch
+        return max(self._fences.last_ended(producer_id), open_serial)
 
     def _mark_aborted(self, first: int, last: int) -> None:
         if self.on_aborted is not None:

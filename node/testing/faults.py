@@ -53,14 +53,14 @@ class Faults:
 
     def reset(self) -> None:
         self.clear()
-        self._submit("forget")
+        self._submit("forget")  # drops the notes
         self._log.truncate()
 
     def has(self, kind: Kind) -> bool:
         return any(fault.kind == kind for fault in self.active)
 
     def strike(self, kind: Kind, *keys: str) -> Fault | None:
-        """Return the fault that hits the next event of these queues or topics, if any.
+        """Return the fault that hits the next event of the queues or topics named in `keys`, if any.
 
         Each queue or topic has its own random sequence, so the traffic of the others does not change it.
         """

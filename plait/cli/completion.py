@@ -69,17 +69,17 @@ def completion(
     words, is_quoted = _split(line.replace("\\\n", ""))
     _program, *before, typed = words
     before = [os.path.expandvars(word) for word in before]
-    for word, text in _candidates(before, typed):
+    for word, description in _candidates(before, typed):
         # bash gets only the untyped rest, which its script appends: bash splits words at = and :, unlike shlex.
         rest = word.removeprefix(typed)
         if shell == "fish":
-            print(word, text, sep="\t")
+            print(word, description, sep="\t")
         elif shell == "zsh":
             escaped = _escape(r"[:\\]", word)
-            print(f"{escaped}:{text}" if text else escaped)
-        elif not is_quoted:
+            print(f"{escaped}:{description}" if description else escaped)
+        elif not is_quoted:  # bash
             print(_escape(r"[^\w@%+=:,./-]", rest))
-        elif not re.search(r"""['"$`\\!]""", rest):  # inside quotes, offer only what needs no escaping
+        elif not re.search(r"""['"$`\\!]""", rest):  # bash inside quotes: offer only what needs no escaping
             print(rest)
 
 
@@ -123,9 +123,9 @@ def _candidates(before: list[str], typed: str) -> list[tuple[str, str]]:
     for row in output.getvalue().split("\n"):
         if not row or row.startswith(_SEPARATOR):
             continue
-        word, _, text = (prefix + row).partition("\t")
+        word, _, description = (prefix + row).partition("\t")
         if word.startswith(typed):
-            candidates.append((word, text))
+            candidates.append((word, description))
     return candidates
 
 

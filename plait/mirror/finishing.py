@@ -83,8 +83,8 @@ class Finisher:
 
     def _begin(self, request: FinishRequest, tasks: list[Task]) -> _Watch | None:
         """Start the quiet period of a request. Return None if the request is incomplete, or is refused at once."""
-        names_asked = sum(1 for record in self._context.mirrored.values() if record.request == request)
-        if names_asked < request.names:
+        arrived_count = sum(1 for record in self._context.mirrored.values() if record.request == request)
+        if arrived_count < request.names:  # the number of names in the whole request
             return None  # a large request arrives in parts, and some are still missing
         self._discover()  # topics and partitions that were added just now
         for task in self._tasks.values():
@@ -113,13 +113,16 @@ class Finisher:
             reason = task.problem or _objection(watch.before[task], after[task])
             if reason:
                 reasons.append(f"{task.name}: {reason}")
-        is_quiet = not reasons
-        if is_quiet and not watch.request.force:
-            # A slow, last check for messages that the lag omits, such as other consumers' unacknowledged ones.
-            reasons = [f"{task.name}: {cause}" for task, cause in self._link.find_hidden(watch.tasks).items()]
-        if not reasons or watch.request.force:
+        if watch.request.force:
             for reason in reasons:
                 self._context.notice(f"finishing by force, although {reason}")
+            self.finish(watch.tasks)
+            return
+        is_quiet = not reasons
+        if is_quiet:
+            # A slow, last check for messages that the lag omits, such as other consumers' unacknowledged ones.
+            reasons = [f"{task.name}: {cause}" for task, cause in self._link.find_hidden(watch.tasks).items()]
+        if not reasons:
             self.finish(watch.tasks)
         elif watch.periods < PERIODS_MAX and not is_quiet:
             self._watch = _Watch(watch.request, watch.tasks, after, time.monotonic(), watch.periods + 1)

@@ -21,6 +21,7 @@ from dataclasses import dataclass
 from plait.wire.errors import BadRequest
 
 MECHANISM = "SCRAM-SHA-256"
+"""The default mechanism."""
 SHA_512 = "SCRAM-SHA-512"
 """Only Kafka's clients use it."""
 ALGORITHMS = {MECHANISM: "sha256", SHA_512: "sha512"}
@@ -63,7 +64,8 @@ def derive_keys(spelling: bytes, salt: bytes, iterations: int, mechanism: str = 
 def hash_password(password: str, salt: bytes, iterations: int = ITERATIONS, mechanism: str = MECHANISM) -> str:
     """Hash a new password. Raises BadRequest if it is invalid."""
     forms = spellings(password)
-    if any(character < " " for character in password):
+    has_control_characters = any(character < " " for character in password)
+    if has_control_characters:
         raise BadRequest("the password has control characters or line breaks, which SASLprep prohibits")
     return hash_spellings(forms, salt, iterations, mechanism)
 

@@ -10,11 +10,13 @@ from plait.wire.native.requests.policies import DeletePolicy, ListPolicies, SetP
 
 @handles(SetPolicy)
 def set_policy(session: Session, request: SetPolicy, _: memoryview) -> None:
-    rule = request.pattern, request.apply_to, request.priority, request.definition
-    promise = session.broker.policies.put(Policy(request.name, *rule, request.operator))
+    policy = Policy(
+        request.name, request.pattern, request.apply_to, request.priority, request.definition, request.operator
+    )
+    promise = session.broker.policies.put(policy)
     warnings = session.broker.topology.rack_warnings(request.definition.get("leader_rack"))
-    notes = {"kind": "policy", "name": request.name, "warnings": warnings} if warnings else {}
-    session.reply(request.correlation, promise.map(lambda created: {"created": created, **notes}))
+    warning_fields = {"kind": "policy", "name": request.name, "warnings": warnings} if warnings else {}
+    session.reply(request.correlation, promise.map(lambda created: {"created": created, **warning_fields}))
 
 
 @handles(ListPolicies)

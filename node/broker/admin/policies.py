@@ -28,7 +28,7 @@ CONFIRM_WAIT_MS = 3_000
 CONFIRMATIONS_IN_FLIGHT = 64
 MATCH_NS_MAX = 500_000_000
 """The time budget for matching new patterns against all of a namespace's queues."""
-NAME_NS_MAX = 100_000
+EXTRA_NS_PER_QUEUE = 100_000
 """What each queue adds to that budget."""
 
 
@@ -52,7 +52,7 @@ class PolicyAdmin(BrokerService):
                 changed.append(policy)
             if old is None or old.pattern != policy.pattern:
                 new_patterns.append(policy.pattern)
-        changed.sort(key=lambda policy: -policy.priority)
+        changed.sort(key=lambda policy: -policy.priority)  # the highest priority is stored first
 
         await self.check_speed(host, new_patterns)
         if self._catalogue.features < LEVEL_8:  # older nodes take only one policy per command
@@ -95,7 +95,7 @@ class PolicyAdmin(BrokerService):
                 continue
             compiled.matching(name)
             spent_ns = clock.monotonic_ns() - began_ns
-            budget_ns += NAME_NS_MAX - spent_ns
+            budget_ns += EXTRA_NS_PER_QUEUE - spent_ns
             if budget_ns < 0:
                 raise SettingInvalid("a pattern is too slow for this many queues; use fewer nested repetitions")
 
@@ -133,7 +133,7 @@ class PolicyAdmin(BrokerService):
         groups: list[int] = []
         async for topic in paced(self._clock, list(self._catalogue.topics())):
             old = before.get(topic.topic_id, topic.settings)
-            if old is not topic.settings and old != topic.settings:  # the first test is only faster
+            if old is not topic.settings and old != topic.settings:  # `is not` skips most slow comparisons
                 groups += topic.groups
         with trio.move_on_after(CONFIRM_WAIT_MS / 1_000):
             for start in range(0, len(groups), CONFIRMATIONS_IN_FLIGHT):

@@ -88,6 +88,7 @@ class AccessControl:
     def is_member(self, user: str, namespace: str) -> bool:
         """Return whether the user has any permission in a namespace."""
         restricted = self.enforced() and not self.is_administrator(user)
+        # "any" is the right to see a queue, topic or exchange (rights.py).
         return not restricted or (namespace, "any") in self.rules(user)
 
     def is_administrator(self, user: str) -> bool:
@@ -115,7 +116,7 @@ class AccessControl:
     def acls(self, user: str) -> dict[str, Acls]:
         """Return the ACLs that apply to a user, by namespace. An administrator has none."""
         if user not in self._acls:
-            self.rules(user)
+            self.rules(user)  # also fills `_acls`
         return self._acls[user]
 
     def _permissions(self, user: str) -> Iterator[tuple[str, Permissions]]:

@@ -5,6 +5,7 @@ cut (`cuts.py`) calls `pause`, `begin` and `report`. The backup then calls `read
 
 This is copy-on-write: a state is saved only when it is read or is about to change, so an idle partition costs next
 to nothing. The log entries that a saved state refers to are *pinned*, and stay on disk until the cut is released.
+The state's `live` ranges are their offsets.
 """
 
 from __future__ import annotations
@@ -136,14 +137,14 @@ class LocalCuts(BrokerService):
             raise Unavailable("the pause for a backup has timed out")
         if len(self._shares) >= CUTS_MAX:
             longest_idle = min(self._shares, key=lambda other: self._shares[other].expires_ns)
-            self.keep(longest_idle, keeps=False)
+            self._release(longest_idle)
         share = _Share(unreported=dict(self._groups.opened), committed=set(committed))
         self._shares[cut] = share
         # `_record_replica` fills in the open replicas. One that is only on disk may hold anything, so it
         # counts as used.
         share.replicas = dict.fromkeys(self._groups.stored_groups(), Replica(term=0, is_used=True))
         self._gate.observer = self
-        self.keep(cut, keeps=True)
+        self._renew(cut)
         self._tasks.spawn("cut/expiry", self._expire, cut)
         return self._resume(cut)
 
@@ -158,19 +159,25 @@ class LocalCuts(BrokerService):
         return Report(pause_ms, share.replicas)
 
     def keep(self, cut: str, keeps: bool) -> None:
-        """Renew a cut, or release it."""
-        share = self._shares.get(cut)
+        """Renew a cut if `keeps` is true, and otherwise release it."""
+        if keeps and cut in self._shares:
+            self._renew(cut)
+        else:
+            self._release(cut)
+
+    def _renew(self, cut: str) -> None:
+        self._shares[cut].expires_ns = self._clock.monotonic_ns() + CUT_IDLE_MS * NS_PER_MS
+
+    def _release(self, cut: str) -> None:
+        share = self._shares.pop(cut, None)
         if share is None:  # this node may have paused for a cut that never began here
             self._resume(cut)
-        elif keeps:
-            share.expires_ns = self._clock.monotonic_ns() + CUT_IDLE_MS * NS_PER_MS
-        else:
-            del self._shares[cut]
-            self._gate.observer = self if self._shares else None
-            for led in share.led.values():
-                if isinstance(led.state, SavedState) and led.state.live and not led.group.stopped:
-                    led.group.release()  # lets it delete the entries that were pinned
-            self._groups.drop_postponed()  # deletes the removed replicas that were kept for a cut
+            return
+        self._gate.observer = self if self._shares else None
+        for led in share.led.values():
+            if isinstance(led.state, SavedState) and led.state.live and not led.group.stopped:
+                led.group.release()  # lets it delete the entries that were pinned
+        self._groups.drop_postponed()  # deletes the removed replicas that were kept for a cut
 
     async def read(self, request: ReadState | ReadBatches | CountRecords) -> StateChunk | Batches | list[int]:
         part = request.part
@@ -182,7 +189,7 @@ class LocalCuts(BrokerService):
             data, count = await saved.encoded(self._clock)
             start = saved.end
             if live:
-                start, _ = live[0]
+                start, _ = live[0]  # the first offset that has a message
             return StateChunk(
                 data=data[request.position : request.position + PAGE_BYTES],
                 size_bytes=len(data),
@@ -202,7 +209,8 @@ class LocalCuts(BrokerService):
         # A tiered topic (one with `local_retention`) also needs the batches' latest log time, record timestamp and
         # Redis stream ID.
         latest = latest_of(batches) if part.local_retention and batches else (0, 0, b"")
-        return Batches(msgpack.encode(batches), request.end if is_complete else batches[-1].end, records, latest)
+        next_offset = request.end if is_complete else batches[-1].end
+        return Batches(msgpack.encode(batches), next_offset, records, latest)
 
     # Called through the `ApplyGate`
 
@@ -241,7 +249,7 @@ class LocalCuts(BrokerService):
             if expires_ns <= self._clock.monotonic_ns():
                 break
             await self._clock.sleep_until(expires_ns)
-        self.keep(cut, keeps=False)
+        self._release(cut)
 
     def _is_being_copied(self, group: int) -> bool:
         return any(group in share.led and share.led[group].saved().live for share in self._shares.values())
@@ -286,13 +294,13 @@ class LocalCuts(BrokerService):
         adds_commits = bool(share.committed)
         if partition is not None:
             if partition.state.imported.is_active or is_exclusive(partition.topic):
-                return
-            if not partition.state.transactions.open:
-                adds_commits = False
+                return  # a backup omits exclusive queues, and partitions that are being restored
+            adds_commits = adds_commits and bool(partition.state.transactions.open)
             share.led[group_id] = _Led(group, partial(partition.save, share.committed))
         elif (coordinator := replicas.coordinator(group_id)) is not None:
             share.led[group_id] = _Led(group, partial(save_offsets, coordinator.state, share.committed))
         elif (strings := replicas.strings(group_id)) is not None:
-            adds_commits = False
+            adds_commits = False  # strings take no part in these transactions
             share.led[group_id] = _Led(group, partial(save_strings, strings, self._key_of_string))
+        # A negative version tells the backup not to rely on the index (see `Replica.version`).
         replica.version = -group.applied_index if adds_commits else group.applied_index

@@ -44,14 +44,14 @@ def save_offsets(state: CoordinatorState, committed: Committed) -> SavedState:
 
     Those are given as (producer id, serial). A *serial* numbers one producer's transactions.
     """
-    positions = state.positions.snapshot()
-    pending = state.transactions.staged.snapshot()
+    positions_steps = state.positions.snapshot()
+    staged_steps = state.transactions.staged.snapshot()
 
     def steps() -> Steps[tuple[bytes, int]]:
         # Commit the transactions in a private copy of the state.
-        positions_snapshot = yield from positions
+        positions_snapshot = yield from positions_steps
         store = yield from OffsetStore.from_snapshot(positions_snapshot)
-        staged_snapshot = yield from pending
+        staged_snapshot = yield from staged_steps
         staged = yield from StagedOffsets.from_snapshot(staged_snapshot, store)
         _, open_transactions, _ = staged_snapshot
         for producer_id, serial, _ in open_transactions:

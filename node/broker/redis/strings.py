@@ -88,7 +88,9 @@ class StringService(BrokerService):
         """
         operations = first_page(operations)
         is_read = all(operation.action in READS for operation in operations)
-        if self._catalogue.topic(STRINGS_TOPIC) is None and self._catalogue.features >= LEVEL_7:
+        has_group = self._catalogue.topic(STRINGS_TOPIC) is not None
+        if not has_group and self._catalogue.features >= LEVEL_7:
+            # Create the Raft group only for an operation that may change something.
             may_create = any(operation.action in GROWING for operation in operations)
             changes_old_strings = self._catalogue.keys.strings and not is_read
             if may_create or changes_old_strings:
@@ -97,7 +99,7 @@ class StringService(BrokerService):
                 not_found = [Outcome(matched=0, values=[None] * len(operation.names)) for operation in operations]
                 return Outcomes(now_ms=0, items=not_found)
         group = await self._group()
-        if group is None:
+        if group is None:  # the strings are still in the catalogue, which runs one operation at a time
             try:
                 return Outcomes(self._clock.wall_ms(), [await self._run_in_catalogue(operations[0])])
             except StaleGeneration:  # the strings have just begun to move
@@ -217,7 +219,7 @@ class StringService(BrokerService):
             return Outcome(len(values) - values.count(None), values)
         # The catalogue cannot increment a value or set several at once. Those need the strings' Raft group.
         if operation.action.startswith("add") or len(operation.values) > 1:
-            check_features(LEVEL_7, self._catalogue.features)
+            check_features(LEVEL_7, self._catalogue.features)  # raises below that level
         change = ChangeKeys(
             operation.action,
             keys,
@@ -261,7 +263,10 @@ class StringService(BrokerService):
     def _string_name_of_topic(self, topic: str) -> str:
         """Return the name of the string that has the same Redis key as a topic."""
         name = self.name_of(topic)
-        if self.key_of(name) == topic:  # the topic is in the default namespace
+        # `key_of` spells a name of the default namespace. For "x" in the namespace "shop", it would escape
+        # "shop.x", and so differ from the topic's name.
+        is_in_default_namespace = self.key_of(name) == topic
+        if is_in_default_namespace:
             return name
         namespace, _, name = name.partition(".")
         return string_prefix(namespace) + name

@@ -1,16 +1,19 @@
-"""Collects the packs that the root checkpoints need, directly and through the lists of their spans.
+"""Finds the stored objects that the archive still needs, so that the others can be deleted (`deletion`).
 
-The *roots* are the checkpoints whose indexes decide which packs stay (`deletion`). A *pack* is a stored object
-that holds many compressed *blobs*. An *extent* is a blob with the messages of one range of offsets. A partition's
-*tier* is its old records, which only the archive has. It is divided into *spans*, and each span has a stored
-*list* of its extents.
+- A *checkpoint* is one numbered, incremental backup. Its *index* has an entry for each saved partition.
+- The *roots* are the checkpoints whose data must stay.
+- A *pack* is a stored object with many compressed *blobs*. It has the number of the checkpoint that wrote it.
+- An *extent* is a blob with the messages of one range of offsets.
+- A partition's *tier* is its old records, which only the archive has. It is divided into *spans*.
+- A span's *list* names its extents. The list is itself a blob, `span.blob`.
+- An *offer* has the spans that a partition was asked to adopt, and may still adopt.
 
-A *checkpoint* is one numbered, incremental backup. A pack has the number of the checkpoint that wrote it. An
-*offer* has the spans that a partition was asked to adopt, and may still adopt.
+A root needs the packs that it names directly, and those that the lists of its spans name.
 """
 
 from __future__ import annotations
 
+import math
 from collections import Counter, defaultdict
 from itertools import chain
 
@@ -24,8 +27,8 @@ from plait.archive.tiers.span_lists import PackUse, SpanLists
 from plait.archive.upkeep.deletion import root_numbers
 from plait.backup_protocol.tiers import Blob, Span
 
-LIST_PACKS_PER_STEP = 8
-"""How many packs of lists are read together. This is also the least that one `advance` reads."""
+PACKS_PER_READ = 8
+"""How many packs of lists are read together. A step, which is one call of `advance`, does one or more reads."""
 STEPS_MAX = 60
 """A newly started archiver must read every list. It sizes its steps to finish in about this many."""
 
@@ -51,7 +54,7 @@ class References:
 
         None until the roots are read.
         """
-        self._packs_per_step = LIST_PACKS_PER_STEP
+        self._packs_per_step = PACKS_PER_READ
         self.latest = latest
         self.roots: set[int] = set()
         self.spans: dict[Span, int] = {}
@@ -71,11 +74,12 @@ class References:
             self._unread_roots.pop()
         if self._unread_lists is None:
             self._unread_lists = self._find_unread_lists()
-            self._packs_per_step = max(LIST_PACKS_PER_STEP, len(self._unread_lists) // STEPS_MAX)
-        for _ in range(0, self._packs_per_step, LIST_PACKS_PER_STEP):
-            next_packs = self._unread_lists[-LIST_PACKS_PER_STEP:]
+            self._packs_per_step = max(PACKS_PER_READ, len(self._unread_lists) // STEPS_MAX)
+        reads = math.ceil(self._packs_per_step / PACKS_PER_READ)
+        for _ in range(reads):
+            next_packs = self._unread_lists[-PACKS_PER_READ:]
             await self._lists.summarize(chain.from_iterable(next_packs))
-            del self._unread_lists[-LIST_PACKS_PER_STEP:]
+            del self._unread_lists[-PACKS_PER_READ:]
             if trio.current_time() > until_s:
                 break
         if self._unread_lists:
@@ -97,12 +101,12 @@ class References:
         """Say which records the nodes cannot read without a pack."""
         places = []
         for saved in self._index.values():
-            end = 0
+            end = 0  # the offset after the last record that depends on the pack
             for span in saved.spans:
                 use = self._use_of(span, pack)
-                if span.blob.pack == pack:
+                if span.blob.pack == pack:  # without its list, the whole span is unreadable
                     end = span.end
-                elif use is not None:
+                elif use is not None:  # the pack has some of the span's extents
                     end = use.end_offset
             if end > saved.tier.start:
                 places.append(f"{saved.part.name}/{saved.part.partition} before offset {end}")

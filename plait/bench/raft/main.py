@@ -26,6 +26,7 @@ def main() -> None:
     reuse_large_buffers()
     logging.configure("console", "warning")
     with profiled(config.profile):
+        # Imported late, because the node needs the import path that `use_server_packages` has set.
         import trio
 
         from plait.bench.raft.node import serve

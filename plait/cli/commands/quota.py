@@ -46,7 +46,8 @@ def clear(holder: str, /, *, options: Options = DEFAULT_OPTIONS) -> int:
     holder
         user:NAME, namespace:NAME, default-user or default-namespace.
     """
-    return _change(holder, dict.fromkeys(QUOTAS), "cleared", options)
+    no_limits: dict[str, int | None] = dict.fromkeys(QUOTAS)
+    return _change(holder, no_limits, "cleared", options)
 
 
 @app.command(name="list")
@@ -87,7 +88,7 @@ def _change(holder: str, limits: dict[str, int | None], outcome: str, options: O
         return usage_error(
             f"expected user:NAME, namespace:NAME, default-user or default-namespace, got {holder!r}"
         )
-    kind: Literal["user", "namespace"] = "user" if prefix.endswith("user") else "namespace"
+    kind: Literal["user", "namespace"] = "user" if prefix in ("user", "default-user") else "namespace"
 
     async def work(client: Client) -> None:
         await client.set_quota(kind, name, **limits)

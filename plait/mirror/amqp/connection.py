@@ -126,10 +126,10 @@ class AmqpConnection:
     def for_requests(self) -> AmqpConnection:
         """The connection on which to send requests: this one, or a second one if this one has consumers.
 
-        A response on the consumers' connection would wait behind all prefetched messages. `_has_heartbeats`
-        identifies that connection, because no other has them.
+        A response on the consumers' connection would wait behind all prefetched messages.
         """
-        return AmqpConnection(self._endpoint, self._resources) if self._has_heartbeats else self
+        has_consumers = self._has_heartbeats  # no other connection has heartbeats
+        return AmqpConnection(self._endpoint, self._resources) if has_consumers else self
 
     def inspect(self, name: str) -> Any:
         """Return a queue's `message_count` and `consumer_count`, or None if it does not exist."""

@@ -134,7 +134,8 @@ class SqsLink(Link):
         copied = _COPIED_ATTRIBUTES + (_FIFO_ATTRIBUTES if original.get("FifoQueue") == "true" else ())
         attributes = {attribute: original[attribute] for attribute in copied if attribute in original}
         dlq = dead_letter_queue(original)
-        if dlq is not None and (dlq in (name, *referrers) or not self._source.attributes(dlq)):
+        is_cycle = dlq in (name, *referrers)
+        if dlq is not None and (is_cycle or not self._source.attributes(dlq)):
             self.context.notice(
                 f"{name}: its RedrivePolicy is not copied, as {dlq} is missing or leads back to it"
             )
@@ -196,7 +197,8 @@ class SqsLink(Link):
             if not count:
                 # A poll of an empty queue takes a connection for one second. With this pause, the polls of all
                 # queues (`_movers` has an entry for each) take at most half of the connections.
-                mover.due_s = time.monotonic() + 2 * len(self._movers) / CONNECTIONS_MAX
+                pause_s = 2 * len(self._movers) / CONNECTIONS_MAX
+                mover.due_s = time.monotonic() + pause_s
 
     def measure(self, tasks: list[Task], with_readers: bool) -> dict[Task, Level]:
         levels = {}
@@ -208,6 +210,7 @@ class SqsLink(Link):
                 # A running mover may have deleted a batch at the source that `task.copied` does not include yet.
                 uncounted = running * RECEIVE_MESSAGES if counts.visible else 0
                 cause = "that are delayed or in flight" if waiting and not counts.visible else ""
+                # `ends` and `positions` have an item for each partition. An SQS queue counts as one partition.
                 levels[task] = Level(
                     lag=waiting,
                     ends=(task.copied + uncounted + waiting,),

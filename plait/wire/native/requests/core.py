@@ -1,7 +1,9 @@
 """Core requests of the native protocol, version 1.
 
 A "stream subscription" stores a reader's offsets, like a Kafka consumer group. A "shared subscription" consumes a
-topic like a queue. An unsigned last field can default to -1, because `last_optional` leaves the default unsent.
+topic like a queue.
+
+With `last_optional`, the last field is not sent if it has its default. So even an unsigned one can default to -1.
 """
 
 from collections.abc import Sequence
