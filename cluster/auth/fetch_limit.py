@@ -1,6 +1,7 @@
 """Decides which unverifiable tokens make a node fetch an issuer's keys. Anyone can send such tokens.
 
-An issuer is an identity provider that signs login tokens. A token may fail only because its keys have changed.
+An issuer is an identity provider that signs login tokens. When it changes its keys, valid tokens fail until the
+node fetches them.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """Catalogue commands that turn authentication on and manage user accounts.
 
-From feature level 9, a command that sets a user's password takes a pair of hashes (see plait/wire/passwords.py).
+From feature level 9, a command that sets a user's password has two hashes in `password_hash`: for SCRAM-SHA-256
+and for SCRAM-SHA-512 (see plait/wire/passwords.py).
 
 `@command` takes the number under which a command is logged, and in `since` the feature level that it needs.
 A `host` is a virtual host, and a *verifier* is a password hash in SCRAM's format.
@@ -108,7 +109,7 @@ class UpgradePassword(SecretCommand, frozen=True):
 
     name: str
     imported_hash: str
-    """A hash from RabbitMQ, or a SCRAM verifier that lacks one spelling (see cluster/auth/passwords.py)."""
+    """A hash from RabbitMQ, or a verifier that does not cover the password both with and without SASLprep."""
     password_hash: str
     log_time_ms: int
 

@@ -146,7 +146,7 @@ class CreateOwnedTopic(CreateTopic, frozen=True):
 
 @command(CATALOGUE, 430, since=9)
 class CreateLocalTopic(CreateOwnedTopic, frozen=True):
-    """Create a topic or queue whose partitions are spread evenly over the hosts.
+    """Create a topic or queue whose partitions are led near its client, or else spread evenly over the hosts.
 
     With `home`, the host of the declaring client, that host gets a replica of each partition and leads it.
     """

@@ -117,8 +117,8 @@ class Execution:
         only_if_empty = not self._is_forced
         topic = self._broker.access.catalogue.topic_by_id(topic_id)
         if only_if_empty and topic is not None:
-            # Preview the deletion, which is a change to no settings at all.
-            (effect,) = await self._broker.previews.count([Change(topic, topic.settings, None)])
+            # Count the messages that would be lost. `new=None` stands for a deletion.
+            (effect,) = await self._broker.previews.count([Change(topic, old=topic.settings, new=None)])
             if effect.messages != 0:  # None means that they could not be counted
                 return False
         return await self._broker.declared.delete(name, topic_id, only_if_empty).wait()

@@ -88,16 +88,11 @@ async def _fetch_group(request: Request, group: Any) -> Response:
                 rows = [_fetched_row(number, code) for number in topic.partition_indexes]
                 failed.append(_topic(request, topic, rows))
         return {"error_code": code, "topics": failed}
-    return {
-        "topics": [
-            _topic(
-                request,
-                topic,
-                [stored.row(view, number) async for number in request.pacer.each(topic.partition_indexes)],
-            )
-            for topic, view in zip(group.topics, views, strict=True)
-        ]
-    }
+    results = []
+    for topic, view in zip(group.topics, views, strict=True):
+        rows = [stored.row(view, number) async for number in request.pacer.each(topic.partition_indexes)]
+        results.append(_topic(request, topic, rows))
+    return {"topics": results}
 
 
 def _fetch_error_code(request: Request, error: PlaitError) -> Code:

@@ -48,17 +48,18 @@ class PeerAddresses:
 
     def reconcile(self, catalogue: Catalogue) -> None:
         """Connect to new or moved nodes, disconnect from removed ones, and save the addresses."""
-        own = self._identity.identity.node_id
+        own_id = self._identity.identity.node_id
         for node in catalogue.nodes():
             address = self.announced.get(node.node_id, node.peer)
-            if node.node_id != own and node.peer and address != self._known.get(node.node_id):
+            if node.node_id != own_id and node.peer and address != self._known.get(node.node_id):
                 self._connect(node.node_id, address)
+        # A peer that the catalogue lacks was either removed, or is too new to be listed here.
         unlisted = sorted(self._known.keys() - catalogue.hosts_by_node().keys())
         for node_id in filter(catalogue.node_was_removed, unlisted):
             del self._known[node_id]
             self.announced.pop(node_id, None)
             self._peers.remove_node(node_id)
-        registered = catalogue.node(own)
+        registered = catalogue.node(own_id)
         if registered is not None:
             self._own_address = registered.peer
         if self._to_persist() != dict(self._identity.identity.addresses):

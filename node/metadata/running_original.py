@@ -38,7 +38,8 @@ async def _answers_at(
     environment: Environment, identity: NodeIdentity, address: str, key: ClusterKey | None
 ) -> bool:
     auth = Authenticator(key, DIALER, environment.random)
-    hello = Hello(Identity(identity.cluster, identity.node_id, 0), 0, CONTROL, identity.node_id)
+    sender = Identity(identity.cluster, identity.node_id, store_incarnation=0)
+    hello = Hello(sender, process=0, kind=CONTROL, target=identity.node_id)
     with trio.move_on_after(TIMEOUT_S), suppress(OSError, trio.BrokenResourceError):
         stream = await environment.network.connect(*split_address(address))
         try:

@@ -123,6 +123,7 @@ class StatusService:
         for node in nodes:
             hosts.setdefault(node.host_id, []).append(node)
         hung = {node for node, report in reports.items() if HUNG_DISK in report.get("not_ready", ())}
+        # `withdrawn` has the nodes that Raft already treats as down because their disks hang.
         health = PartitionHealth(self._catalogue, up, led, self._groups.opened.get, hung | self._peers.withdrawn)
         partitions = await health.summary(self._clock)
         details = self._health.details()
@@ -158,7 +159,7 @@ class StatusService:
         partitions = PartitionSum()
         lagging: list[Group] = []
         now_ns = self._clock.monotonic_ns()
-        led: dict[int, CaughtUp] = {}
+        led: dict[int, CaughtUp] = {}  # for each group led here, the nodes whose replicas are up to date
         async for group in paced(self._clock, list(self._groups.opened.values())):
             is_under_replicated = replicas.count(group, now_ns)
             if is_under_replicated and len(lagging) < LAGGING_PARTITIONS:

@@ -2,6 +2,8 @@
 
 A publish is measured only while the queue has such a limit. So the leader reads the older messages from the log,
 and replicates their sizes. Until it is done, the total is too low, which is safe: no message that fits is evicted.
+
+A *run* is a range of consecutive offsets. Sizes are replicated as [first, last, size of each body] runs.
 """
 
 from __future__ import annotations
@@ -55,7 +57,7 @@ async def backfill_sizes(
     first = 0
     end = state.next_offset
     while is_wanted():
-        window = state.shared[QUEUE_SUBSCRIPTION].window
+        window = state.shared[QUEUE_SUBSCRIPTION].window  # the delivery state of each record
         first = window.first_unsettled(first)
         if first >= end:
             return
@@ -98,8 +100,9 @@ async def measure_bodies(source: RecordCache, ranges: list[Range]) -> list[list[
         with suppress(PlaitError):
             while first <= last:
                 await source.load(first)
-                record_runs, first = source.runs(first, min(last, source.end_of(first)))
+                record_runs, next_offset = source.runs(first, min(last, source.end_of(first)))
                 for record_run in record_runs:
                     _add_sizes(runs, iterate_run(record_run))
+                first = next_offset
                 await trio.lowlevel.checkpoint()
     return runs

@@ -1,7 +1,7 @@
 """RPCs handled by a partition's leader.
 
-A node that does not know a command also rejects the RPC kind that carries it, so it never proposes a command that
-it cannot apply.
+`@rpc` gives each kind of RPC a number, and a node rejects numbers that it does not know. So sending a new command
+in a new kind of RPC keeps an older node from proposing a command that it cannot apply.
 
 A *lease* is a delivery that awaits its ack. A *shared subscription* consumes a topic like a queue. A *redrive*
 moves dead letters back to their queue. `partition.failure` is None exactly while the local replica leads and
@@ -134,7 +134,8 @@ class DescribeRpc(PartitionRpc[PartitionStats]):
         stuck = {}
         attended = set()
         for name, (backlog, leased, consumers, *optional) in shared.items():
-            is_attended, *stuck_codes = optional or [False]
+            is_attended = optional[0] if optional else False
+            stuck_codes = optional[1:]
             counts[name] = (backlog, leased, consumers)
             stuck[name] = stuck_codes
             if consumers or is_attended:
@@ -235,6 +236,7 @@ class SettingsBarrierRpc(Rpc[None]):
     version: int
 
     def handle(self, replicas: LocalReplicas, group: int, promise: Promise[None]) -> None:
+        # A node without a replica skips both `if`s, and `post` then rejects the request.
         if replicas.partition_of(group) is not None and replicas.catalogue_version < self.version:
             promise.reject(
                 Unavailable(f"this node has not applied catalogue version {self.version} yet; try again")

@@ -1,20 +1,20 @@
 """Lets a writer continue an archive only if the archive ends with this cluster's own last checkpoint.
 
+A *checkpoint* is one numbered, incremental backup, and its *parent* is the one before it. It is made from a *cut*:
+a consistent snapshot of the cluster, with one *part* per Raft group. The *catalogue* is the replicated metadata.
+
 A copy of a cluster's disks has the same cluster id and the same offsets, and soon other records. A URL can lead
 to an empty mount point, or to an old copy of the archive. So each checkpoint gets a random id, which the writer
 *claims* in the catalogue after the cut and before it stores the checkpoint. A catalogue that knows the id belongs
 to a cluster that once had exactly that checkpoint's state. cluster/catalogue/archive_histories.py has the rules.
 
-A checkpoint's *parent* is the one before it. With a *take-over*, the operator lets this cluster begin a new
-history in the archive.
+With a *take-over*, the operator lets this cluster begin a new history in the archive.
 
-A *cut* is a consistent snapshot of the whole cluster, with one *part* per Raft group. The *catalogue* is the
-cluster's replicated metadata. A partition's *tier* is its old records, which only the archive has. It is divided
-into *spans*, and each span has a stored *list* of its extents.
+Ids and claims need feature level 9 (`cut.has_histories`), which Plait 0.4 introduced. Below that level, the only
+evidence is the number and time of the last checkpoint that an archiver *reported* to the catalogue.
 
-A *checkpoint* is one numbered, incremental backup. Ids and claims need feature level 9 (`cut.has_histories`),
-which Plait 0.4 introduced. Below that level, the only evidence is the number and time of the last checkpoint that
-an archiver *reported* to the catalogue.
+A partition's *tier* is its old records, which only the archive has. It is divided into *spans*, and each span has
+a stored *list* of its extents (the blobs with its records).
 """
 
 from __future__ import annotations
@@ -118,6 +118,7 @@ class History:
             raise
 
     async def _admit(self, cut: Cut, index: Index) -> None:
+        """Check the history and claim an id. The first time, also test the store and check the tiered records."""
         is_first_admission = not self._is_admitted
         # `is_node` marks the archiver that a node runs for its own --archive. Any other archiver must test whether
         # its URL leads to the same place as the nodes'.
@@ -199,9 +200,10 @@ class History:
         if self.last is None:
             return ""
         if self.last.id:
-            is_older = not cut.has_histories  # only a rollback takes a cluster back to before it had ids
+            # The checkpoint was written at feature level 9 or later. A cluster below that level was rolled back.
+            is_older = not cut.has_histories
         else:
-            # Both are the cluster's count of reported checkpoints: now, and at the last checkpoint.
+            # The cluster counts the checkpoints reported to it. That count must not have fallen since `last`.
             is_older = cut.checkpoints < self.last.reported
         for part in cut.parts:
             saved = index.get(part.group)
@@ -242,12 +244,12 @@ class History:
 
     async def _tier_problem(self, cut: Cut) -> str:
         """Return an error message about the first topic whose latest tiered records are unreadable, or ""."""
-        topics = await self._newest_lists(cut)
-        damage = await self._archive.verify(topics)
+        topic_by_blob = await self._newest_lists(cut)
+        damage = await self._archive.verify(topic_by_blob)
         if not damage:
             return ""
         blob, error = next(iter(damage.items()))
-        return f"{self._settings.url} lacks the tiered records of {topics[blob]!r}: {error.finding}"
+        return f"{self._settings.url} lacks the tiered records of {topic_by_blob[blob]!r}: {error.finding}"
 
     async def _hold_tiers(self, cut: Cut) -> None:
         """Store a *hold*: an object that forbids the archive's owner to delete this cluster's tiered records.
@@ -282,7 +284,8 @@ class History:
         reports = [
             report for report in cut.archives.reports if report.url == cut.archive_url and report.checkpoint != 0
         ]
-        if not reports:  # a tool may have copied the checkpoints to this new URL before their packs
+        if not reports:
+            # The URL is new. A matching id proves nothing, because a copy to it may still lack the records.
             return False
         if self.last.id:
             return self.last.archive_id == cut.archives.nodes_archive_id

@@ -9,6 +9,8 @@ that holds many compressed *blobs*. A checkpoint's *index* says which blobs hold
 
 The index is stored as a list of *deltas*: a whole index, and then its changes. `History.serves_nodes` says that
 the nodes use this archive for tiered storage. An `interval_ms` of 0 means a one-off backup.
+
+The *upkeep* runs between checkpoints. It deletes expired objects, and *scrubs* the others: checks their contents.
 """
 
 from __future__ import annotations
@@ -95,7 +97,7 @@ class Writer:
         return writer
 
     async def write(self, merges_tiers: bool) -> Checkpoint:
-        """Store the next checkpoint.
+        """Store the next checkpoint. With `merges_tiers`, also merge small blobs of tiered records.
 
         Raises PlaitError. After Fenced, WrongHistory or Damaged, the writer is unusable.
         """
@@ -126,8 +128,8 @@ class Writer:
             self._begin_series(f"checkpoint {number} in {self._archive.url} is damaged")
             return
         self.findings.scrubbed = parent.scrubbed
-        # Inherit the list of damaged objects only if this archiver or the last runs continuously. One-off backups
-        # never recheck that list, so they would report a repaired object for ever.
+        # One-off backups never recheck the list of damaged objects. If one inherited it from another, they would
+        # report a repaired object for ever.
         if self._settings.interval_ms or parent.interval_ms:
             self.findings.damage = dict(parent.damage)
         try:
@@ -140,7 +142,7 @@ class Writer:
         await self._look_up_packs([*parent.deltas, *blobs_of(self.index)])
 
     async def _look_up_packs(self, blobs: list[Blob]) -> None:
-        """Find out which of the reused packs are mostly dead, or missing."""
+        """Record the packs' sizes, by which the copier finds mostly unused ones. Note missing packs as damage."""
         # A continuous archiver lists only a few pages here, because its upkeep checks the other packs later.
         pages_max = LOOKUP_PAGES if self._settings.interval_ms else math.inf
         sizes = await self._archive.pack_sizes((blob.pack for blob in blobs), pages_max)
@@ -156,7 +158,7 @@ class Writer:
         self._copier.index = {}
 
     async def _prepare(self, merges_tiers: bool) -> _Prepared:
-        await self._history.check_place()
+        await self._history.check_place()  # the URL must still lead to the last checkpoint
         await self._packs.flush()
         self._copier.forget_unwanted_packs()
         cut, cut_s = await self._copy_cut()
@@ -182,7 +184,7 @@ class Writer:
                     raise BackupInvalid(
                         f"the address now leads to cluster {cut.cluster_id}; start the backup again"
                     )
-                # Ask before `admit`, after which the answer is always yes. So the loop runs at most twice.
+                # `may_reuse_parent` is always true once `admit` has run, so the loop repeats at most once.
                 may_reuse = self._history.may_reuse_parent(cut)
                 await self._history.admit(cut, self.index)
                 if self._history.take_over_warning:
@@ -236,7 +238,8 @@ class Writer:
         rewinds = self._still_kept(last.rewinds) if last else []
         if last and cut.time_ms < last.time_ms:
             rewinds.append(number)
-        # `anchors` lists those that began to use old tiered records again, for the deletion rule.
+        # `anchors` lists the checkpoints that use tiered records which their predecessor did not, as after the
+        # restore of a deleted topic. The upkeep must not delete those records (upkeep/deletion.py).
         anchors = self._still_kept(last.anchors) if last else []
         if adds_old_spans(self.index, index, cut.cluster_id):
             anchors.append(number)
@@ -261,6 +264,7 @@ class Writer:
             archive_id=claim.archive_id if claim else "",
             id=claim.checkpoint_id if claim else "",
             parent_id=last.id if last else "",
+            # The total change of the wall clock that does not count toward expiry.
             unproven_ms=unproven_ms(last, cut.time_ms, self._proven_elapsed_ms(cut, cut_s)) if last else 0,
             rewinds=rewinds,
             anchors=anchors,

@@ -198,13 +198,17 @@ class _Run:
         return claimed.partitions
 
     def _measure(self) -> None:
-        """Update each task's lag. With --once, finish the tasks that have caught up."""
+        """Update each task's lag. With --once, finish the tasks that have caught up.
+
+        A `level` has, by partition, where the source `ends` and the `positions` up to which it is copied. A task's
+        goal is the `ends` of its first measurement, so that --once finishes even if the source keeps growing.
+        """
         complete = []
         for task, level in self._link.measure(self._active(), with_readers=False).items():
             task.lag = level.lag
             task.copied_when_measured = task.copied
             # A `lag_cause` says why the remaining messages cannot be copied yet, as when they are delayed.
-            # Report it only if the source still ends where it did at the first measurement.
+            # Report it from the second measurement on, and only if the source has not grown since the first.
             if level.lag_cause and self._job.once and self._goals.get(task) == level.ends:
                 self._context.notice(f"{task.name}: waiting for messages {level.lag_cause}")
             goal = self._goals.setdefault(task, level.ends)

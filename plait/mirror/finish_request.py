@@ -62,7 +62,8 @@ def finish(
     if len(wildcards) > PATTERNS_MAX:
         raise BadRequest(f"give at most {PATTERNS_MAX} patterns at a time")
     request = FinishRequest(secrets.token_hex(8), len(names), quiet_ms, force, wildcards)
-    plait.on_interrupt = partial(_ask, names=names, request=None)  # Ctrl-C withdraws the request
+    # Ctrl-C withdraws the request. The hook gets a new connection as its first argument.
+    plait.on_interrupt = partial(_ask, names=names, request=None)
     _ask(plait, names, request)
     unanswered, reason = _wait(plait, patterns, request)
     if unanswered and force:
@@ -125,4 +126,6 @@ def _why_not(name: Mirrored, listing: Listing, refusals: dict[str, str], waited_
         return f"{mirror} is not running"
     if name.run in listing.outages and waited_s > OUTAGE_S:
         return f"{mirror} is {listing.outages[name.run]}"
-    return refusals.get(name.run, f"{mirror} was restarted, or got another request")
+    if name.run not in refusals:
+        return f"{mirror} was restarted, or got another request"
+    return refusals[name.run]

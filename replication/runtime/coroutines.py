@@ -60,7 +60,7 @@ class Coroutines(Actor):
     def start(self, result: Promise[T], run: Callable[..., Coroutine[Any, Any, T]], *args: Any) -> None:
         """Complete `result` with the value or exception of `run(*args)`. Abandoning it cancels the coroutine."""
         call = _Call(self, result, run, args)
-        self.post(call, always=True)
+        self.post(call, always=True)  # even if the mailbox is full
         result.when_abandoned(call.cancel)
 
     def handle(self, messages: list[_Call]) -> None:

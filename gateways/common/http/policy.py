@@ -51,12 +51,11 @@ class ConsolePolicy(Struct, frozen=True):
 
         Scrapers are exempt, because they use host names that no setting lists.
         """
-        # Browsers send Accept-Language, and a web page cannot remove it. Scrapers in Node.js send it too, and are
-        # told apart by their Sec-Fetch-Mode. A browser that sends Sec-Fetch-Mode also sends Sec-Fetch-Site, so
-        # `is_from_page` catches it.
-        has_browser_language = b"accept-language" in headers and b"sec-fetch-mode" not in headers
-        has_browser_agent = headers.get(b"user-agent", b"").startswith(b"Mozilla/")
         is_from_page = b"origin" in headers or b"sec-fetch-site" in headers
+        has_browser_agent = headers.get(b"user-agent", b"").startswith(b"Mozilla/")
+        # A browser that sends no Sec-Fetch headers still sends Accept-Language, which a page cannot remove.
+        # Scrapers in Node.js send that too, but together with Sec-Fetch-Mode.
+        has_browser_language = b"accept-language" in headers and b"sec-fetch-mode" not in headers
         if has_browser_language or has_browser_agent or is_from_page:
             self._check_host(headers, login_required=False)
 

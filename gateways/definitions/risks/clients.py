@@ -1,4 +1,4 @@
-"""Finds the clients whose declarations, publishes or connections would be refused.
+"""Finds the clients whose declarations, publishes or connections would be refused once a plan is applied.
 
 Many clients declare their queues at every start, and are refused if the stored settings differ. `usage` has the
 cluster's current figures, in which None means unknown, and counts as a risk.
@@ -73,7 +73,8 @@ def _refuses_amqp_declaration(before: State, place: Place, old: Topic, new: Topi
         return False
     auto_delete = isinstance(old.declared, QueueSettings) and old.declared.auto_delete
     try:
-        before.declarations(place).amqp(arguments, auto_delete).check_equivalent(new.kind, new_settings)
+        old_declaration = before.declarations(place).amqp(arguments, auto_delete)
+        old_declaration.check_equivalent(new.kind, new_settings)
     except SettingInvalid:
         return True
     return False
@@ -197,7 +198,8 @@ def _reached_quotas(before: State, after: State, usage: Usage) -> Iterator[Note]
                 change = describe_change(quota, old, new)
                 yield Note(place, f"would refuse clients at once, with {used[quota]:,} in use ({change})")
             # A quota of 0 is a ban. Giving it another value is deliberate, but merely removing it is a risk.
-            if old == 0 and new != 0 and quota not in after.tables.quotas.limits.get(holder, ()):
+            lifts_ban = old == 0 and new != 0
+            if lifts_ban and quota not in after.tables.quotas.limits.get(holder, ()):
                 yield Note(place, f"would allow what its quota {quota}=0 forbids")
 
 

@@ -83,9 +83,8 @@ class SessionTopology(GuardedService):
         """List the default namespace, and the registered ones in which the user has any right."""
         guard = self._guard
         guard.require_login()
-        namespaces = {
-            vhost.namespace for vhost in guard.catalogue.definitions.hosts.all() if vhost.state != "deleted"
-        }
+        virtual_hosts = guard.catalogue.definitions.hosts.all()
+        namespaces = {vhost.namespace for vhost in virtual_hosts if vhost.state != "deleted"}
         if not guard.unrestricted:
             namespaces &= {namespace for namespace, _ in self._broker.access.rules(guard.user)}
         return sorted(namespaces | {""})
@@ -184,7 +183,8 @@ class SessionTopology(GuardedService):
 
         With `by_default`, the operation is allowed unless an ACL denies it.
         """
-        if not (self._guard.check_acl("cluster", operation) or by_default):
+        is_allowed_by_acl = self._guard.check_acl("cluster", operation)  # raises if an ACL denies it
+        if not is_allowed_by_acl and not by_default:
             self._guard.require_administrator(f"do this without an ACL for {operation} on the cluster")
 
     def check_settings(self, kind: Kind, name: str, settings: dict[str, Any], right: Right = "configure") -> None:

@@ -61,8 +61,9 @@ class DeadLetterProbe:
             topic = self._catalogue.topic_by_id(topic.topic_id) or topic
             if topic.kind == "queue" and not has_dead_letter_target(topic.settings):
                 return False
-            for pending in [self._rpc.call(group, DescribeRpc()) for group in topic.groups]:
-                stats = await pending.wait()
+            calls = [self._rpc.call(group, DescribeRpc()) for group in topic.groups]
+            for call in calls:
+                stats = await call.wait()
                 _, leased, consumers = stats.shared.get(subscription, (0, 0, 0))
                 if stats.pending_dead_letters(subscription) or leased or consumers:
                     return True

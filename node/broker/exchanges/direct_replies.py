@@ -66,6 +66,7 @@ class DirectReplies:
         Rejects if the address's node is reachable but the reply could not be sent or was not confirmed.
         """
         parsed = _ADDRESS.fullmatch(address)
+        # A malformed address is looked up on this node, where it has no receiver.
         node = int(parsed[1]) if parsed else self._node_id
         if node == self._node_id:
             return resolved(self._deliver(namespace, address, reply))

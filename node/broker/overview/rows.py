@@ -74,6 +74,7 @@ def build_destination(
         paused=is_paused(topic),
         unavailable_partitions=len(reports) - len(present),
         under_replicated_partitions=len([report for report in present if report.under_replicated]),
+        # A queue's only subscription is `rows[0]`.
         stuck=with_purpose(rows[0].stuck, purpose, rows[0].acked) if is_queue else explain(codes),
         subscriptions=[] if is_queue else rows,
         archived_bytes=sum([report.archived_bytes for report in present]),
@@ -154,7 +155,7 @@ def _group_subscription(
         read_up_to = min(max(offset, 0), report.end)  # a client can commit an offset outside the partition
         key = (topic.groups[partition], "stream", group.name)
         acked.append(acks.advance(key, read_up_to, floor=report.start))
-    kind = "group" if group.members else "stream"
+    kind = "group" if group.members else "stream"  # a "stream" subscription has only committed offsets
     return _subscription(group.name, kind, reports, lags, codes + _idle_group_codes(group, lags, time_ms), acked)
 
 
@@ -178,8 +179,9 @@ def _idle_group_codes(group: GroupReport, lags: Sequence[DeliveryReport | None],
     if group.members:  # a group that has never committed may keep its offsets elsewhere
         has_committed = group.committed_ms != 0
         return ["uncommitted"] if has_committed and idle_ms >= UNACKNOWLEDGED_MS else []
-    # UNREAD selects the wording for a group. "no_members" is only a notice.
-    return ["no_consumers", UNREAD] if idle_ms >= POLLED_MS else ["no_members"]
+    if idle_ms >= POLLED_MS:
+        return ["no_consumers", UNREAD]  # with UNREAD, `explain` words it for a group instead of a queue
+    return ["no_members"]  # only a notice, since a reader may still be active
 
 
 def _subscription(

@@ -47,7 +47,7 @@ class Interest:
         self._names: Counter[int] = Counter()  # the number of subscribed names, by bit
         self._bitmap = bytearray(BITS // 8)
         self._informed: set[int] = set()  # the peers that may have a copy
-        self._revoking: dict[Promise[None], None] = {}  # the ForgetInterest requests in flight
+        self._revoking: dict[Promise[None], None] = {}  # the ForgetInterest requests in flight, as an ordered set
         self._known: dict[int, tuple[int, bytes]] = {}  # by peer: the connection's number, and the bitmap
         peers.serve(CHANNEL, self._serve)
 

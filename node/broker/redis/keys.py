@@ -59,9 +59,10 @@ class KeyService(BrokerService):
         self._clock_status = context.replicas.clock_status
         self._admin = admin
         self._visibility = visibility
+        # While `_announced_version` is below `_removed_version`, another node may still show a removed topic.
         self._removed_version = 0  # the last catalogue version that may have removed a topic
         self._announced_version = 0  # the version that the other nodes have been told to apply
-        self._next_expiry_ms: float = 0  # at or before the next deadline of a topic
+        self._next_expiry_ms: float = 0  # until this time, `refresh` need not look for expired topics
         self._expiries_announced_ms = 0  # the other nodes know of every expiry up to this time
         self._numbers = count(1)
         self._has_expiry_task = False
@@ -93,7 +94,7 @@ class KeyService(BrokerService):
     def peek(self, name: str) -> KeyState | None:
         """Look up a topic or queue in the local catalogue, which may be behind.
 
-        An expired one is missing only after a `refresh`, because the other nodes must learn of the expiry first.
+        An expired one is still returned, with `ttl_ms` 0, until a `refresh` has told the other nodes of that.
         """
         topic = self._catalogue.topic(name)
         if topic is None or topic.internal:
@@ -173,7 +174,7 @@ class KeyService(BrokerService):
         return outcome
 
     async def submit(self, command: ExpireKeys | MoveStrings) -> None:
-        """Submit a command that is safe to repeat."""
+        """Submit a command that is safe to repeat. Its `log_time_ms` is replaced by the current time."""
         await through_failover(
             self._clock, lambda: self._metadata.submit(replace(command, log_time_ms=self._clock.wall_ms()))
         )
@@ -181,7 +182,7 @@ class KeyService(BrokerService):
     async def _record_expiries(self) -> None:
         """Move the log time, which all nodes share, past the topic deadlines that this node has reached."""
         if self._first_topic_deadline_ms() <= self._now_ms():
-            await self.submit(ExpireKeys(log_time_ms=0))
+            await self.submit(ExpireKeys(log_time_ms=0))  # `submit` fills in the time
         self._next_expiry_ms = self._first_topic_deadline_ms()
         # An expired topic counts as removed, so `announce_removals` must wait for this version.
         self._removed_version = self._catalogue.version
@@ -190,7 +191,8 @@ class KeyService(BrokerService):
         """Return the earliest deadline of a topic that is after the log time."""
         table = self._table
         log_time_ms = self._catalogue.log_time_ms
-        deadlines = (table.deadlines[name] for name in table.deadlines.keys() - table.strings.keys())
+        topic_names = table.deadlines.keys() - table.strings.keys()
+        deadlines = (table.deadlines[name] for name in topic_names)
         return min((deadline_ms for deadline_ms in deadlines if deadline_ms > log_time_ms), default=inf)
 
     async def _delete_topic(self, topic: Topic) -> bool:

@@ -65,7 +65,7 @@ class SavedState:
         convert: Callable[[Entry], PageBatch] = _unchanged,
         tier: Tier = NO_TIER,
     ) -> None:
-        # The steps that encode the state, and after the first call of `encoded` their result.
+        # Encoding is lazy. This holds a generator at first, which `encoded` runs and replaces with its result.
         self._encoded: Steps[tuple[bytes, int]] | tuple[bytes, int] = steps
         self._lock = trio.Lock()
         self._log = log
@@ -94,7 +94,9 @@ class SavedState:
         records = 0
         size_bytes = 0
         time_slice = TimeSlice(clock)
-        while self._log is not None:
+        if self._log is None:
+            return batches, records, True
+        while True:
             position = bisect_left(live, offset, key=_last_offset)
             if position == len(live):
                 break
@@ -127,13 +129,13 @@ def with_pinned(saved: Sequence[SavedState], live: Sequence[Range]) -> Sequence[
     """Return a replica's `live` offsets plus those that its `saved` states, listed oldest first, still need."""
     if not saved:
         return live
-    # Offsets never become live again. So below its own end, the oldest state needs all that the later ones need.
+    # Offsets never become live again. So below `oldest.end`, `oldest.live` includes whatever a later state needs.
     oldest = saved[0]
     end = saved[-1].end
     pinned = oldest.live.copy()
-    pinned.remove_below(oldest.tier.end)  # these are read from the archive
-    pinned.add([(oldest.end, end - 1)])  # a later state may need any of these
-    pinned.replace_from(end, paged(live))  # only the replica itself needs newer ones
+    pinned.remove_below(oldest.tier.end)  # older records are read from the archive
+    pinned.add([(oldest.end, end - 1)])  # keep all that arrived between the oldest and the newest state
+    pinned.replace_from(end, paged(live))  # after the newest state, keep only what the replica needs
     return pinned
 
 

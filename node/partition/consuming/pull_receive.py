@@ -5,6 +5,9 @@ state, on any leader, and gets the same records again instead of new ones.
 
 Only IDLE_RECEIVES_MAX idle long polls per subscription are examined in every turn. Further ones are "parked": set
 aside until records arrive for them or they time out.
+
+A *lease* is a delivery that awaits its ack, and a *run* is a range of consecutive records. A *turn* is one pass
+over the partition's pending work.
 """
 
 from __future__ import annotations
@@ -105,7 +108,8 @@ class _Waiting(Struct):
     @property
     def is_leasing(self) -> bool:
         """Whether records were assigned to the request, and their lease has not begun yet."""
-        # Records under a soft lease, which only the leader's memory has, stay reserved after it has begun.
+        # `reserved` counts the assigned records whose lease is not replicated. Of those, `soft_records` were
+        # already delivered, under a lease that only the leader's memory has.
         return self.consumer.reserved > self.consumer.soft_records
 
     def collect(self, runs: list[LeasedRun]) -> None:
@@ -113,8 +117,11 @@ class _Waiting(Struct):
         for leased in runs:
             run = leased.run
             room = self.request.max_bytes - self.size_bytes
-            count = run.count if room > 0 else 0
-            if 0 < room < len(run.body):
+            if room <= 0:
+                count = 0
+            elif room >= len(run.body):
+                count = run.count
+            else:
                 starts = positions(run.body)
                 count = bisect_left(starts, room)  # the records that begin within the room
                 leased = leased._replace(run=replace(run, count=count, body=run.body[: starts[count]]))
@@ -122,7 +129,8 @@ class _Waiting(Struct):
                 state = self.shared.window.states.get(run.first_offset) or UNDELIVERED
                 # A record in its last attempts is delivered alone. `isolation_ms` keeps the other partitions from
                 # adding to the response.
-                if leased.deliveries > 1 and self.consumer.batch_records_max and not leased.isolation_ms:
+                may_be_poison = leased.deliveries > 1 and self.consumer.batch_records_max != 0
+                if may_be_poison and not leased.isolation_ms:
                     failures = leased.deliveries - 1 - state.excused  # the earlier deliveries that count
                     if batch_records_max(failures, self.shared.rules.max_deliveries) == 1:
                         leased = leased._replace(isolation_ms=ISOLATION_MS)
@@ -230,12 +238,14 @@ class ReceiveHandler:
         due: list[int] = []  # the times at which to look again
         for owner, waiting in list(self._waiting.items()):
             request = waiting.request
+            # A request with records is answered as soon as no more are on their way.
             if waiting.is_leasing or (_has_records(waiting) and self._dispatcher.is_reading_for(owner)):
                 due.append(now_ms + RECHECK_MS)
                 continue
             if waiting.runs:
                 self._finish(waiting)
                 continue
+            # A request without records ends empty, is parked, or keeps waiting.
             available = self._dispatcher.available(request.subscription, self._state.next_offset)
             available = min(available, self._policy.allowance()) if available else 0
             timed_out = now_ms >= waiting.deadline_ms
@@ -275,6 +285,7 @@ class ReceiveHandler:
         """Return whether a request that has timed out is in its grace period, and may be about to get records."""
         if now_ms >= waiting.deadline_ms + GRACE_MS:
             return False
+        # The subscription's filter has not yet checked the records from `filtered_until` on, so some may match.
         return bool(available) or waiting.shared.window.filtered_until < self._state.last_stable_offset
 
     def _deliver(self, owner: str, runs: list[LeasedRun]) -> None:
@@ -330,7 +341,9 @@ class ReceiveHandler:
             or owner in self._dispatcher.soft.holders()
             or any(shared.leased_by(owner) for shared in self._state.shared.values())
         ):
-            self._release(owner, [*lease_expiry.consumer_gone(owner), list(_UNSEEN)])
+            # A command is a list. The appended loss says which deliveries count.
+            command = [*lease_expiry.consumer_gone(owner), list(_UNSEEN)]
+            self._release(owner, command)
 
     def _remove(self, waiting: _Waiting) -> None:
         del self._waiting[waiting.request.owner]

@@ -89,5 +89,6 @@ class TrimRpc(PartitionRpc[int]):
             assert step <= min(self.before, state.last_stable_offset), "a step must not pass its target"
             return submit(partition, retention.trim(step))
 
+        # Raft's ReadIndex comes first, so that `trim` sees everything that is committed.
         trimmed = partition.read_index().and_then(trim)
         trimmed.map(lambda _: state.start_offset).then(promise.complete_from)

@@ -113,13 +113,15 @@ def add_chunk(state: Importable, _: int, log_time_ms: int, chunk: bytes, /) -> N
 def finish(state: Importable, _: int, log_time_ms: int) -> None:
     """Replace the state with the imported one, but keep this cluster's settings, subscription ids and counters."""
     incoming = run_steps(decoder_of(state).steps())
-    if isinstance(incoming, Exception):  # the leader has decoded it, so the fault is local: stop this replica
+    if isinstance(incoming, Exception):
+        # The leader decoded the same snapshot before it proposed this command, so this replica is faulty.
         raise incoming
+    # `tier.spans` are the offset ranges that the source had moved to the archive, and `dropped` are the offsets
+    # that the import left out. If any of those is still needed, the partition keeps reading from the archive.
     tier = incoming.tier
     retained = incoming.retained_entries() if tier.spans else ()
-    # `tier` lists the records that the source had moved to the archive. If the import left out batches that are
-    # still needed, the partition keeps reading them from there.
     lacks_batches = any(state.imported.dropped.count_within(first, last) for first, last in retained)
+    # Below `restored_end`, batches have the source's leader epochs, which readers must reset.
     incoming.tier = replace(tier, restored_end=tier.end) if lacks_batches else NO_TIER
     incoming.imported = state.imported.finished(incoming.next_offset)
     incoming.log_time_ms = max(incoming.log_time_ms, log_time_ms)
@@ -199,8 +201,10 @@ def _end_transactions(state: Importable) -> Steps[None]:
             yield
         yield
     state.transactions = Transactions(state.is_queue, state.shared, state.dedup)
-    # Of (open transactions, aborted offsets, fences), only the aborted offsets remain.
-    snapshot = yield from gather_steps([[], exported.aborted.snapshot(), []])
+    # Keep only the aborted offsets, by loading a snapshot that has nothing else.
+    no_open_transactions: list[Any] = []
+    no_fences: list[Any] = []
+    snapshot = yield from gather_steps([no_open_transactions, exported.aborted.snapshot(), no_fences])
     yield from state.transactions.restore(snapshot)
 
 

@@ -75,7 +75,7 @@ class BorrowedSpans:
             self._failed_at[span] = batch  # stays set only if the copy raises
             blobs = await source.read_many([extent.blob for extent in batch])
             for extent, data in zip(batch, blobs, strict=True):
-                kind = shared_packs(len(data), extent.batches)
-                copies.append(replace(extent, blob=await self._packs.add(data, kind)))
+                pack_kind = shared_packs(len(data), extent.batches)  # small and large extents are packed apart
+                copies.append(replace(extent, blob=await self._packs.add(data, pack_kind)))
         self._failed_at.pop(span, None)
         return await self._lists.write(span.first, copies)

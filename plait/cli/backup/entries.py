@@ -2,6 +2,8 @@
 
 The entries stay untyped, as decoded from CBOR. Converting them to today's typed entries would add fields that the
 cluster's own version cannot restore.
+
+Each request is built with 0 as a placeholder for its id.
 """
 
 from __future__ import annotations
@@ -33,7 +35,8 @@ async def list_definitions(connection: Connection) -> tuple[list[object], list[O
         response = await connection.request(lambda: BackupDefinitions(0), Ok)
         strings_are_separate = False
     definitions = decode_items(response.payload)
-    unavailable = [Omitted(*fields) for fields in response.fields[0]]
+    partition_rows = response.fields[0]
+    unavailable = [Omitted(*row) for row in partition_rows]
     return definitions, unavailable, strings_are_separate
 
 

@@ -91,8 +91,8 @@ class Choices:
         selects_checkpoint = self.at is not None or self.checkpoint is not None
         is_standby = self.follow or self.promote
         modes = [self.check, self.follow, self.promote, self.resume_expiry]
-        needs_location = not self.resume_expiry
-        if (needs_location and not location) or (location and not needs_location):
+        lacks_location = not location and not self.resume_expiry
+        if lacks_location or (location and self.resume_expiry):
             return "pass a backup's directory or an archive's URL, or only --resume-expiry"
         if modes.count(True) > 1:
             return "pass only one of --check, --follow and --promote"
@@ -280,7 +280,7 @@ async def _resume_expiry(options: Options, patterns: tuple[str, ...], client: Cl
     names = matching(target.paused, patterns or ["*"], decode_entries(target.entries))
     if patterns and not names:
         raise NotFound(f"expiry is not paused in {abridged(patterns)}; nothing was changed")
-    await advance(cluster, "resumed", names)
+    await advance(cluster, step="resumed", names=names)
     emit(
         options,
         {"resumed": names},

@@ -215,7 +215,7 @@ class AmqpLink(Link):
         return levels
 
     def _ignore_dead_consumers(self, levels: dict[Task, Level]) -> None:
-        """Clear `readers` in the levels of queues whose only live consumer is the mirror.
+        """Clear `Level.readers`, the text about a queue's other consumers, if only the mirror is a live one.
 
         A quorum queue still counts the consumers of a node that is down. The management API tells them apart, but
         it learns of a new consumer some seconds late.

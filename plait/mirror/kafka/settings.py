@@ -37,6 +37,7 @@ _JAAS_SETTINGS = {
 _JAAS_EXTENSION = "extension_"
 _TOKEN_URL = "sasl.oauthbearer.token.endpoint.url"
 _PROPERTY = re.compile(r"\s*([^#!\s=:]+)\s*[=:\s]\s*(.*?)\s*")
+"""Matches `name=value`, `name: value` or `name value`, but no comment."""
 _JAAS_FIELD = re.compile(r"""\b(\w+)\s*=\s*(?:"((?:[^"\\]|\\.)*)"|'([^']*)'|([^\s;]+))""")
 """Matches `name=value`, where the value is in double quotes, in single quotes, or bare."""
 
