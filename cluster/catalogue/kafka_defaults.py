@@ -20,7 +20,7 @@ INHERITED = {
     "kafka_tombstone_ms": ("tombstone_ms", "delete.retention.ms"),
     "kafka_compact_lag_ms": ("compact_lag_ms", "min.compaction.lag.ms"),
 }
-"""For each cluster setting, the topic setting and the Kafka config that override it."""
+"""(topic setting, Kafka config) by cluster setting. A topic that sets either one does not inherit the value."""
 _SOURCE = "cluster setting "
 _UNSET = TopicSettings()
 
@@ -47,7 +47,8 @@ def with_defaults(declared: Settings, policies: Overlay | None, defaults: Mappin
     values = {}
     sources = dict(base.sources)
     for name, (setting, config) in INHERITED.items():
-        is_set = ATTRIBUTE_PREFIX + config in attributes or getattr(declared, setting) != getattr(_UNSET, setting)
+        has_config = (ATTRIBUTE_PREFIX + config) in attributes
+        is_set = has_config or getattr(declared, setting) != getattr(_UNSET, setting)
         if name in defaults and not is_set and setting not in sources:
             values[setting] = defaults[name]
             sources[setting] = _SOURCE + name

@@ -299,8 +299,10 @@ class Catalogue:
         A level below 5 may be written as soon as all nodes support it. A higher one must be activated first, which
         also bars older nodes from joining.
         """
-        used = self.features_used
-        return used if used >= LEVEL_5 else min(self.features_supported, LEVEL_5 - 1)
+        if self.features_used >= LEVEL_5:
+            return self.features_used
+        highest_without_activation = LEVEL_5 - 1
+        return min(self.features_supported, highest_without_activation)
 
     @property
     def features_supported(self) -> int:
@@ -419,8 +421,8 @@ class Catalogue:
         except PlaitError:  # `apply_command` refuses it too
             return
         planned = []
-        for alike in steps:
-            planned.append(alike)
+        for topics_with_equal_settings in steps:
+            planned.append(topics_with_equal_settings)
             yield
             if self.applied_index != applied_index:  # a snapshot has replaced the state meanwhile
                 return
@@ -526,7 +528,8 @@ class Catalogue:
                 METADATA_GROUP, initial_metadata_assignment(initial_voters(command.initial_nodes))
             )
             settings = settings_from("topic", {"partitions": command.coordinators, "retention_ms": None})
-            self._add("topic", COORDINATOR_TOPIC, settings, self._bump_version(command.log_time_ms), command)
+            created_ms = self._bump_version(command.log_time_ms)
+            self._add("topic", COORDINATOR_TOPIC, settings, created_ms, command)
         return self.cluster_id
 
     # Nodes
@@ -536,7 +539,8 @@ class Catalogue:
         if existing is not None:
             return existing
         self._check_feature_level(command.features)
-        node = self._members.register(command, self._bump_version(command.log_time_ms))
+        registered_ms = self._bump_version(command.log_time_ms)
+        node = self._members.register(command, registered_ms)
         self._add_metadata_learner(node)
         return node
 
@@ -666,7 +670,7 @@ class Catalogue:
             elif not topic.is_loading and command.resumes_expiry:
                 self._bump_version(command.log_time_ms)
                 self._topics.mark(topic, None)
-                if topic.restore.deadline_ms:
+                if topic.restore.deadline_ms:  # the topic is a Redis key with a TTL
                     self.keys.deadlines.setdefault(topic.name, topic.restore.deadline_ms)
 
     def _change_mirrors(self, command: ChangeMirrors) -> None:
@@ -770,7 +774,7 @@ class Catalogue:
         check_features(needed, self.features_supported)
         has_level_7 = self.features >= LEVEL_7
         changed_topic_id = self.subscriptions.apply(command, self.version + 1, self.consumer_is_live, has_level_7)
-        if changed_topic_id:
+        if changed_topic_id:  # 0 if nothing changed
             self._bump_version(command.log_time_ms)
             self.features_used = max(self.features_used, needed)
         return self._topics.by_id(changed_topic_id)
@@ -778,12 +782,14 @@ class Catalogue:
     def _apply_definition(self, command: Definition | AccountCommand | ChangeClusterSettings) -> None:
         needed = feature_to_apply(command)
         check_features(needed, self.features_supported)
+        # Below level 8 a user's tags are stored sorted, as older nodes do. From then on they keep their order.
         self.definitions.users.sorts_tags = self.features_used < LEVEL_8
         if isinstance(command, ChangeClusterSettings):
             changed = self.shared_settings.change(command.values, command.reset)
             # The `kafka_*` settings are defaults for the topics of Kafka clients.
             self._topics.inherit(self.shared_settings.to_snapshot())
         elif isinstance(command, AccountCommand):
+            # An account's epoch is the catalogue version from which its logins are valid. Epochs need level 8.
             self.accounts.next_epoch = self.version + 1 if self.features_used >= LEVEL_8 else 0
             changed = self.accounts.apply(command)
         elif isinstance(command, CreateVirtualHost | PutVirtualHost | DeleteVirtualHost):
@@ -830,7 +836,8 @@ class Catalogue:
         topic = self._topics.get(STRINGS_TOPIC)
         if topic is None:
             settings = settings_from("topic", {"partitions": 1, "retention_ms": None})
-            return self._add("topic", STRINGS_TOPIC, settings, self._bump_version(command.log_time_ms), command)
+            created_ms = self._bump_version(command.log_time_ms)
+            return self._add("topic", STRINGS_TOPIC, settings, created_ms, command)
         if command.is_done and self.keys.strings:
             self._bump_version(command.log_time_ms)
             self.keys.drop_strings()

@@ -26,6 +26,7 @@ PASSWORD_FILES = "(password files)"
 
 
 def item_id(place: Sequence[str]) -> bytes:
+    """Hash an item's `place`, which is its path of keys in the file."""
     return sha256(cbor2.dumps(list(place))).digest()[:ID_BYTES]
 
 
@@ -54,9 +55,10 @@ class Owners:
 
     def set(self, command: SetOwnedItems) -> bool:
         """Replace an owner's items. Return whether the state changed. Raises BadRequest or LimitReached."""
-        items = self.items | {check_owner(command.owner): command.items}
+        owner = check_owner(command.owner)
+        items = self.items | {owner: command.items}
         if not command.items:
-            del items[command.owner]
+            del items[owner]
         total_bytes = sum(len(ids) for ids in items.values())
         if len(items) > OWNERS_MAX or total_bytes > ITEMS_MAX * ID_BYTES:
             raise LimitReached(

@@ -3,7 +3,7 @@
 A virtual host maps to a namespace, so every protocol sees the same queues: `orders` in the namespace `shop` is the
 queue `shop.orders`. The virtual host "/" has no namespace and always exists.
 
-Besides its namespace, a host has a `name`, its key in the catalogue, and a `vhost`, which AMQP clients call it.
+A host also has two names: `name` is its key in the catalogue, and `vhost` is the one that AMQP clients use.
 """
 
 from __future__ import annotations
@@ -156,7 +156,7 @@ class VirtualHosts:
             host = existing.changed(command.fields)
             self._by_vhost.pop(existing.vhost, None)
             self._store(host)
-        return None if host == existing else host
+        return host if host != existing else None
 
     def _add(self, host: VirtualHost) -> None:
         namespace = check_namespace(host.namespace)
@@ -197,7 +197,7 @@ class VirtualHosts:
         self._by_vhost.pop(host.vhost, None)
 
     def to_snapshot(self) -> list[list[Any]]:
-        """Return plain values. Fields, and the default virtual host, are left out until they are changed."""
+        """Return each host's name, namespace and any non-default fields. An unchanged ROOT gets no row."""
         rows: list[list[Any]] = []
         for host in self._hosts.values():
             if fields := host.fields():

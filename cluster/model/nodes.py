@@ -214,8 +214,9 @@ class Nodes:
 
     def with_state(self, command: ChangeNode) -> Node:
         """Return the host's first shard with the state from `command`. Raises NotFound or BadRequest."""
-        node = self.find(self.find(command.node_id).host_id)
-        for state in STATES:
+        host_id = self.find(command.node_id).host_id
+        node = self.find(host_id)
+        for state in STATES:  # unlike `in`, the loop gives a value of the type `State`
             if state == command.state:
                 return replace(node, state=state)
         raise BadRequest(f"node state must be one of {', '.join(STATES)}, not {command.state!r}")

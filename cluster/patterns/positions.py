@@ -6,7 +6,7 @@ atom `a` occurs at 0b101. From the starts 0b011, it ends at (0b011 & 0b101) << 1
 
 With `forward` false, a part is matched from right to left, so it turns its ends into its starts.
 
-The work is counted in steps, so every replica gets the same result.
+The work is limited by a count of steps and not by time, so every replica gets the same result.
 """
 
 from __future__ import annotations
@@ -61,6 +61,7 @@ class Positions:
             return self._after_any(part, starts, forward)
         if part.kind == "repeat":
             return self._after_repeat(part, starts, forward)
+        # The part is a sequence.
         elements = part.parts if forward else reversed(part.parts)
         reached = starts
         for element in elements:
@@ -115,6 +116,7 @@ class Positions:
             return widths[0] if len(set(widths)) == 1 else math.nan
         if part.kind == "sequence":
             return sum(widths)
+        # The part is a repeat.
         return widths[0] * part.low if part.low == part.high else math.nan
 
     def _after_any(self, choice: Part, starts: int, forward: bool) -> int:

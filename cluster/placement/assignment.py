@@ -95,7 +95,7 @@ class Assignment(Struct, frozen=True, gc=False):
     def replica_on(self, node: int) -> Replica | None:
         """Return the group's replica on a node, falling back to one that is being removed, or None."""
         on_node = [member for member in (*self.leaving, *self.target) if member.node == node]
-        return on_node[-1] if on_node else None
+        return on_node[-1] if on_node else None  # a target replica comes after any leaving one
 
     def is_initial(self, replica: int) -> bool:
         """Return whether a replica was created with the group, rather than added by a reassignment."""
@@ -146,8 +146,7 @@ class Assignment(Struct, frozen=True, gc=False):
 
         `replicas` is how many replicas the administrator placed. A cancellation has 0, and ignores `placements`.
         """
-        is_cancellation = not replicas
-        if not is_cancellation:
+        if replicas:
             origin = self.origin or Origin(self.placements, self.requested)
             return replace(self.reassigned(placements), requested=replicas, origin=origin, home=0)
         if self.origin is None:

@@ -87,7 +87,7 @@ class Balance(Struct, frozen=True):
             )
         gain = self._gain_in_totals(donor.replicas, recipient.replicas)
         if self.topic is not None:
-            gain = self._with_topic(gain, self.topic.replicas, donor.node, recipient.node, TOPIC_REPLICAS_GAP)
+            gain = self._judge_spread(gain, self.topic.replicas, donor.node, recipient.node, TOPIC_REPLICAS_GAP)
         return gain if gain is not None and disks.allows(self.group, recipient_host) else None
 
     def of_leader_move(self, donor: NodeLoad, recipient: NodeLoad) -> Gain | None:
@@ -97,7 +97,7 @@ class Balance(Struct, frozen=True):
             return Gain(_LOAD_GOAL, cores.level(recipient.node) - cores.level(donor.node), Reason.TRAFFIC)
         gain = self._gain_in_totals(donor.preferred, recipient.preferred)
         if self.topic is not None:
-            gain = self._with_topic(gain, self.topic.leaders, donor.node, recipient.node, COUNT_GAP)
+            gain = self._judge_spread(gain, self.topic.leaders, donor.node, recipient.node, COUNT_GAP)
         return gain if gain is not None and cores.allows(self.group, recipient.node) else None
 
     def rank_as_leader(self, node: int) -> tuple[bool, int]:
@@ -110,12 +110,12 @@ class Balance(Struct, frozen=True):
         return is_busy, topic_leaders
 
     def prepare_candidates(self, loads: Iterable[NodeLoad]) -> None:
-        """Fill in what `pick` needs to choose a node for a missing replica."""
+        """Fill in what `placer.pick` needs to choose a node for a missing replica."""
         for load in loads:
             load.is_full = not self.survey.disks.has_room(self.group, self.nodes[load.node].host_id)
             load.lot = self.lot(load.node)
             if self.topic is not None:
-                self.topic.replicas.copy_to([load])
+                self.topic.replicas.copy_to([load])  # the topic's replica counts on the node and its host
 
     def lot(self, node: int) -> int:
         """Return a pseudo-random number that breaks ties between nodes. Without `topic`, it is 0 for all nodes."""
@@ -127,7 +127,7 @@ class Balance(Struct, frozen=True):
             min_gap += on_donor * COUNT_GAP_PERCENT // 100
         return _gain_from_counts(_TOTALS_GOAL, on_donor, on_recipient, min_gap, Reason.COUNTS)
 
-    def _with_topic(
+    def _judge_spread(
         self, totals_gain: Gain | None, counts: TopicCounts, donor: int, recipient: int, min_gap: int
     ) -> Gain | None:
         """Judge a move by goals 2 and 3.

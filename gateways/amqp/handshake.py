@@ -111,7 +111,7 @@ def _credentials(method: methods.ConnectionStartOk) -> tuple[str, str | None]:
             table = decode_table(method.response)
             if isinstance(table.get("LOGIN"), str) and isinstance(table.get("PASSWORD"), str):
                 return table["LOGIN"], table["PASSWORD"]
-            raise ValueError
+            raise ValueError  # caught below, as one of MALFORMED
     except MALFORMED:
         raise AmqpError(Code.SYNTAX_ERROR, f"the {method.mechanism} response has no user and password") from None
     raise AmqpError(Code.COMMAND_INVALID, f"unknown authentication mechanism '{method.mechanism}'")
@@ -120,7 +120,8 @@ def _credentials(method: methods.ConnectionStartOk) -> tuple[str, str | None]:
 def _tune(session: Session, method: methods.ConnectionTuneOk) -> None:
     session.channel_max = _negotiated("channel_max", method.channel_max, 1, CHANNELS_MAX)
     session.frame_max = _negotiated("frame_max", method.frame_max, FRAME_BYTES_MIN, FRAME_BYTES_MAX)
-    session.heartbeat_timeout_s = 2.0 * method.heartbeat  # some clients send only one heartbeat per timeout
+    # Allow twice the negotiated timeout, because some clients send only one heartbeat in that time.
+    session.heartbeat_timeout_s = 2.0 * method.heartbeat
     session.handshake_step = partial(_advance, methods.ConnectionOpen)
 
 

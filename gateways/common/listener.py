@@ -80,7 +80,8 @@ class Listener(ABC):
     async def start(self) -> tuple[str, int]:
         """Listen, and return the (host, port) that clients can connect to. Raises OSError."""
         self._listeners.extend(await self._network.listen(*self.address))
-        host, port = self.address = self._network.address_of(self._listeners[0])
+        self.address = self._network.address_of(self._listeners[0])
+        host, port = self.address
         self._log.info("listening", host=host, port=port)
         return host, port
 
@@ -144,6 +145,7 @@ class Listener(ABC):
                     user,
                     namespace,
                     connection.peer_address(),
+                    # The round trip through UTF-8 replaces lone surrogates.
                     name[:CLIENT_NAME_CHARACTERS_MAX].encode(errors="replace").decode(),
                     connection.connected_ms,
                     session.bytes_received,

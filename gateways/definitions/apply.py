@@ -65,10 +65,11 @@ async def apply(
             risks = await _in_thread(broker, lambda: find_risks(plan, usage))
             risks += lost_own_login(plan, login)
         is_refused = bool(document.errors) or (bool(risks) and not request.force)
-        if not is_refused and not request.dry_run:
-            await Execution(broker, admin, plan, request.force).run(is_abandoned)
-        elif not request.dry_run:
-            admin.cluster.log_refused_file(len(document.errors), len(risks))
+        if not request.dry_run:
+            if is_refused:
+                admin.cluster.log_refused_file(len(document.errors), len(risks))
+            else:
+                await Execution(broker, admin, plan, request.force).run(is_abandoned)
     return await _in_thread(broker, lambda: _encode(make_report(plan, risks, likely_mistakes(plan), is_refused)))
 
 
@@ -86,7 +87,7 @@ def _check_own_role(document: Document, user: str) -> None:
     place = Place.of("users", user)
     if not user or not document.lists(place):
         return
-    # The item is put back only if it passes, so that the plan reports no second error for it.
+    # Take the item out and put it back only if it passes, so that the plan reports no second error for it.
     body = document.items["users"].pop(place)
     with document.errors_at(place):
         if ADMINISTRATOR not in parse_user(body).tags:
@@ -96,6 +97,7 @@ def _check_own_role(document: Document, user: str) -> None:
 
 async def _add_keys(broker: Broker, document: Document) -> None:
     """Replace each token issuer's body with the issuer to store. That may download its signing keys."""
+    # Take all issuers out, and put back only the valid ones. `items` is a defaultdict.
     for place, body in document.items.pop("issuers", {}).items():
         with document.errors_at(place):
             given = schema.convert(body, schema.Issuer)

@@ -50,7 +50,10 @@ class _Producer:
 
 
 class _Produce:
-    """One request, which is answered when all of its batches have a result."""
+    """One request, which is answered when all of its batches have a result.
+
+    In its methods, `key` identifies a topic: by name, or from version TOPIC_IDS_SINCE on by id.
+    """
 
     def __init__(self, request: Request) -> None:
         self.response: Promise[Response | None] = Promise()
@@ -113,6 +116,7 @@ class _Produce:
         try:
             topic = self._topics.find(key, "write")
             self._topics.check_leader(topic, partition)
+            # `is_added` means that the client has already sent AddPartitionsToTxn for this partition.
             joined = self._request.broker.producers.join_partition(
                 transaction, topic.name, partition, is_added=not self._adds_partitions
             )
@@ -123,8 +127,8 @@ class _Produce:
         promise: Promise[Published] = Promise()
 
         def on_published(published: Promise[Published]) -> None:
-            # The transaction may not be open here yet, as after a change of leader. Then
-            # TransactionAborted may be wrong, so the client gets a retriable error instead.
+            # `joined` resolves to True if the transaction may not be open here yet, as after a change of leader.
+            # Then TransactionAborted may be wrong, so the client gets a retriable error instead.
             may_not_be_open = joined.value
             if may_not_be_open and isinstance(published.error, TransactionAborted):
                 promise.reject(NotLeader("the transaction could not open here; nothing was stored; try again"))
@@ -150,7 +154,8 @@ class _Produce:
             topic = self._topics.find(key, "write")
             exists = 0 <= partition < len(topic.groups)  # each partition has one Raft group
             if not exists or self._needs_leader(batch):
-                self._topics.check_leader(topic, partition)  # also raises for an unknown partition
+                # This raises if the partition is unknown, or if the client must go to another node.
+                self._topics.check_leader(topic, partition)
             if self._adds_partitions:
                 header = read_header(batch)
                 if header.is_transactional and header.base_sequence != 0:
@@ -176,7 +181,7 @@ class _Produce:
         """
         if not self._request.body.acks:
             return False
-        if read_header(batch).producer_id >= 0:
+        if read_header(batch).producer_id >= 0:  # only an idempotent producer has an id
             return True
         return self._producer.batches_pending == 1 and self._topics.seems_cut_off()
 
@@ -197,8 +202,8 @@ class _Produce:
                 # disconnect, it resends them all in order.
                 self._request.session.close_after_responses()
             elif result["error_code"] in HINTED:
-                # Name the new leader (KIP-951). The branch above withholds that from a producer without
-                # idempotence, whose later batches would overtake those still in flight here.
+                # Name the new leader (KIP-951). That is safe only for an idempotent producer, whose later batches
+                # cannot overtake those still in flight here.
                 add_hint(self._request, self._response_body, key, result["index"], result)
         self._count_down()
 

@@ -30,9 +30,9 @@ def encode_entries(entries: Sequence[StreamEntry]) -> bytes:
             sequence = entry_id & SEQUENCE_MAX
             first_id_of_ms = entry_id - sequence
             id_template = b"%d-%%d" % (entry_id >> SEQUENCE_BITS)
-        text = id_template % sequence
+        id_text = id_template % sequence
         if key is None and body is not None and headers == NO_HEADERS:
-            parts.append(_BODY_ONLY % (len(text), text, len(body), body))
+            parts.append(_BODY_ONLY % (len(id_text), id_text, len(body), body))
         else:
-            parts.append(encode([text, to_fields(key, body, headers)], 2))  # as RESP2
+            parts.append(encode([id_text, to_fields(key, body, headers)], 2))  # as RESP2
     return b"".join(parts)

@@ -13,6 +13,8 @@ A queue that evicts on overflow stores everything and offers it to the consumers
 whatever reason, it evicts from the head of the delivery order. Rule: only ready messages are evicted, and only
 while the queue exceeds its limit.
 
+The queue's *window* holds the delivery states of its records, up to the offset `window.end`.
+
 A record is "reserved" once the leader has picked it for a lease or an eviction that the replicated state does not
 show yet. `end` is the offset after the last record to count, which may be uncommitted.
 """
@@ -148,8 +150,9 @@ class LengthLimiter:
     def ready_records(self, end: int) -> int:
         """Count the ready records, given that the log will reach the offset `end`."""
         window = self._shared.window
-        # The window marks its waiting records as RETURNED. Those after its end were never delivered.
-        return max(0, window.counts[RETURNED] + max(0, end - window.end) - window.reserved.count)
+        waiting_in_window = window.counts[RETURNED]
+        never_delivered = max(0, end - window.end)
+        return max(0, waiting_in_window + never_delivered - window.reserved.count)
 
     def _ready_bytes(self, end: int) -> int:
         if self.limit is None or self.limit.size_bytes is None:
@@ -181,15 +184,20 @@ class LengthLimiter:
     def rejected(self, count: int, sizes: Sequence[int], end: int, zero_ttl: Sequence[Range]) -> Iterator[int]:
         """Yield the indexes of the records that RabbitMQ would reject, of a batch to be stored at `end`.
 
-        The records at the indexes in `zero_ttl` have a TTL of 0. They need room to enter, but do not occupy it.
+        `sizes` is the result of `measure`. The argument `zero_ttl` has the indexes of the batch's records with a
+        TTL of 0, which need room to enter but do not occupy it. `self.zero_ttl` has such records of earlier
+        batches, by offset.
         """
         limit = self.limit
         if limit is None or limit.overflow != "refuse":
             return
         ready = self.ready_records(end)
-        # With a queue TTL of 0 no record stays, which has the same effect as consumers that take them all.
-        credit = ready + count if limit.expires_at_once else self.credit()
+        if limit.expires_at_once:
+            credit = ready + count  # no record stays, as if the consumers took them all
+        else:
+            credit = self.credit()  # how many records the consumers can take now
         spare_credit = credit - ready  # how many new records go straight to a consumer
+
         # Count what occupies the queue once the consumers have taken all that they can.
         occupying = max(0, ready - credit)
         occupying_bytes = self._ready_bytes(end) - self._head_bytes(credit, end) if occupying else 0
@@ -209,10 +217,12 @@ class LengthLimiter:
             retries = max(0, window.counts[DELAYED] - window.attributes.schedule.records)
             occupying += retries
             occupying_bytes += retries * self._state.mean_record_bytes()
+
+        # Unless the whole batch fits, admit its records one by one.
         if not limit.is_exceeded_by(occupying + count, occupying_bytes + sum(sizes)):
             return
         expiring = {index for first, last in zero_ttl for index in range(first, last + 1)}
-        for index, size in enumerate(sizes or repeat(0, count)):
+        for index, size in enumerate(sizes or repeat(0, count)):  # `sizes` is empty without a byte limit
             if limit.is_quorum:  # it rejects only once it is over its limit
                 is_full = limit.is_exceeded_by(occupying, occupying_bytes)
             else:  # a classic queue needs room for the message, even if a consumer is idle
@@ -328,6 +338,7 @@ class LengthLimiter:
             # Each command has a budget, which bounds the work of applying it.
             cost_budget = ENTRY_RANGES_MAX
             while cost_budget > 0 and limit.is_exceeded_by(records, size_bytes):
+                # Evict as many records as certainly must go for either limit, and at least one.
                 surplus = 1 if limit.records is None else max(1, records - limit.records)
                 surplus = max(surplus, self._min_evictions_for_bytes(size_bytes))
                 if not (chosen := selector.choose(surplus, end, cost_budget)):

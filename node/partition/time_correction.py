@@ -5,7 +5,9 @@ itself, so a leader whose clock jumped ahead leaves it in the future. A rewind c
 back. If the clock later jumps forward by the same amount, the rewind was a mistake, and is undone.
 
 The leader also keeps many deadlines in memory. To reset those, the leader role ends when such a command is
-proposed, and restarts once it is applied, as if the leader had changed. Errors of up to STEP_MS need no command.
+proposed, and restarts once it is applied, as if the leader had changed.
+
+STEP_MS is the tolerance: a log time that is ahead by no more than that needs no command.
 """
 
 from __future__ import annotations
@@ -60,10 +62,12 @@ def correct_time(replica: LeadingReplica, context: PartitionContext, now_ns: int
     if status.must_rewind(log_time_ms, wall_ms):
         return _propose(replica, context, log_time_ms, time_shift.rewind(wall_ms))
     if state.rewound is not None:
-        # In doubt, undo the rewind: a needless undo only delays deadlines, while a missing one deletes records.
+        # Undo the rewind if the clock has jumped forward by about as much, and is now that far ahead of log time.
+        # The test is lenient: a needless undo only delays deadlines, while a missing one deletes records.
         rewound_ms = -state.rewound.by_ms  # a shift into the past is negative
         least_jump_ms = rewound_ms - STEP_MS
-        if status.jump_ms > least_jump_ms and wall_ms - state.log_time_ms > least_jump_ms:
+        clock_ahead_ms = wall_ms - state.log_time_ms
+        if status.jump_ms > least_jump_ms and clock_ahead_ms > least_jump_ms:
             # The entry carries log time 0, so that only the undo itself moves the time forward.
             return _propose(replica, context, 0, time_shift.undo_rewind())
     if wall_ms > log_time_ms + STEP_MS and now_ns >= status.grace_until_ns:
@@ -79,9 +83,8 @@ def _propose(replica: LeadingReplica, context: PartitionContext, log_time_ms: in
         return 0
     payload = encode_commands(log_time_ms, [command])
     with suppress(PlaitError):  # the next turn tries again
-        index = replica.group.propose(
-            [Proposal(KIND_COMMANDS, publishes.proposed_next, 0, payload)], publishes.term
-        )
+        proposal = Proposal(KIND_COMMANDS, base_offset=publishes.proposed_next, record_count=0, payload=payload)
+        index = replica.group.propose([proposal], publishes.term)
         _logger.debug(
             "log time is corrected", partition=replica.name, command=declaration_of(command).handler.__name__
         )

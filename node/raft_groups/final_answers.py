@@ -30,7 +30,10 @@ def is_final(error: Exception) -> bool:
 
 
 def refuse(read_index: Callable[[], Promise[int]], promise: Promise[Any], error: Exception) -> None:
-    """Reject `promise` with `error`: at once, or if that is final, once `read_index` has confirmed the leader."""
+    """Reject `promise` with `error`. A final error waits until `read_index` has confirmed the leader.
+
+    If `read_index` fails, its error is used instead.
+    """
     if is_final(error):
         read_index().then(lambda confirmed: promise.reject(confirmed.error or error))
     else:

@@ -115,7 +115,7 @@ class ConsumerProxy:
         self._local: Consumer | None = None
         """The dispatcher's consumer, while attached or attaching to a local leader."""
         self._searching = False
-        self._release: tuple[bool, Loss] = False, CRASHED  # the arguments of `close`
+        self._release: tuple[bool, Loss] = False, CRASHED  # `cancelled` and `loss`, saved by `close`
 
     @property
     def is_attached(self) -> bool:
@@ -175,7 +175,7 @@ class ConsumerProxy:
 
     def deliver(self, runs: list[LeasedRun]) -> None:
         """Pass records to the consumer in order, skipping duplicates. An empty list signals a lease timeout."""
-        if not runs and not self.closed:
+        if not runs and not self.closed:  # a lease has timed out
             self.pause(True)
             self.timed_out()
         fresh = [leased for leased in runs if (leased.lease_id, leased.run.last_offset) > self.delivered]
@@ -223,7 +223,8 @@ class ConsumerProxy:
         try:
             await self.attach(NO_DEADLINE_MS if self.lease_ms == NO_DEADLINE_MS else REATTACH_MS)
         except PlaitError as error:
-            # Keep searching while other partitions serve the consumer, unless another node would do better.
+            # Keep searching while other partitions serve the consumer. But if a peer can reach this partition,
+            # cancel the consumer, so that its client can move to another node.
             may_retry = is_transient(error) and self.is_served()
             if may_retry and not self._router.outages.is_served_elsewhere(self.group):
                 self.on_detached(error)  # starts another search
@@ -314,7 +315,7 @@ class _Session:
         self.consumers: dict[int, ConsumerProxy] = {}  # by consumer number
         self.closed = False
         self.stream: ReorderBuffer[_Delivery] = ReorderBuffer()
-        self.stream.begin((number, 0))  # all frames of a session form a single stream
+        self.stream.begin((number, 0))  # a session has only one stream of frames, numbered 0
         self._peers = peers
         # The leader answers this request only when the session ends.
         peers.call(node, CHANNEL, OpenSession(number).to_head(), timeout_ms=FOREVER_MS).then(self._on_closed)
@@ -377,7 +378,7 @@ class _Session:
                 if number in self.consumers:
                     self.consumers[number].on_detached(from_wire(detached.error_code, detached.error_message, {}))
             else:
-                sent = DeliveredRun(*row)  # `from_head` without its Python call
+                sent = DeliveredRun(*row)  # faster than `from_head`
                 end = position + sent.size_bytes
                 body = raw[position:end]
                 position = end
@@ -503,7 +504,7 @@ class ConsumerRouter:
 
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
         match head:
-            case [int(number), int(sequence), list(rows)]:  # a DeliveryFrame; `parse` would add Python calls
+            case [int(number), int(sequence), list(rows)]:  # a DeliveryFrame, decoded here for speed
                 session = self._sessions.get(node)
                 if session is None or session.closed or session.number != number:
                     return rejected(Unavailable(f"consumer session {number} is closed; delivery dropped"))

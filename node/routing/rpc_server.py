@@ -101,7 +101,7 @@ class RpcServer:
     def _end_stream(self, node: int, group: int, number: StreamNumber) -> Promise[Response]:
         buffer = self._streams.get(node, {}).get(group)
         if buffer is not None:
-            for dropped in buffer.begin(number):
+            for dropped in buffer.begin(number):  # beginning the next stream ends the current one
                 dropped.publish.promise.reject(_out_of_order_error())
         return acknowledged()
 
@@ -159,7 +159,8 @@ class RpcServer:
         elif partition is None:
             publish.promise.reject(no_replica_error())
         elif partition.failure is not None:
-            # This replica does not lead. Reject now, or it might store the publish after winning a later term.
+            # `failure` is set whenever this replica does not lead. Reject now, or it might store the publish after
+            # winning a later term.
             publish.promise.reject(partition.refusal())
         elif forwarded.term != partition.group.term:
             publish.promise.reject(
@@ -182,7 +183,7 @@ class RpcServer:
             stored = PublishStored(
                 result.partition, result.base_offset, result.timestamp_ms, result.throttle_ms, result.duplicate
             )
-            response.resolve(([*astuple(stored)], ()))  # `to_response` without its Python calls
+            response.resolve(([*astuple(stored)], ()))  # faster than `to_response`
             return
         if isinstance(error, NotLeader | Unavailable | OutcomeUnknown) and forwarded.stream == buffer.number:
             for dropped in buffer.abort():  # the sender will retry, and later publishes must not overtake
@@ -190,7 +191,7 @@ class RpcServer:
         response.reject(self._with_leader_hint(group, error))
 
     def _with_leader_hint(self, group: int, error: Exception) -> Exception:
-        """Add the known leader and term to a NotLeader error."""
+        """Add the known leader and term to a NotLeader error. If no leader is known, speed up the election."""
         if not isinstance(error, NotLeader):
             return error
         replica = self._replicas.group(group)

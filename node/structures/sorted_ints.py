@@ -16,7 +16,7 @@ BLOCK_NUMBERS_MAX = 512
 
 
 _EMPTY: list[Any] = []
-"""Shared by the sets that never had a number."""
+"""Shared by the sets that never had a number, to save memory. It is replaced, and never modified."""
 
 
 class SortedInts:
@@ -97,7 +97,7 @@ class SortedInts:
             index = 0
         block = self._blocks[index]
         position = bisect_right(block, number)
-        if block[position - 1] != number:
+        if block[position - 1] != number:  # otherwise it is in the set already, or was just added above
             block.insert(position, number)
         if len(block) > BLOCK_NUMBERS_MAX:
             half = len(block) // 2

@@ -83,10 +83,10 @@ class Testing:
         self._health = health
         self._marker = Path(settings.data, MARKER)
         # The marker file is empty, unless `_replace_process` has left the journal there for this process.
-        kept = self._marker.read_bytes()
+        saved_journal = self._marker.read_bytes()
         self._marker.write_bytes(b"")
-        self.is_restart = bool(kept)
-        journal = msgspec.msgpack.decode(kept, type=Journal) if kept else Journal()
+        self.is_restart = bool(saved_journal)
+        journal = msgspec.msgpack.decode(saved_journal, type=Journal) if saved_journal else Journal()
         definitions = _read_definitions(settings.testing_definitions)
         self.controls = Controls(environment, definitions, journal, self._open_log, self._restart)
         if self.controls.clock.offset_ms:
@@ -134,4 +134,5 @@ def _read_definitions(file: str) -> Definitions:
         document = tomllib.loads(Path(file).read_text("utf-8-sig")) if file else {}
         return msgspec.convert(document, Definitions)
     except (OSError, ValueError, msgspec.ValidationError) as error:
-        raise SettingsError(f"--testing-definitions {file}: {getattr(error, 'strerror', error)}") from None
+        cause = error.strerror if isinstance(error, OSError) else error
+        raise SettingsError(f"--testing-definitions {file}: {cause}") from None

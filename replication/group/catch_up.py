@@ -33,13 +33,14 @@ STALLED_S_MAX = 5
 Send = Callable[[list[Entry]], None]
 
 
-class _Gain(Struct):
+class _GainSample(Struct):
     """A sample, taken about once a second, of whether a follower gains on the leader."""
 
     at_ns: int
     match: int
-    """The end of the follower's log. `last_index` is the end of the leader's."""
+    """The end of the follower's log."""
     last_index: int
+    """The end of the leader's log."""
     least_lag: int
     """The fewest entries that the follower has lacked since it got the largest steps."""
     boost: int = 1
@@ -65,7 +66,7 @@ class CatchUp:
         self._log = log
         self._throttle = throttle
         self._reads = Job(throttle)
-        self._gains: dict[int, _Gain] = {}  # by replica
+        self._gains: dict[int, _GainSample] = {}  # by replica
         self.steps: list[_Step] = []
 
     async def load(self, replica: int, first_index: int, send: Send) -> None:
@@ -104,7 +105,8 @@ class CatchUp:
 
     def _step_bytes(self, progress: Progress) -> int | None:
         """Return the size of the follower's next step, or None if the budget does not apply."""
-        if not (progress.is_far_behind and self._reads.is_paced) or is_needed(self._core, progress):
+        # A follower "is needed" if commits or a leadership transfer wait for it.
+        if not progress.is_far_behind or not self._reads.is_paced or is_needed(self._core, progress):
             return None
         if progress.mode is ReplicationMode.PROBE:
             # A limit of one byte reads one entry. A probe stays small, because it is resent until it is answered.
@@ -113,25 +115,26 @@ class CatchUp:
         size_factor = max(self._gain(progress).boost // BOOSTED_STEPS, 1)
         return size_bytes * size_factor
 
-    def _gain(self, progress: Progress) -> _Gain:
+    def _gain(self, progress: Progress) -> _GainSample:
         """Return the follower's current sample. If that is a second old, take a new one and adjust the boost."""
         last_index = self._log.last_index
         now_ns = self._throttle.clock.monotonic_ns()
-        now = _Gain(now_ns, progress.match, last_index, least_lag=last_index - progress.match)
-        before = self._gains.setdefault(progress.replica, now)
-        if now.at_ns - before.at_ns < NS_PER_S:
-            return before
-        if before.at_ns >= progress.behind_since_ns:  # otherwise that sample is from an earlier catch-up
-            copied = now.match - before.match
-            appended = now.last_index - before.last_index
-            now.boost = next_boost(before.boost, copied, appended)
-            lag = now.least_lag  # a new sample starts with the current lag
-            is_stalled = before.boost == BOOST_MAX and lag >= before.least_lag
+        lag = last_index - progress.match
+        sample = _GainSample(now_ns, progress.match, last_index, least_lag=lag)
+        previous = self._gains.setdefault(progress.replica, sample)
+        if now_ns - previous.at_ns < NS_PER_S:
+            return previous
+        is_same_catch_up = previous.at_ns >= progress.behind_since_ns
+        if is_same_catch_up:
+            copied = sample.match - previous.match
+            appended = sample.last_index - previous.last_index
+            sample.boost = next_boost(previous.boost, copied, appended)
+            is_stalled = previous.boost == BOOST_MAX and lag >= previous.least_lag
             if is_stalled:
-                now.least_lag = before.least_lag
-                now.stalled_s = before.stalled_s + 1
-        self._gains[progress.replica] = now
-        return now
+                sample.least_lag = previous.least_lag
+                sample.stalled_s = previous.stalled_s + 1
+        self._gains[progress.replica] = sample
+        return sample
 
     async def _read(self, first_index: int, max_bytes: int) -> list[Entry]:
         began_ns = self._throttle.clock.monotonic_ns()
@@ -149,8 +152,8 @@ class CatchUp:
         is_sent = False
         # Pin the log, or a snapshot would remove the entries that the follower is made to wait for.
         may_pin = not self._throttle.is_low_on_space() and gain.stalled_s < STALLED_S_MAX
-        pins = 1 if may_pin else 0
-        self._log.pins += pins
+        if may_pin:
+            self._log.pins += 1
         self.steps.append(step)
         try:
             with step.waiting:
@@ -162,6 +165,7 @@ class CatchUp:
                         await step.acknowledged.wait()
         finally:
             self.steps.remove(step)
-            self._log.pins -= pins
+            if may_pin:
+                self._log.pins -= 1
         if not is_sent:  # `poll` cancelled the wait for a turn
             send(entries)

@@ -80,7 +80,7 @@ class _Outgoing:
         self.left_bytes = self.total_bytes
 
     def next_chunk(self, size_bytes: int, parts: list[Buffer]) -> list[Any]:
-        """Append the next chunk's bytes to `parts` and return the frame fields that describe it."""
+        """Append the next chunk's bytes to `parts` and return the item that describes it."""
         chunk_bytes = min(size_bytes, self.left_bytes)
         self.left_bytes -= chunk_bytes
         if self.first is None:
@@ -227,7 +227,7 @@ class Channels:
             deadline_ns, request_id = self._deadlines[0]
             if deadline_ns > now_ns:
                 break
-            peer_knows_request = self._pending[request_id].outgoing.first is None
+            peer_knows_request = self._pending[request_id].outgoing.first is None  # its first item was sent
             self._fail(request_id, "no response arrived in time")
             if peer_knows_request:
                 self._send_cancel(request_id)
@@ -253,7 +253,7 @@ class Channels:
         """Cancel a request that its caller abandoned."""
         if request_id not in self._pending:
             return
-        peer_knows_request = self._pending[request_id].outgoing.first is None
+        peer_knows_request = self._pending[request_id].outgoing.first is None  # its first item was sent
         self._end(request_id).reject(Closed(f"the request to node {self._node} was cancelled"))
         if peer_knows_request:
             self._send_cancel(request_id)
@@ -281,31 +281,31 @@ class Channels:
 
     def take(self) -> tuple[list[Any], list[Buffer]] | None:
         """Return the items and raw bytes of the next frame, or None if nothing is queued."""
-        fields: list[Any] = []
+        items: list[Any] = []
         parts: list[Buffer] = []
         left_bytes = self._settings.bulk_frame_bytes
         left_head_bytes = FRAME_HEADS_BYTES
         while self._small and left_bytes > 0 and left_head_bytes > 0:
             left_bytes, left_head_bytes = self._add_chunk(
-                self._small.popleft(), fields, parts, left_bytes, left_head_bytes
+                self._small.popleft(), items, parts, left_bytes, left_head_bytes
             )
         left_bytes = max(left_bytes, 1)  # always send at least one chunk of a large payload
         while self._large and left_bytes > 0:
             outgoing = self._large.popleft()
-            left_bytes, left_head_bytes = self._add_chunk(outgoing, fields, parts, left_bytes, left_head_bytes)
+            left_bytes, left_head_bytes = self._add_chunk(outgoing, items, parts, left_bytes, left_head_bytes)
             if outgoing.left_bytes:
                 self._large.append(outgoing)
-        return (fields, parts) if fields else None
+        return (items, parts) if items else None
 
     def _add_chunk(
-        self, outgoing: _Outgoing, fields: list[Any], parts: list[Buffer], left_bytes: int, left_head_bytes: int
+        self, outgoing: _Outgoing, items: list[Any], parts: list[Buffer], left_bytes: int, left_head_bytes: int
     ) -> tuple[int, int]:
         """Add one chunk to a frame. Return the room that is left in it for payloads and for headers."""
         if not outgoing.request_id:  # cancelled
             return left_bytes, left_head_bytes
         unsent_bytes = outgoing.left_bytes
         item = outgoing.next_chunk(self._settings.chunk_bytes, parts)
-        fields.append(item)
+        items.append(item)
         if not outgoing.left_bytes and outgoing.continuation_kind == MORE_RESPONSE:  # a response is now fully sent
             self._served_bytes -= self._serving.pop(outgoing.request_id, 0)
         head_bytes = sum(len(field) for field in item if type(field) is bytes)
@@ -326,7 +326,7 @@ class Channels:
     # receiving
 
     def receive(self, fields: list[Any], raw: memoryview) -> None:
-        """Process a received frame. Raises BadRequest if the connection must be closed."""
+        """Process a frame, whose items are in `fields`. Raises BadRequest if the connection must be closed."""
         if len(self._small) > WAITING_MAX:
             raise BadRequest("a peer keeps sending requests without reading responses; the connection ends")
         offset = 0

@@ -28,7 +28,7 @@ class HostWatch:
         self._host_of: Mapping[int, int] = {}
         self._shards: dict[int, list[int]] = {}  # by host
         self._late: set[int] = set()  # on this node's own links
-        self._reported: dict[int, list[int] | None] = {}  # by the first shard that has these doubts
+        self._reported: dict[int, list[int] | None] = {}  # the doubts received, by sender
         self._doubts: set[int] = set()
         self._to_send: dict[int, list[int]] = {}  # a cache, by peer
 
@@ -47,7 +47,7 @@ class HostWatch:
         self._update_doubts()
 
     def shards_beside(self, node: int) -> list[int]:
-        """Return the nodes of a node's host, including it."""
+        """Return all shards of the host that runs `node`, including `node` itself."""
         return self._shards[self._host_of[node]] if node in self._host_of else [node]
 
     def is_first_shard(self, node: int) -> bool:
@@ -59,7 +59,7 @@ class HostWatch:
             return True
         if self._node_id != self.first_shard:
             return False
-        host = self._host_of[node]
+        host = self._host_of[node]  # the id of that host's first shard
         is_first_of_its_host = host == node
         is_on_this_host = host == self._node_id
         return is_first_of_its_host or is_on_this_host
@@ -117,7 +117,7 @@ class HostWatch:
             return
         doubts = set(self._late)
         for sender, reported in self._reported.items():
-            doubts |= self._meaning_of(sender, reported)
+            doubts |= self._doubts_from_report(sender, reported)
         added = doubts - self._doubts
         self._doubts = doubts
         self._to_send.clear()
@@ -125,7 +125,7 @@ class HostWatch:
             for affected in self._affected_by(node):
                 self._watch(affected)
 
-    def _meaning_of(self, sender: int, reported: list[int] | None) -> set[int]:
+    def _doubts_from_report(self, sender: int, reported: list[int] | None) -> set[int]:
         """Return the nodes that this node must doubt because of one sender's report."""
         if reported is None:
             return {sender}

@@ -95,6 +95,7 @@ class Poller:
         """Run blocking `work`, and then call `done` in a turn. Only `brief` work may run on the event loop."""
         is_deferred = False
         if brief and self._may_block:
+            # Decide at the end of the turn where to run it. `defer` returns False if no turn is open.
             is_deferred = self.turn.defer(Stage.LAST, partial(self._run_or_queue, work, done))
         if not is_deferred:
             self._queue(work, done)
@@ -189,7 +190,7 @@ class Poller:
                 return
             for key in others:
                 already_read.add(key.fd)
-                key.data()
+                key.data()  # the callback that was given to `watch`
 
     def _trio_is_busy(self) -> bool:
         return self.trio_waits > 0 or bool(self._runnable.tasks)

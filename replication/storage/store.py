@@ -135,6 +135,7 @@ class Store:
         try:
             recovered = await offload("wal", store._read_disk)
             store._build(recovered)
+            # The echo lists the groups in the last WAL blocks. The next block repeats it, in case those are lost.
             await store._wal.start(recovered.first_block(), recovered.echo)
             await offload("wal", partial(store._finish, recovered))
             await store._manifest.save()
@@ -155,12 +156,15 @@ class Store:
 
     def _current_manifest(self) -> Manifest:
         unreadable_segments = {file.segment for file in self._quarantine.files if file.segment}
+        # A retired snapshot is obsolete. A fresh segment belongs to a flush that is still running.
+        current_snapshots = self._snapshot_files.files.keys() - self._snapshot_files.retired
+        flushed_segments = self._segment_files.files.keys() - self._segment_files.fresh.keys()
         return Manifest(
-            self._wal.number,
-            self._wal.allocated_bytes,
-            self._wal.synced_seq,
-            sorted(self._snapshot_files.files.keys() - self._snapshot_files.retired),
-            sorted((self._segment_files.files.keys() - self._segment_files.fresh.keys()) | unreadable_segments),
+            wal_number=self._wal.number,
+            wal_size_bytes=self._wal.allocated_bytes,
+            synced_seq=self._wal.synced_seq,
+            snapshots=sorted(current_snapshots),
+            segments=sorted(flushed_segments | unreadable_segments),
         )
 
     def _build(self, recovered: RecoveredFiles) -> None:
@@ -388,7 +392,7 @@ class Store:
                 raise
             assert failed is not None, "an exception group cannot be empty"
             error = _first(failed)
-            raise error from error.__cause__
+            raise error from error.__cause__  # keeps its own cause, and hides the exception group
         finally:
             self._stopped.set()
 

@@ -1,4 +1,4 @@
-"""Policies and operator policies."""
+"""The endpoints of RabbitMQ's management API for policies and operator policies."""
 
 from __future__ import annotations
 
@@ -25,9 +25,8 @@ async def search(call: Call, vhost: str | None = None, *, operator: bool) -> obj
 async def describe(call: Call, vhost: str, name: str, *, operator: bool) -> Json:
     scope = await call.scope(vhost)
     policies = await scope.broker.policies.current().wait()
-    return _row(
-        scope, first_or_404([policy for policy in policies if (policy.name, policy.operator) == (name, operator)])
-    )
+    matching = [policy for policy in policies if policy.name == name and policy.operator == operator]
+    return _row(scope, first_or_404(matching))
 
 
 async def put(call: Call, vhost: str, name: str, *, operator: bool) -> Status:

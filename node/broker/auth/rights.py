@@ -48,6 +48,7 @@ DENIED_BY: dict[str, tuple[str, ...]] = {
 _FROM_CLUSTER: dict[str, Right] = {"create": "create", "delete": "delete_any", "alter": "move"}
 """The right on every topic that an operation on the cluster gives. As in Kafka, no rule on a topic removes it."""
 _FROM_TOPICS: tuple[Right, ...] = ("read", "write", "configure", "view", "group", *_GRANTED_BY)
+"""The rights that come from grants and from ACLs on topics."""
 
 
 def compile_acls(stored: Iterable[str]) -> Acls:
@@ -115,7 +116,8 @@ def _deny_rules(right: Right, acls: Acls) -> list[Rule]:
 
 def _is_covered(rule: Rule, denied: list[Rule]) -> bool:
     """Return whether one deny rule matches every name that `rule` does. Only names and prefixes are examined."""
-    resource = ("", True) if rule.text == "*" else resource_of(rule.text)  # "*" is the empty prefix
+    # A resource is (name, is_prefix), and "*" is the empty prefix.
+    resource = ("", True) if rule.text == "*" else resource_of(rule.text)
     if resource is None:
         return False
     name, is_prefix = resource

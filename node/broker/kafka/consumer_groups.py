@@ -77,10 +77,11 @@ class KafkaGroups(BrokerService):
     async def fetch(self, group: str, topic_ids: list[int] | None) -> FetchedOffsets:
         """Return a group's offsets in some topics, or in all if `topic_ids` is None."""
         fetched = await self._call(group, FetchGroupOffsetsRpc(group, topic_ids)).wait()
+        # Leave out the leader epochs of topics that may have been restored from a backup.
         return replace(fetched, offsets=await self._epochs.hide_restored(fetched.offsets))
 
     def delete(self, group: str, topics: list[tuple[int, str, list[int]]]) -> Promise[list[int]]:
-        """Delete the offsets of (topic id, key, partitions). Rejects with NotFound or InUse.
+        """Delete the offsets of (topic id, name with namespace, partitions). Rejects with NotFound or InUse.
 
         Returns the ids of the topics whose offsets were kept because the group subscribes to them.
         """

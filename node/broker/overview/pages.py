@@ -35,7 +35,7 @@ class Page(Struct, frozen=True):
 
 
 def page_of(overview: Overview, kind: str, offset: int) -> Page:
-    """Return the rows of one kind, or with "" of all kinds, from `offset` on."""
+    """Return a page of the rows of `kind`, from `offset` on. An empty `kind` selects all rows."""
     selected = ((row_kind, item, topic) for row_kind, item, topic in _entries(overview) if kind in ("", row_kind))
     entries = list(islice(selected, offset, offset + PAGE_ROWS + 1))  # one extra shows whether more follow
     rows = [_row(row_kind, item, topic) for row_kind, item, topic in entries[:PAGE_ROWS]]
@@ -67,5 +67,15 @@ def _row(kind: str, item: Destination | Subscription | Group, topic: str | None)
             stuck=item.stuck,
         )
     published = item.published if isinstance(item, Destination) else None
-    figures = item.acked, item.backlog, item.leased, item.consumers, item.oldest_age_ms
-    return Row(kind, item.name, topic, published, *figures, item.stuck)
+    return Row(
+        kind,
+        item.name,
+        topic,
+        published,
+        item.acked,
+        item.backlog,
+        item.leased,
+        item.consumers,
+        item.oldest_age_ms,
+        item.stuck,
+    )

@@ -101,6 +101,7 @@ class RedriveMover:
         self.problem = ""
         """The error that is blocking the redrive, or an empty string."""
         self._origin = origin
+        """This partition of the dead-letter queue. A message's `origins`, in contrast, are where it came from."""
         self._state = state
         self._log = log
         self._context = context
@@ -183,6 +184,7 @@ class RedriveMover:
         shared = self._state.shared[QUEUE_SUBSCRIPTION]
         if not redrive.is_scanning or redrive.waiting >= WAITING_RECORDS_MAX:
             return
+        # The window tracks the records' delivery states in a limited number of ranges. Each pick may split one.
         if shared.window.free_range_capacity(self._context.allows_large_windows()) < MOVE_RECORDS:
             raise Overloaded(
                 "the skipped messages form too many separate ranges: consume or purge some of them",
@@ -197,12 +199,13 @@ class RedriveMover:
                 return
             records_left = min(records_left, await self._wait_for_tokens(spec.rate_per_s))
         records_allowed = records_left
-        first = max(scan_offset, shared.window.floor)
+        first = max(scan_offset, shared.window.floor)  # the records below the floor are settled
         scan_end = min(redrive.end_offset, first + MOVE_RECORDS)
         picks: dict[str, list[Range]] = {}  # offsets by target
         skipped: dict[str, int] = {}  # record counts by reason
         await self._context.refresh_catalogue()  # a key's partition depends on the target's partition count
         self._is_source.clear()
+        # Only free records can move, and not those that a consumer has leased.
         candidates = shared.window.free_ranges(first, scan_end - 1) if first < scan_end else []
         for letter in await _read(cache, candidates):
             offset = letter.offset
@@ -224,7 +227,8 @@ class RedriveMover:
                 scan_end = offset + 1
                 break
         if spec.rate_per_s and self._bucket is not None:
-            self._bucket.take(records_allowed - records_left, self._context.clock.monotonic_ns())
+            records_picked = records_allowed - records_left
+            self._bucket.take(records_picked, self._context.clock.monotonic_ns())
         if term == self._term:
             chosen = list(picks.items())
             command = redrive_commands.redrive_step(
@@ -308,7 +312,8 @@ class RedriveMover:
                 raise NotFound(f"the redrive target {spec.target} no longer exists")
             return target, ""
         first_reason = ""
-        earlier_sources = [former for later, former in pairwise(origins) if later == self._origin.queue]
+        this_queue = self._origin.queue
+        earlier_sources = [older for newer, older in pairwise(origins) if newer == this_queue]
         for origin in (*origins[:1], *earlier_sources):
             queue, reason = self._source_queue(spec, origin)
             if queue is not None:
@@ -361,7 +366,7 @@ class RedriveMover:
                 return kept
             return _with_new_id(kept, spec.id_header, seed=f"{spec.token}/{group}/{record.offset}")
 
-        batch, moved = await pack_head(
+        batch, (first, last) = await pack_head(
             cache, outbox, redrive.producer_id(group), headers, restamp=bool(spec.id_header)
         )
         if term == self._term:
@@ -370,7 +375,7 @@ class RedriveMover:
             ).wait()
         # The target has stored the batch. Record that only if the term has not changed.
         if term == self._term:
-            await self._submit(redrive_commands.redriven(QUEUE_SUBSCRIPTION, number, target, *moved)).wait()
+            await self._submit(redrive_commands.redriven(QUEUE_SUBSCRIPTION, number, target, first, last)).wait()
 
     async def _redeliver(
         self, cache: RecordCache, term: int, target: str, subscription_id: int, group: int

@@ -58,7 +58,7 @@ class Retention:
 
     def due_ms(self, settings: Settings) -> int | None:
         """Return the log time at which retention can next trim, or None if time alone will not trigger it."""
-        rules = settings.rules.segments
+        rules = settings.rules.segments  # set if the topic is trimmed by whole segments, as in Kafka
         if rules is not None and isinstance(settings, TopicSettings):
             return KafkaSegments(self._state, rules).retention_due_ms(settings)
         return self._state.retention_due_ms(settings)
@@ -99,7 +99,7 @@ def trim_commands(topic: Topic, state: PartitionState, log_time_ms: int) -> list
     commands: list[list[Any]] = [retention.trim(offset) for offset in steps]
     drop_dead_letters_before = retention_point(state, topic.settings, log_time_ms, DEAD_LETTER_RETENTION_FACTOR)
     for name, subscribed in state.topic_subscriptions.items():
-        first = subscribed.outbox.first_offset(default=drop_dead_letters_before)
+        first = subscribed.outbox.first_offset(default=drop_dead_letters_before)  # an empty outbox loses none
         if first < drop_dead_letters_before:
             _logger.warning(
                 "dead letters lost, nobody takes them", topic=topic.name, subscription=name, first=first
@@ -112,7 +112,7 @@ def trim_commands(topic: Topic, state: PartitionState, log_time_ms: int) -> list
 
 def retention_point(state: PartitionState, settings: Settings, log_time_ms: int, factor: int) -> int:
     """Return the first offset to keep, if the topic's retention time and size are multiplied by `factor`."""
-    rules = settings.rules.segments
+    rules = settings.rules.segments  # set if the topic is trimmed by whole segments, as in Kafka
     if rules is not None and isinstance(settings, TopicSettings):
         return KafkaSegments(state, rules).retention_point(settings, log_time_ms, factor)
     return state.retention_point(settings, log_time_ms, factor)

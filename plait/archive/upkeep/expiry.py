@@ -18,8 +18,8 @@ from plait.archive.upkeep.deletion import Expiry, is_old_enough, may_delete
 async def find_expiry(archive: Archive, first: int, latest: Checkpoint, keep_ms: int) -> Expiry | None:
     """Find the oldest checkpoint to keep, from number `first` on. Return None if nothing may be deleted.
 
-    The next checkpoint must prove that it descends from that one, so the result is also None if the next is
-    damaged. As more checkpoints age, a later call gets past the damage.
+    Deleting needs that checkpoint's successor as proof of its ancestry, so the result is also None if the
+    successor is damaged. As more checkpoints age, a later call gets past the damage.
     """
 
     def is_old(checkpoint: Checkpoint) -> bool:
@@ -33,7 +33,8 @@ async def find_expiry(archive: Archive, first: int, latest: Checkpoint, keep_ms:
     except Damaged:
         return None
     expiry = Expiry(oldest, successor, latest, keep_ms)
-    return expiry if may_delete(numbered(oldest.number - 1), expiry) else None
+    newest_expired_name = numbered(oldest.number - 1)
+    return expiry if may_delete(newest_expired_name, expiry) else None
 
 
 async def delete_checkpoints(archive: Archive, expiry: Expiry, until_s: float) -> bool:

@@ -67,7 +67,7 @@ class DefinitionsFile:
         except yaml.MarkedYAMLError as error:
             line = error.problem_mark.line + 1 if error.problem_mark else 1
             text = ", ".join(filter(None, (error.context, error.problem)))
-            if "token" in text:
+            if "token" in text:  # as in "found character that cannot start any token"
                 text += "; indent with spaces, and put text that starts with a symbol in quotes"
             raise ValueError(f"{name}:{line}: {text}") from None
         except UnicodeDecodeError as error:

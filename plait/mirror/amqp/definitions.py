@@ -213,12 +213,12 @@ class Definitions:
         A policy can remove messages, so none is imported if Plait has other applications' queues that it could
         match.
         """
-        operator = [
+        operator_policies = [
             parameter
             for parameter in exported.get("parameters", ())
             if parameter["component"] == "operator_policy"
         ]
-        policies = {"policies": exported.get("policies", []), "parameters": operator}
+        policies = {"policies": exported.get("policies", []), "parameters": operator_policies}
         unrelated = [
             name for name, local in self._context.local.items() if not (name in self._queues or local.is_temporary)
         ]

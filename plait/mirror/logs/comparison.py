@@ -41,7 +41,7 @@ class Comparison:
         at_source: range,
         at_target: range,
         tolerates_missing: bool,
-        translate: Callable[[int], int] = int,  # `int` leaves an offset unchanged
+        translate: Callable[[int], int] = int,  # by default, both logs have the same offsets
         reaches_end: bool = False,
     ) -> str:
         """Describe the first difference between two ranges of offsets, or return "" if there is none.
@@ -50,7 +50,8 @@ class Comparison:
         compacts at its own time, so either may lack a record. But if the range `reaches_end` of the source, a key
         that only the copy has is a difference, because the mirror must have missed its tombstone.
         """
-        only_in_copy: dict[bytes | None, int] = {}  # by key, the offset of a latest value that the source lacks
+        # The keys whose latest record so far exists only in the copy, with that record's offset.
+        only_in_copy: dict[bytes | None, int] = {}
         with (
             closing(read_range(self._source, partition, at_source)) as originals,
             closing(read_range(self._target, partition, at_target)) as copies,
@@ -78,16 +79,16 @@ class Comparison:
 def _digests(log: Log, ranges: dict[Partition, range]) -> dict[tuple[Partition, int], int]:
     """Read the ranges, and return a hash of each record, by partition and offset."""
     digests = {}
-    left = set(ranges)
+    unfinished = set(ranges)
     if ranges:
         log.read_from({partition: offsets.start for partition, offsets in ranges.items()})
     deadline_s = time.monotonic() + STALL_S
-    while left:
+    while unfinished:
         if time.monotonic() > deadline_s:
-            raise Unavailable(f"{min(left).name} sent no records for {STALL_S:g} s")
+            raise Unavailable(f"{min(unfinished).name} sent no records for {STALL_S:g} s")
         chunks = log.poll()
         complete = []
-        for partition in left & chunks.keys():
+        for partition in unfinished & chunks.keys():
             deadline_s = time.monotonic() + STALL_S
             chunk = chunks[partition]
             for record in chunk.records:
@@ -96,7 +97,7 @@ def _digests(log: Log, ranges: dict[Partition, range]) -> dict[tuple[Partition, 
             if chunk.end >= ranges[partition].stop or chunk.problem or chunk.is_out_of_range:
                 complete.append(partition)
         log.stop_reading(complete)
-        left.difference_update(complete)
+        unfinished.difference_update(complete)
     return digests
 
 

@@ -44,12 +44,18 @@ class SessionShareGroups(GuardedService):
         return [guard.names.unqualify(key) for key in keys if self._is_listed(key, [])]
 
     def check_configs(self, group: str, values: Mapping[str, str | None]) -> None:
-        """Raise unless the values are valid, and the user has configure or group permission on the name."""
+        """Raise unless the values are valid, and the user may change the group's configs.
+
+        An ACL on the group decides, if there is one. Otherwise the user needs group or configure permission on the
+        name, and read permission on the group's topics.
+        """
         guard = self._guard
         groups = self._broker.share_groups
         key = self._guard.names.qualify(group)
-        if not guard.check_acl("group", "alter_configs", key):
-            if not guard.is_granted(guard.group_key(group), "group"):
+        is_allowed_by_acl = guard.check_acl("group", "alter_configs", key)  # raises if an ACL denies it
+        if not is_allowed_by_acl:
+            checked_key = guard.group_key(group)  # raises if the name is reserved for other users
+            if not guard.is_granted(checked_key, "group"):
                 guard.require("configure", key)
             for topic in groups.topics_by_group().get(key, ()):
                 guard.require("read", topic)
@@ -73,7 +79,8 @@ class SessionShareGroups(GuardedService):
             member = replace(member, topics=[self._topic_key(key, name) for name in member.topics])
         places = await self._broker.share_groups.heartbeat(key, member).wait()
         for place in places:
-            topic_key = self._topic_key(key, guard.names.unqualify(place.topic))  # the right may have been revoked
+            name = guard.names.unqualify(place.topic)
+            topic_key = self._topic_key(key, name)  # checks the right again, since it may have been revoked
             topic = guard.catalogue.topic(topic_key)
             if topic is not None and not topic.internal and guard.may(topic.name, "read"):
                 await self._broker.share_groups.subscribe(key, topic)
@@ -96,8 +103,8 @@ class SessionShareGroups(GuardedService):
         if described is None:
             return None
         members = described.members if with_members else []
-        # Without an ACL on the group, the user must be able to view all of the group's topics. With one, that
-        # applies only to the topics in the members' assignments, if those are returned.
+        # Without an ACL on the group, the user must be able to view all of the group's topics. With such an
+        # ACL, the user must only be able to view the topics assigned to the members that are returned.
         if not guard.acl("group", operation, key):
             guard.require_group_topics(key, described.topics)
         elif members:
@@ -166,6 +173,7 @@ class SessionShareGroups(GuardedService):
         return self._guard.used_group_key(group)
 
     def _topic_key(self, group_key: str, name: str) -> str:
+        """Check that the user may subscribe the group to a topic, and return the topic's key."""
         try:
             return self._guard.key(self._guard.subscribing_right(group_key), name)
         except PermissionDenied as error:

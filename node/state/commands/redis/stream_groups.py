@@ -241,7 +241,8 @@ def read(
     is_oldest = False  # whether the next entry is the stream's oldest
     if new:
         _, first_offset = new[0]
-        is_oldest = not state.stream.count(state.start_offset, first_offset)
+        earlier_entries = state.stream.count(state.start_offset, first_offset)
+        is_oldest = earlier_entries == 0
     sequence = call.next_sequence()  # the new entries can share one, since ties are broken by ID
     for entry_id, offset in new:
         advance(state.stream, group, entry_id, is_oldest)
@@ -258,7 +259,7 @@ def read_history(call: _Call, consumer: bytes, count: int, after_id: int) -> Pai
     """Deliver a consumer's own pending entries again. Deleted entries are listed but not counted as delivered."""
     pending = call.group.pending
     rows = []
-    call.consumer(consumer)
+    call.consumer(consumer)  # creates it, or marks it as seen
     for entry_id in list(islice(pending.ids(after_id + 1, consumer=consumer), count)):
         entry = pending[entry_id]
         if call.state.stream.is_live(entry.offset):
@@ -313,7 +314,9 @@ def claim(
             group.pending.remove(entry_id)
         elif is_idle(entry, now_ms, min_idle_ms):
             counted = _one_more(entry.deliveries) if counts_delivery else entry.deliveries
-            call.put(entry_id, entry.offset, consumer, delivered_ms, counted if deliveries is None else deliveries)
+            if deliveries is not None:
+                counted = deliveries
+            call.put(entry_id, entry.offset, consumer, delivered_ms, counted)
             claimer.active_ms = now_ms
             rows.append([entry_id, entry.offset])
     if rows:
@@ -368,8 +371,10 @@ def nack(call: _Call, ids: Sequence[int], deliveries: int | None, uncounts: bool
         if entry is not None:
             if deliveries is not None:
                 count = deliveries
+            elif uncounts:
+                count = max(0, entry.deliveries - 1)
             else:
-                count = max(0, entry.deliveries - 1 if uncounts else entry.deliveries)
+                count = max(0, entry.deliveries)
             call.put(entry_id, entry.offset, consumer=None, delivered_ms=0, deliveries=count)
             released += 1
     call.wake_readers()
