@@ -124,9 +124,10 @@ async def _each_partition(request: Request, name_field: str, number_field: str, 
                 seen.add(identity)
                 work.append((topic, requested, result))
 
-    # The pacer keeps a large request from blocking the event loop. A cost of ITEMS_PER_CHECK makes it check the
-    # time before every partition. With a lower cost, one worker would yield while the others kept running.
-    cost = ITEMS_PER_CHECK if len(work) > PARTITIONS_AT_ONCE else 0
+    # A request with a worker for each partition needs no pacing. A larger one could block the event loop, so the
+    # pacer checks the time before every partition. With rarer checks, one worker would yield while others ran on.
+    needs_pacing = len(work) > PARTITIONS_AT_ONCE
+    cost = ITEMS_PER_CHECK if needs_pacing else 0
 
     async def worker() -> None:
         while work:

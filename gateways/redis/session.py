@@ -171,8 +171,8 @@ class Session(PipelinedSession[Parsed, Request]):
         self._on_proceed: trio.Event | None = None
         self._is_pipelining = False
         """Whether a command has ever had to wait while `repeat` was set. That fast path is then no longer used."""
-        self._must_wait = False
-        """Whether the first waiting command has been found not to overlap with the running ones."""
+        self._waits_for_running = False
+        """Whether to start no further command until `_running` is empty."""
         self._overlap = Overlap(context, self.error_reply)
         self.executing: deque[Request] = deque()
         """The commands that EXEC has yet to start."""
@@ -547,7 +547,7 @@ class Session(PipelinedSession[Parsed, Request]):
             return False
         self._waiting.popleft()
         self._running.append(Request(self, args, size_bytes))
-        self._must_wait = True
+        self._waits_for_running = True
         self._is_undisturbed = True
         self.commands_started += 1
         self.context.counters.commands[self.last_command] += 1
@@ -556,11 +556,11 @@ class Session(PipelinedSession[Parsed, Request]):
     def _start_next(self) -> bool:
         """Start the first waiting command, unless it must wait for the running ones."""
         running_count = len(self._running)
-        if running_count and self._must_wait:
+        if running_count and self._waits_for_running:
             if self.repeat is not None:
                 self._is_pipelining = True
             return False
-        self._must_wait = True  # stays set if the command turns out not to overlap
+        self._waits_for_running = True  # cleared below if the command starts, or is paused by its quota
         self.repeat = None
         self._awaited_pause = None
         request = Request(self, *self._waiting[0])
@@ -570,17 +570,17 @@ class Session(PipelinedSession[Parsed, Request]):
             pause = self._publish_pause if is_publish else self._read_pause
             if pause.until_ns and (is_publish or command.name in READS):  # a publish or read over its quota
                 self._awaited_pause = pause
-                self._must_wait = False
+                self._waits_for_running = False  # try again after the pause, even if commands still run
                 return False
             if running_count and not self._overlap.admits(request, running_count, len(self._waiting) - 1):
                 return False
             self._admit(command, request)
         except RedisError as error:
             if self._running:
-                return False
+                return False  # the command is checked again once the earlier ones have finished
             self._refuse(request, error)
             return True
-        self._must_wait = False
+        self._waits_for_running = False
         self._waiting.popleft()
         self._running.append(request)
         self.last_command = command.name

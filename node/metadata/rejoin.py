@@ -71,7 +71,8 @@ class AddressExchange:
         self._scope.cancel()
 
     async def _answer(self, join: Join) -> Joined:
-        if join.cluster != self._peers.identity.cluster_id:
+        is_announcement = join.cluster == self._peers.identity.cluster_id
+        if not is_announcement:  # a request to join has no cluster name; `JoinHandler` serves those later
             raise Refusal("busy", "this node is not a member of its cluster yet: retry, or try another node")
         if join.node in self._peers.nodes_known():  # ignore an unknown node: it may have been removed
             try:

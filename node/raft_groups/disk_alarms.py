@@ -114,8 +114,9 @@ class DiskAlarms:
         Hosts that are down are left out without waiting until they are declared dead. That needs the leader of the
         cluster's metadata, which may be this hung node.
 
-        Too many nodes may withdraw at once, as when shared storage stalls. Those with higher ids then return
-        first, so a withdrawn node counts them as serving.
+        Too many nodes may withdraw at once, as when shared storage stalls. To keep them from all returning
+        together, a withdrawn node counts withdrawn nodes with higher ids as serving. Only the highest ids then see
+        no majority, and return.
         """
         peers = self._peers
         own = peers.identity.node_id

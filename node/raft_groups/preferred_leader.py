@@ -65,9 +65,11 @@ class LeaderBalancer(Actor):
     ) -> None:
         """`may_lead` returns whether a peer can take over leadership now.
 
-        The balancer fills `leaving` with the groups it will transfer for lack of disk space. `use_preferred`
-        enables transfers to preferred leaders. `offer` asks whether a peer should take over. `wait_ms` returns
-        how long a slow or newly restarted peer would still decline ordinary transfers.
+        `leaving` is an output: the balancer fills it with the groups it will transfer for lack of disk space.
+        Admission reads it as `pressure.transferring`, and makes publishes to those groups wait.
+
+        `use_preferred` enables transfers to preferred leaders. `offer` asks whether a peer should take over.
+        `wait_ms` returns how long a slow or newly restarted peer would still decline ordinary transfers.
         """
         super().__init__(host, "leading")
         self._catalogue = catalogue
@@ -80,7 +82,7 @@ class LeaderBalancer(Actor):
         self._wait_ms = wait_ms
         self._low_disk = False
         self._bridges: Collection[int] = ()
-        self._times_chosen: dict[int, int] = {}  # how often each node was chosen for an urgent transfer
+        self._urgent_choices: dict[int, int] = {}  # how often each node was chosen for an urgent transfer
         self._previous_misplaced_count = 0  # misplaced leaderships in the previous round
         self._led: dict[int, Group] = {}
         self._gained: dict[int, Group] | None = None
@@ -211,14 +213,14 @@ class LeaderBalancer(Actor):
     def _successor(self, group: Group, wait_ms: Callable[[int], int], is_healthy: Callable[[int], bool]) -> int:
         """Return the replica to transfer leadership to, or 0 to keep it."""
         if self._is_urgent:
-            successor = choose_successor(group, self._serves_better, self._times_chosen, wait_ms)
+            successor = choose_successor(group, self._serves_better, self._urgent_choices, wait_ms)
             if successor is None or not successor.caught_up:
                 return 0  # keep leading until a follower has caught up
-            self._times_chosen[successor.node] = self._times_chosen.get(successor.node, 0) + 1
+            self._urgent_choices[successor.node] = self._urgent_choices.get(successor.node, 0) + 1
             return successor.replica
         if not self._use_preferred:
             return 0
-        return self._chosen(group, is_healthy)  # the preferred leader
+        return self._chosen(group, is_healthy)  # an ordinary transfer
 
     def _serves_better(self, node: int) -> bool:
         if self._low_disk:
@@ -232,7 +234,11 @@ class LeaderBalancer(Actor):
         return self._is_active(node) and not self._is_slow(node)
 
     def _chosen(self, group: Group, is_healthy: Callable[[int], bool]) -> int:
-        """Return the replica that should lead, or 0 if a transfer is unnecessary or impossible."""
+        """Return the target of an ordinary (not urgent) transfer, or 0 if one is unnecessary or impossible.
+
+        That is the preferred leader's replica. The catalogue's leadership only moves off a node that is not
+        active.
+        """
         if group.group == METADATA_GROUP:
             return self._catalogue_successor(group)
         goals = self._catalogue.leader_goals(group.group)
@@ -251,7 +257,7 @@ class LeaderBalancer(Actor):
         own = self._catalogue.node(self._node_id)
         if own is None or own.state == "active":
             return 0
-        successor = choose_successor(group, self._is_active, self._times_chosen, self._wait_ms)
+        successor = choose_successor(group, self._is_active, self._urgent_choices, self._wait_ms)
         return successor.replica if successor is not None else 0
 
     def _is_active(self, number: int) -> bool:

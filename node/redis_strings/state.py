@@ -149,7 +149,7 @@ class StringState:
         for operation in operations:
             stored = [self._find(name, now_ms) for name in operation.names]
             returned = stored if operation.action == "get" or operation.wants_previous else []
-            returned_bytes = sum(len(value) for value in returned if value)
+            returned_bytes = sum(len(value) for value in returned if value is not None)
             if returned_bytes > REPLY_BYTES_MAX:
                 outcomes.items.append(Outcome(matched=0, values=[], refusal="too_large"))
                 continue
@@ -158,7 +158,7 @@ class StringState:
                 break
             if pins:
                 for value in returned:
-                    if value and value.size_bytes:
+                    if value is not None and value.size_bytes:
                         self.pinned[value.offset] = now_ms + PINNED_MS, 0  # `_free` fills in the size
                         self.pinned.move_to_end(value.offset)
             outcome = self._execute(operation, stored, now_ms, unused)
@@ -188,7 +188,8 @@ class StringState:
             new_deadline_ms = new_deadline(operation.deadline, operation.deadline_ms, old_deadline_ms, now_ms)
             equals_token = current is not None and current.equals(operation.token)
             value = operation.values[position] if action == "set" else current
-            if value and conditions_hold(
+            # `value` is None for a "delete" or "expire" of a missing key.
+            if value is not None and conditions_hold(
                 operation.conditions, current is not None, equals_token, old_deadline_ms, new_deadline_ms
             ):
                 is_kept = action != "delete" and new_deadline_ms > now_ms
@@ -215,7 +216,7 @@ class StringState:
         total = add(number, operation.token)
         if isinstance(total, str):  # the reason for a refusal
             return Outcome(matched=0, values=[], refusal=total)
-        value = Value(total, current.deadline_ms if current else None)
+        value = Value(total, current.deadline_ms if current is not None else None)
         self._put(operation.names[0], value)
         return Outcome(1, [value])
 

@@ -89,13 +89,15 @@ class History:
         return None
 
     def may_reuse_parent(self, cut: Cut) -> bool:
-        """Return whether the next checkpoint may build on the parent's data.
+        """Return False if the next checkpoint must not build on the parent's data, and otherwise True.
 
         `admit` checks a parent that has an id. One from version 0.3 has none, and must have been reported to this
         cluster.
         """
         parent = self.parent
-        if parent is None or self._is_admitted:
+        if parent is None:  # there is no parent to reject
+            return True
+        if self._is_admitted:  # only the parent that the writer started with is in doubt
             return True
         if parent.id:
             return True

@@ -168,8 +168,9 @@ class KeyService(BrokerService):
         outcome = self._table.outcome(request_id)
         if outcome is None:
             raise OutcomeUnknown("the request was applied, but this node was too slow to read its outcome")
-        if changes_topic:  # a node that missed the deadline would accept entries after it
-            await self._delete_if_expired(command.names)
+        if changes_topic:
+            await self._delete_if_expired(command.names)  # the new deadline may already have passed
+            # Wait for the other nodes to learn the new deadline, or they would accept entries after it.
             await self._visibility.wait()
         return outcome
 

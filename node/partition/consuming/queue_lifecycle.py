@@ -107,7 +107,7 @@ class QueueLifecycle:
         self._idle_check_in_flight = False
         self._deleting = False
         self._counted_ms_at_cancel: int | None = None
-        """The value of `usage.counted_ms` after the last consumer cancelled."""
+        """The value of `usage.counted_ms` after the last consumer cancelled. A later use changes `counted_ms`."""
         self._auto_delete = False
         self._expires_ms: int | None = None
         self._has_dead_letter_queue = False
@@ -299,8 +299,9 @@ class QueueLifecycle:
     def is_ending(self) -> bool:
         """Whether the queue has expired, or is about to because its last consumer has cancelled."""
         usage = self._state.usage
-        cancelled = self._auto_delete and not usage.consumers and usage.counted_ms == self._counted_ms_at_cancel
-        return usage.expired or (cancelled and not self._attaching)
+        is_abandoned = self._auto_delete and not usage.consumers
+        is_unused_since_cancel = is_abandoned and usage.counted_ms == self._counted_ms_at_cancel
+        return usage.expired or (is_unused_since_cancel and not self._attaching)
 
     def postpone_expiry(self, log_time_ms: int) -> None:
         """Keep the queue while the clients of a lost node reconnect."""
@@ -312,8 +313,9 @@ class QueueLifecycle:
         if not self.tracks_consumers or usage.consumers or usage.expired or self._idle_check_in_flight:
             return None
         if self._auto_delete and usage.consumed:
-            if usage.counted_ms == self._counted_ms_at_cancel:
-                return 0
+            is_unused_since_cancel = usage.counted_ms == self._counted_ms_at_cancel
+            if is_unused_since_cancel:
+                return 0  # a consumer that cancelled needs no time to reconnect
             return max(usage.counted_ms, self._term_start_ms) + RECONNECT_GRACE_MS
         if self._expires_ms is None:
             return None
@@ -330,6 +332,9 @@ class QueueLifecycle:
 
         If a consumer is still attached, its node was wrongly declared dead; return a command that registers it
         again. A waiting receive request only resets the idle time.
+
+        If dead letters may be pending, return None and start a task that waits until no partition has any. That
+        task then reschedules this check.
         """
         due_ms = self.next_ms()
         if due_ms is None or due_ms > log_time_ms:
@@ -343,8 +348,9 @@ class QueueLifecycle:
             self._expiry_changed = False
             return usage_commands.touch()
         counted_ms = self._state.usage.counted_ms
-        is_drain_outdated = self._counted_ms_at_drain != counted_ms
-        if self._has_dead_letter_queue and (is_drain_outdated or self._state.outbox):
+        # A check for dead letters holds only until the queue is used again, or more idle time is recorded.
+        needs_dead_letter_check = self._counted_ms_at_drain != counted_ms
+        if self._has_dead_letter_queue and (needs_dead_letter_check or self._state.outbox):
             name = f"{self._topic.name}/last-letters"
             self._context.tasks.spawn(name, self._wait_for_dead_letters, self._term, counted_ms)
             return None

@@ -120,7 +120,7 @@ class StreamGroupReads:
         limits = list(LIMITS) if allows_high_limits else []  # [] selects the lower defaults of `GroupLimits`
         # Older nodes do not accept the optional arguments.
         if context.features() >= LEVEL_9:
-            keeps_order = True
+            keeps_order = True  # equally idle entries are claimed in order of delivery or nack, not of ID
             command = stream_groups.apply(request, operation, name, arguments, limits, keeps_order)
         elif limits:
             command = stream_groups.apply(request, operation, name, arguments, limits)
@@ -153,6 +153,7 @@ class StreamGroupReads:
         is_confirmed = False
         leader_at_start = replica.leader
         while True:
+            # One read at a time chooses its entries and, if it needs a command, proposes that.
             turn = pipeline.enter()
             try:
                 await turn.wait()
@@ -176,20 +177,24 @@ class StreamGroupReads:
                         pipeline.last_id = entries[-1].id if entries else after_id
             finally:
                 pipeline.leave(turn)
-            if proposed is not None:
+
+            # The next read may take its turn while this one waits for its result.
+            if proposed is not None:  # the group was found, so `entries` is set
                 result = await proposed.wait()
                 status = result[0]
                 if status != Status.STALE:
                     return result, entries, wakeup
                 is_pipelined = False  # the cursor was not where expected, so retry after the reads in flight
-            elif not is_confirmed:
+                continue
+            if not is_confirmed:
                 await replica.read_index().wait()
                 is_confirmed = True
-            elif group is None:
+                continue
+            if group is None:
                 return [Status.NO_GROUP, None], [], wakeup
-            else:
-                group.consumers[read.consumer].polled_ms = self.now_ms()
-                return [Status.OK, []], [], wakeup
+            # The consumer exists, or `_needs_command` would have been true.
+            group.consumers[read.consumer].polled_ms = self.now_ms()
+            return [Status.OK, []], [], wakeup
 
     async def _choose(self, pipeline: _Pipeline, group: StreamGroup, limit: int) -> tuple[int, list[StreamEntry]]:
         """Return the ID that the cursor should have after the reads in flight, and the entries that follow it."""
