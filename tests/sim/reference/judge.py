@@ -48,6 +48,8 @@ class Judge:
         core.log = RecordedLog(log, partial(self._wrote, core.replica, alive))
         self.recorder.started(core, log, vote, observe=False)
         core.observer = _Witness(self, core, log, core.observer, alive)
+        if self.judges:
+            core.down = _DownNodes(core.down, self.model.group.replicas[core.replica].down)
         core.__class__ = _WitnessedCore
 
     def _wrote(self, replica: int, alive: Callable[[], bool], write: Write) -> None:
@@ -60,6 +62,22 @@ class Judge:
         except Illegal as illegal:
             self._ended = True
             self._broken(f"not what the papers allow: {illegal}")
+
+
+class _DownNodes(dict):
+    """Tells the model of nodes without a replica, which the driver marks as down or up without a core's step."""
+
+    def __init__(self, in_core, in_model):
+        super().__init__(in_core)
+        self._in_model = in_model
+
+    def __setitem__(self, node, value):
+        self._in_model.add(node)
+        super().__setitem__(node, value)
+
+    def pop(self, node, default):
+        self._in_model.discard(node)
+        return super().pop(node, default)
 
 
 class _Witness:
