@@ -156,6 +156,7 @@ async def _grow_unheard(world: World) -> None:
             await node.rpc.call(grown.groups[1], IdempotentCommandRpc([Command.DEAD_LETTER, "", 1, 1])).wait()
             await trio.sleep(RECONNECT_GRACE_MS / 1_000 + WHILE_S)
             assert node.metadata.catalogue.topic("jobs") is not None, "its dead letter has nowhere to go yet"
+        world.nodes[behind].metadata.replica.group._post_tick()  # as a real catch-up does when it ends
         dead = await client.queue("dead")
         await until(lambda: node.metadata.catalogue.topic("jobs") is None)
         assert [message.value for message in await dead.peek()] == [b"one"]
