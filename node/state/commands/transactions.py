@@ -1,6 +1,7 @@
 """Command handlers for a partition's part in a transaction.
 
-A "serial" packs the producer's epoch with the transaction's number.
+The argument `epoch` keeps its released name. It holds a *serial*: the producer's epoch, packed with the
+transaction's number.
 
 Each handler takes (state, lease id, log time, *arguments), and `since` is its feature level; see declaration.py.
 """
@@ -22,19 +23,19 @@ def begin(
     _: int,
     log_time_ms: int,
     producer_id: int,
-    serial: int,
+    epoch: int,
     until_ms: int,
     has_level_7: bool = False,
     /,
 ) -> PlaitError | None:
     """Open a transaction, unless `until_ms` has passed. `has_level_7` selects the higher limits."""
-    return state.transactions.begin(log_time_ms, producer_id, serial, until_ms, has_level_7)
+    return state.transactions.begin(log_time_ms, producer_id, epoch, until_ms, has_level_7)
 
 
 @command(330, since=9)
-def begin_checked(state: State, _: int, log_time_ms: int, producer_id: int, serial: int, until_ms: int, /) -> None:
+def begin_checked(state: State, _: int, log_time_ms: int, producer_id: int, epoch: int, until_ms: int, /) -> None:
     """Open a transaction whose limits the leader has already checked. Its first batch follows in the log."""
-    state.transactions.begin_checked(log_time_ms, producer_id, serial, until_ms)
+    state.transactions.begin_checked(log_time_ms, producer_id, epoch, until_ms)
 
 
 def _ack_cost(costs: Costs, producer_id: int, epoch: int, subscription: str, items: list[list[int]]) -> int:
@@ -65,11 +66,11 @@ def end(
     _: int,
     log_time_ms: int,
     producer_id: int,
-    serial: int,
+    epoch: int,
     committed: bool,
     until_ms: int,
     budget: int = UNLIMITED_BUDGET,
     /,
 ) -> bool:
     """Apply one step of a commit or abort, and return whether more remains."""
-    return state.transactions.end(log_time_ms, producer_id, serial, committed, until_ms, budget)
+    return state.transactions.end(log_time_ms, producer_id, epoch, committed, until_ms, budget)
