@@ -6,15 +6,19 @@ These rules hold:
 - A replaced password stops working at once, unless a rotation keeps it until a deadline. A user has at most one
   such old password.
 
-A *pair* is the SCRAM-SHA-256 and the SCRAM-SHA-512 hash of one password, in one string. The second may be missing.
-Kafka's API sets each hash separately, so a user's two hashes may be of different passwords. `User.is_paired` says
-that they were set together.
+A user can have two password hashes: `password` for SCRAM-SHA-256 (`MECHANISM`), and `password_sha512` for
+SCRAM-SHA-512. Normally both are set together (`User.is_paired`). But Kafka's API sets each separately, so they may
+be of different passwords.
 
-A *salting* is a hash's salt and iteration count. The commands that this module builds for the user table are not
-logged, so their log time is 0.
+These terms are used below:
 
-`MECHANISM` is SCRAM-SHA-256. A *verifier* is a hash in SCRAM's format, and an *imported* hash is one in
-RabbitMQ's. A user's *epoch* is a number that is changed to end the user's logins. A `host` is a virtual host.
+- A *pair* is both hashes of one password, in one string. The SHA-512 hash may be missing.
+- A *verifier* is a hash in SCRAM's format. An *imported* hash is in RabbitMQ's format.
+- A *salting* is a hash's salt and iteration count.
+- A user's *epoch* is a number that is changed to end the user's logins.
+- A `host` is a virtual host.
+
+The commands that this module builds for the user table are not logged, so their log time is 0.
 """
 
 from __future__ import annotations
@@ -101,7 +105,7 @@ class Accounts:
         self.issuers = Issuers()
         self.old_passwords: dict[str, OldPassword] = {}
         self.epochs: dict[str, int] = {}
-        """By user: the catalogue version that created it or last ended its logins."""
+        """Maps each user to its epoch: the catalogue version that created the user or last ended its logins."""
         self.next_epoch = 0
         """The catalogue version after the current command, or 0 below feature level 8, which has no epochs."""
 
@@ -220,7 +224,8 @@ class Accounts:
 
         The new hash is of the same password, in a form with which more clients can log in.
         """
-        # A hash with two spellings accepts the password both with and without SASLprep.
+        # The new hash is better if it replaces an imported one, which SCRAM clients cannot use. It is also better
+        # if it has "two spellings": it then accepts the password both with and without SASLprep.
         is_better = is_imported(old_hash) or has_two_spellings(new_hash)
         if not is_better or self.password_hash(name) != old_hash:
             return False
@@ -279,19 +284,19 @@ class Accounts:
         now_ms = command.log_time_ms
         old = self.old_passwords.get(user.name)
         valid_old = old if old is not None and now_ms < old.until_ms else None
-        if not _is_new_password(user, sha256, sha512):
+        if not _is_new_password(user, sha256, sha512):  # the current password is set again
             gained_sha512 = self._set_paired_sha512(user.name, sha512)
             # Repeating a rotation with the same duration does not extend the old password's deadline.
             if valid_old is None or valid_old.kept_ms == command.keep_old_ms:
                 return gained_sha512
             old_hashes = valid_old.hashes
-        elif valid_old is not None and not valid_old.matches(sha256, sha512):
+        elif valid_old is not None and not valid_old.matches(sha256, sha512):  # it would be a third password
             remaining_s = (valid_old.until_ms - now_ms) // 1_000
             raise InUse(
                 f"user {user.name!r} has two valid passwords for another {remaining_s} s; "
                 "nothing was done: wait, or end the older one by setting the current one with --keep-old 0s"
             )
-        else:
+        else:  # a new password, or a return to the old one
             old_hashes = self._replace_password(user, sha256, sha512, returns_to=valid_old)
         self.old_passwords[user.name] = OldPassword(old_hashes, command.keep_old_ms, now_ms + command.keep_old_ms)
         return True
@@ -359,10 +364,11 @@ class Accounts:
         return self._users.clear_permissions(ClearPermissions(host, user, log_time_ms=0))
 
     def _set_credential(self, command: SetCredential) -> bool:
+        """Set the hash of one mechanism, as Kafka's API does, creating a missing user. "" deletes the hash."""
         name = command.name
         password_hash = command.password_hash
         if password_hash:
-            parse_hash(password_hash, command.mechanism)
+            parse_hash(password_hash, command.mechanism)  # raises if it is malformed
             if not self.exists(name):
                 self._put(name, pair="", tags=[])
         user = self._find(name)
@@ -373,7 +379,7 @@ class Accounts:
         if password_hash == user.password:
             return False
         self.old_passwords.pop(name, None)
-        if user.is_paired:  # the old password must stop working
+        if user.is_paired:  # the SHA-512 hash is of the replaced password, which must stop working
             user = replace(user, password_sha512="", is_paired=False)
         return self._users.store(replace(user, password=password_hash))
 
@@ -443,7 +449,7 @@ def _is_new_password(user: User, sha256: str, sha512: str) -> bool:
 
 
 def _changed_pattern(command: ChangeRights, right: str, pattern: str) -> str:
-    """Return the pattern of one right after the command's rules are added or removed. Raises NotFound."""
+    """Add the command's rules to a right's pattern, which has one per line, or remove them. Raises NotFound."""
     held = split_rules(pattern)
     given = split_rules(command.patterns[right])
     if not command.remove:

@@ -65,4 +65,5 @@ def _old_attribute(kind: str, value: str) -> str:
         oid, tag = _ENCODED[kind]
         data = value.encode()
         return f"{oid}=#{tag:02x}{len(data):02x}{data.hex()}"
-    return _KEYWORDS.get(kind, kind) + "=" + _SPECIAL.sub(r"\\\g<0>", value)
+    escaped = _SPECIAL.sub(r"\\\g<0>", value)  # puts a backslash before each special character
+    return _KEYWORDS.get(kind, kind) + "=" + escaped

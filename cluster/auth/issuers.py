@@ -61,6 +61,7 @@ class Issuer(Struct, frozen=True, forbid_unknown_fields=True):
         if not self.users:
             return claim if isinstance(claim, str) else ""
         values = texts_in(claim)
+        # A scope claim is one string of several words, such as "read write". Each word can be mapped to a user.
         if self.expand_claim and self.user_claim in SCOPES and isinstance(claim, str):
             values.update(claim.split(" "))
         return next((user for value, user in self.users if value in values), "")
@@ -118,7 +119,7 @@ class Issuers:
             is_same_audience = other.audience == new.audience and other.audience_claim == new.audience_claim
             if other is not old and other.issues(new.url) and is_same_audience:
                 raise AlreadyExists(f"issuer {other.name!r} has this URL and audience; change or remove that one")
-        if old is not None and old == replace(new, revision=old.revision):
+        if old is not None and old == replace(new, revision=old.revision):  # equal apart from the revision
             return False
         self.by_name[new.name] = replace(new, revision=version)
         return True

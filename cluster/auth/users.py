@@ -154,7 +154,7 @@ class Users:
         return self.store_permissions(command.user, command.host, granted)
 
     def store_permissions(self, user: str, host: str, granted: Permissions) -> bool:
-        is_acl_for_everyone = user == EVERYONE and bool(granted.acls)
+        is_acl_for_everyone = user == EVERYONE and bool(granted.acls)  # the only entry that needs no user
         if not is_acl_for_everyone:
             self._find(user)  # raises NotFound
         check_lengths(granted)

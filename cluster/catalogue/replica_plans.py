@@ -32,7 +32,7 @@ class ReplicaPlans:
     def __init__(
         self, catalogue: Catalogue, is_up: Callable[[int], bool], leaving: int = 0, survey: Survey | None = None
     ) -> None:
-        """`leaving` is a host to treat as if its removal had begun."""
+        """`leaving` is a host to treat as if its removal had begun. `survey` has the nodes' measured usage."""
         self._catalogue = catalogue
         nodes = [replace(node, state="leaving") if node.host_id == leaving else node for node in catalogue.nodes()]
         up = [node.node_id for node in nodes if is_up(node.node_id)]
@@ -56,7 +56,9 @@ class ReplicaPlans:
         if topic_partition is None:
             return None
         topic, partition = topic_partition
-        is_pinned = self.cluster.is_healthy(pinned_node(topic.settings))  # an exclusive queue on its owner's node
+        # An exclusive queue with one replica stays on its owner's node, as long as that node is healthy.
+        # For all others, `pinned_node` returns 0, which is no node.
+        is_pinned = self.cluster.is_healthy(pinned_node(topic.settings))
         if is_pinned or self._keeps_manual_placement(assignment):
             return None
         # Balance by topic and by load only from level 9 on, because an older controller would undo such moves.

@@ -197,6 +197,7 @@ class GroupMembership:
         self._profiles_bytes += _size_bytes(kafka) - _size_bytes(member.kafka)
         member.kafka = kafka
         partition_counts = {topic: max(count, group.partitions.get(topic, 0)) for topic, count in command.topics}
+        # A new member still has generation 0. It must get a real one, even if it is assigned no partition.
         newcomers = [command.member] if member.generation == 0 else []
         affected = self._rebalance(command.group, group, partition_counts, also_changed=newcomers)
         return self._assigned(group, command.member), affected
@@ -290,8 +291,9 @@ class GroupMembership:
         With its current epoch, the member may commit any partition. With an earlier epoch, it may commit the
         partitions that it has owned since then, and topics that the group does not read, such as a recreated one.
 
-        The exception for such topics is for librdkafka. Deleting a topic raises the epoch, but a closing client
-        sends no heartbeat that would tell it so. It would retry a refused commit for a whole session timeout.
+        Such topics are allowed for the sake of librdkafka. Deleting a topic raises the member's epoch. But a
+        closing client sends no more heartbeats, so it never learns the new epoch, and would retry a refused commit
+        for a whole session timeout.
         """
         group_state = self._groups.get(group)
         member_state = group_state.members.get(member) if group_state is not None else None
@@ -375,6 +377,7 @@ class GroupMembership:
         limits = self.limits
         members_max = limits.group_members if kafka else limits.native_group_members
         topics_max = KAFKA_MEMBER_TOPICS_MAX if kafka else MEMBER_TOPICS_MAX
+        # Each check is (the total after the join, its limit, the words for the error, the error's `reason`).
         checks = (
             (len(self._groups) + new_groups, limits.groups, "groups", "groups"),
             (len(group.members) + new_members, members_max, "members per group", "group_members"),
@@ -429,6 +432,7 @@ class GroupMembership:
         known = group.partitions | partition_counts
         group.partitions = {topic: known[topic] for topic in subscribed}
         self._partition_count += sum(group.partitions.values())
+        # `before` and `after` map each owned partition that is not being revoked to its owner.
         before = group.assignees(group.owners)
         members = {member: state.topics for member, state in group.members.items()}
         if group.assignor == RANGE:
@@ -448,7 +452,10 @@ class GroupMembership:
     def _grant(
         self, name: str, group: Group, changed: set[str], candidates: Iterable[TopicPartition]
     ) -> ChangedMembers:
-        """Give unowned partitions to their planned owners, and advance the generation of each affected member."""
+        """Give the unowned partitions among `candidates` to their planned owners.
+
+        Each member that gets one, and each member in `changed`, moves to a new generation.
+        """
         free = [
             topic_partition
             for topic_partition in candidates
@@ -516,7 +523,7 @@ def _snapshot(head: list[int], names: list[str], view: TableView[str]) -> Steps[
 
 
 def _row(groups: dict[str, Group], name: str) -> bytes:
-    """Encode one group for a snapshot. Its targets refer to members by their position in the row."""
+    """Encode one group for a snapshot. Its `targets` name each member by its index in the sorted members."""
     group = groups.get(name)
     if group is None:
         return b""

@@ -14,7 +14,7 @@ from plait.wire.errors import LimitReached
 from replication.machine.interface import Steps
 
 BINDINGS_MAX = 50_000
-"""Maximum bindings per cluster, across all virtual hosts, before the `scale` of `Bindings.add`."""
+"""Maximum bindings per cluster, across all virtual hosts. `Bindings.add` multiplies it by its `scale`."""
 
 
 class Bindings:
@@ -65,7 +65,7 @@ class Bindings:
         return list(self._by_destination.get(name, {}).values())
 
     def keyed_to(self, destination: DestinationKey) -> dict[bytes, Binding]:
-        """Return the bindings to a destination by their keys, which are slow to compute."""
+        """Return the bindings to a destination with their keys, which saves the caller the cost of `key()`."""
         return dict(self._by_destination.get(destination, {}))
 
     def has(self, binding: Binding) -> bool:

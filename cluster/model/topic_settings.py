@@ -124,6 +124,7 @@ def check_boolean(name: str, value: Any) -> Any:
 
 
 def _connection(name: str, value: Any) -> Any:
+    """Check `exclusive`. A client may pass True, but by now that has been replaced with its connection's id."""
     if value is None or value is False:
         return None
     if type(value) is not str or not CONNECTION.fullmatch(value):
@@ -485,6 +486,7 @@ def settings_to_store(settings: Settings) -> dict[str, Any]:
 
 def without_newest_defaults(mapping: Mapping[str, Any]) -> dict[str, Any]:
     """Leave out the LEVEL_9 settings that have their defaults. A cluster at LEVEL_8 refuses even their names."""
+    # `QueueSettings` has every LEVEL_9 setting, including those of topics.
     defaults = {
         setting.name: setting.default for setting in fields(QueueSettings) if setting.metadata["since"] == LEVEL_9
     }
@@ -544,9 +546,10 @@ def _unknown(kind: Kind, name: object) -> str:
         return f"a setting name must be a string, not {name!r}"
     other: Kind = "queue" if kind == "topic" else "topic"
     if name in known_settings(other):
-        reason = ", which deletes each message when it is acknowledged" if name.startswith("local_") else ""
+        is_local_retention = name.startswith("local_")  # so `kind` is "queue"
+        reason = ", which deletes each message when it is acknowledged" if is_local_retention else ""
         return f"setting {name} applies to a {other}, not to a {kind}{reason}"
-    in_milliseconds = name.removesuffix("_s") + "_ms"
+    in_milliseconds = name.removesuffix("_s") + "_ms"  # for "lease" or "lease_s", suggest "lease_ms"
     with_unit = [in_milliseconds] if in_milliseconds in known_settings(kind) else []
     suggestions = with_unit or get_close_matches(name, known_settings(kind), n=1, cutoff=0.5)
     hint = (

@@ -40,6 +40,7 @@ class Origin(NamedTuple):
 
     placements: tuple[Placement, ...]
     requested: int
+    """The value that `Assignment.requested` had."""
 
 
 class Assignment(Struct, frozen=True, gc=False):
@@ -60,7 +61,7 @@ class Assignment(Struct, frozen=True, gc=False):
     origin: Origin | None = None
     """Set while a move that an administrator requested is in progress."""
     home: int = 0
-    """The host near the partition's clients, or 0. It outranks the preferred leader (leaders.py)."""
+    """The host near the partition's clients, or 0. A voter there leads ahead of the preferred one (leaders.py)."""
     reason: str = ""
     """Why the controller began the move in progress (reasons.py)."""
 
@@ -115,11 +116,11 @@ class Assignment(Struct, frozen=True, gc=False):
     ) -> Assignment:
         """Return an assignment with new targets, in the given order.
 
-        Nodes keep their replicas, including leaving ones, unless listed in `renew`. With `numbered`, a new
-        replica's id is its node id, as in the metadata group.
+        A node that has a replica, even a leaving one, keeps it. But the nodes in `renew` have lost theirs, and get
+        new replica ids. With `numbered`, a new replica's id is its node id, as in the metadata group.
         """
         current = {member.node: member for member in (*self.leaving, *self.target) if member.node not in renew}
-        number = self.next_replica
+        number = self.next_replica  # the id for the next new replica
         target: list[Replica] = []
         for node, votes in placements:
             existing = current.get(node)

@@ -65,9 +65,9 @@ class _Chooser:
         self._policies = ranked(policies)
         self._patterns = PatternSet([policy.pattern for policy in self._policies])
         self._choices: dict[tuple[frozenset[int], Target], AppliedPolicies] = {}
-        """By (indexes of the matching policies, type of queue or exchange)."""
+        """Caches `choose`. The key is (indexes of the matching policies, type of queue or exchange)."""
         self._overlays: dict[tuple[str | None, ...], Overlay] = {}
-        """By (policy, operator policy, dead-letter queue, declared attributes)."""
+        """Caches `overlay`. The key is (policy, operator policy, dead-letter queue, declared attributes)."""
 
     def choose(self, name: str, target: Target) -> AppliedPolicies:
         indexes = self._patterns.matching(name)
@@ -84,12 +84,14 @@ class _Chooser:
     def alike(self, keys: list[str], names: list[str]) -> Iterable[list[str]]:
         """Group keys by the patterns that match their names.
 
-        A policy's dead-letter queue gets a group of its own, because it cannot be its own dead-letter queue.
+        A queue that a policy names as `dead_letter` gets a group of its own. Its overlay can differ from that of
+        the other matching queues, because no queue gets its own dead letters.
         """
         dead_letter_queues = {policy.definition.get("dead_letter") for policy in self._policies}
         groups: defaultdict[object, list[str]] = defaultdict(list)
         for key, name, matching in zip(keys, names, self._patterns.matching_each(names), strict=True):
-            groups[name if name in dead_letter_queues else matching].append(key)
+            group_key = name if name in dead_letter_queues else matching
+            groups[group_key].append(key)
         return groups.values()
 
     def overlay(self, name: str, declared: Settings, key_of: Callable[[str], str]) -> Overlay | None:
@@ -183,7 +185,17 @@ class Policies:
         return copied
 
     def owner(self, key: str) -> tuple[str, str]:
-        """Return the virtual host of a queue or topic, and its name there."""
+        """Return the virtual host of a queue or topic, and its name there.
+
+        In the default host (ROOT), a name that could be misread is stored with one ESCAPE more than it has.
+        For example, if the virtual host "shop" exists:
+
+            key          host   name
+            shop.a       shop   a
+            /shop.a      ROOT   shop.a
+            //shop.a     ROOT   /shop.a
+            other.a      ROOT   other.a
+        """
         namespace, dot, name = key.lstrip(ESCAPE).partition(".")
         host = self._hosts.of_namespace(namespace) if namespace and dot else None
         if host is None:

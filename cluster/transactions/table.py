@@ -242,7 +242,7 @@ class TransactionTable:
             case ExtendTransaction():
                 return self._extend(command)
             case CompleteTransaction():
-                is_protocol_2 = command.next_id >= 0
+                is_protocol_2 = command.next_id >= 0  # only it names a producer id for the next transaction
                 return self._complete_epoch(command) if is_protocol_2 else self._complete(command)
         return None
 
@@ -252,7 +252,8 @@ class TransactionTable:
         name = command.name
         previous = self._by_name.get(name)
         attempt = command.attempt if isinstance(command, BeginAttempt) else 0
-        # Refuse a request that a later one of the same client has overtaken. Attempt 0 means unnumbered.
+        # Refuse a request that a later one of the same client has overtaken. An `attempt` has a number for the
+        # client in its high bits, and counts that client's requests in the low ATTEMPT_BITS. 0 means unnumbered.
         if previous is not None and 0 < attempt < previous.attempt:
             is_same_client = (attempt >> ATTEMPT_BITS) == (previous.attempt >> ATTEMPT_BITS)
             if is_same_client:
@@ -304,6 +305,7 @@ class TransactionTable:
         transaction.last_ms = self.log_time_ms
 
     def _end(self, command: EndTransaction) -> Decision:
+        """Commit or abort a native transaction, or abort a Kafka one. A retry gets the earlier decision."""
         transaction = self._by_name.get(command.name)
         if transaction is not None:
             is_kafka = transaction.number > 0
@@ -336,7 +338,7 @@ class TransactionTable:
         # Only a producer that is recovering from an error presents the id and epoch that it holds.
         presented = ProducerEpoch(command.held_id, command.held_epoch) if command.held_id >= 0 else None
         existing = self._by_name.get(name)
-        granted = ProducerEpoch(command.producer_id, 0)
+        granted = ProducerEpoch(command.producer_id, 0)  # a fresh producer id, in case the old one cannot be kept
         number = 1
         if existing is None:
             self._expire_idle()
@@ -353,6 +355,7 @@ class TransactionTable:
             if not is_already_raised:
                 epoch += 1
             was_kafka = existing.number > 0
+            # Keep the producer id, unless it was a native producer's, has run out of epochs, or is another user's.
             if was_kafka and epoch <= EPOCH_MAX and not replaces(command.producer_id, producer_id):
                 granted = ProducerEpoch(producer_id, epoch)
                 number = existing.number + 1
@@ -370,7 +373,8 @@ class TransactionTable:
     def _extend(self, command: ExtendTransaction) -> ProducerEpoch | None:
         """Add participants to a Kafka producer's transaction.
 
-        Return the producer id and the transaction's serial, or None until the previous one has ended.
+        Return the producer id, with the transaction's serial in place of the epoch. Return None until the previous
+        transaction has ended.
         """
         transaction = self._of_producer(command)
         if transaction.is_decided:
@@ -382,6 +386,7 @@ class TransactionTable:
         return ProducerEpoch(transaction.producer_id, transaction.serial)
 
     def _begin_next(self, transaction: Transaction) -> None:
+        """Reuse the row of a Kafka producer's ended transaction for its next one."""
         transaction.producer_id, transaction.epoch = transaction.current
         transaction.state = ONGOING
         transaction.reason = ""
@@ -395,9 +400,10 @@ class TransactionTable:
         known = self._by_name.get(command.name)
         held = (command.producer_id, command.epoch)
         if known is not None and not command.committed:
-            # `_fence` sets only `previous`. A commit or abort in protocol 2 also sets `successor`.
+            # The broker may have aborted the transaction already, and raised the epoch (`_fence`). That leaves the
+            # producer's epoch in `previous`. So does an end in protocol 2, but that also sets `successor`.
             is_aborted_by_broker = known.previous == held and not known.successor
-            if is_aborted_by_broker:  # the producer may now ask for the raised epoch
+            if is_aborted_by_broker:  # report success; the producer can then get the new epoch with InitProducer
                 return known.decision
         transaction = self._of_producer(command)
         if transaction.state == ONGOING:
@@ -415,7 +421,8 @@ class TransactionTable:
         transaction = self._by_name.get(command.name)
         held = ProducerEpoch(command.producer_id, command.epoch)
         if transaction is None or transaction.previous != held or transaction.state == IDLE:
-            # A new request, which decides the transaction. In the state IDLE, `previous` comes from InitProducer.
+            # This is not a retry, so it decides the transaction. A retry has the epoch in `previous`. But in the
+            # state IDLE, InitProducer has set `previous`, and there is no decision to repeat.
             transaction = self._of_producer(command)
             if transaction.is_decided:
                 raise finishing_error(command.name)

@@ -29,7 +29,7 @@ class ApplyGate:
         self.closed_by: set[str] = set()
         """Who keeps the gate closed. It is open while this is empty."""
         self.waiting: dict[Callable[[], None], None] = {}
-        """Called when the gate opens."""
+        """An ordered set of callbacks, which are called when the gate opens."""
 
     def open(self, holder: str) -> None:
         self.closed_by.discard(holder)

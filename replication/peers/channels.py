@@ -71,7 +71,10 @@ class _Outgoing:
     __slots__ = ("continuation_kind", "first", "left_bytes", "parts", "request_id", "total_bytes")
 
     def __init__(self, first: list[Any], continuation_kind: int, payload: Sequence[Buffer]) -> None:
-        """`first` is the first item without its sizes, and `continuation_kind` is the kind of the later items."""
+        """`first` is the first item without its sizes, such as [REQUEST, request id, channel, header].
+
+        `continuation_kind` is the kind of the later items. CANCEL and FAILED have no payload, so no later items.
+        """
         self.first: list[Any] | None = first  # None once sent
         self.continuation_kind = continuation_kind
         self.request_id: int = first[1]  # 0 once it is cancelled
@@ -109,7 +112,7 @@ class _Outgoing:
         kind = fields[0]
         if kind in (REQUEST, RESPONSE):
             return [*fields, self.total_bytes, chunk_bytes]
-        return fields
+        return fields  # CANCEL and FAILED have no sizes
 
 
 class _Incoming:
@@ -169,9 +172,10 @@ class Channels:
         self._large: deque[_Outgoing] = deque()  # the others, which take turns to send a chunk
         self._partial_responses: dict[int, _Incoming] = {}
         self._partial_requests: dict[int, _Incoming] = {}
-        self._serving: dict[int, int] = {}  # request id -> bytes charged until its response is sent
-        self._handling: dict[int, Promise[Response]] = {}  # request id -> pending handler result
-        self._served_bytes = 0
+        # Maps each incoming request, until its response is sent, to the bytes that it counts against the limit.
+        self._serving: dict[int, int] = {}
+        self._served_bytes = 0  # the sum of `_serving`
+        self._handling: dict[int, Promise[Response]] = {}  # the results of the running handlers, by request id
         self._generation = 0  # incremented when the connection is lost
 
     @property
@@ -352,7 +356,7 @@ class Channels:
                 _, _, code, message, details = item
                 self._end(request_id).reject(from_wire(code, message, details))
             return offset
-        chunk_bytes: int = item[-1]
+        chunk_bytes: int = item[-1]  # each of the remaining kinds ends with its chunk's size
         end = offset + chunk_bytes
         if end > len(raw):
             raise _malformed("a chunk that is larger than its frame")
@@ -370,6 +374,7 @@ class Channels:
             self._served_bytes -= self._serving.pop(request_id)
 
     def _receive_chunk(self, kind: int, request_id: int, item: list[Any], chunk: memoryview) -> None:
+        """Add a chunk to its payload, which a REQUEST or RESPONSE item begins. Pass on a complete payload."""
         table = self._partial_requests if kind in (REQUEST, MORE_REQUEST) else self._partial_responses
         if kind == REQUEST:
             self._start_request(request_id, item)
@@ -418,7 +423,7 @@ class Channels:
 
     def _on_handled(self, request_id: int, generation: int, promise: Promise[Response]) -> None:
         if generation != self._generation or request_id not in self._serving:
-            return
+            return  # the connection was lost, or the request was cancelled
         self._handling.pop(request_id, None)
         if promise.error is not None:
             self._send_error(request_id, promise.error)

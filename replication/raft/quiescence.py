@@ -117,6 +117,7 @@ def on_quiesce_response(core: RaftCore, now_ns: int, response: QuiesceResponse) 
     if core.asleep and not response.agreed:
         wake(core, now_ns)  # the follower is awake and needs heartbeats
         return
+    # Ignore a refusal, or an answer that is outdated because the group has been active since.
     if not has_sent_quiesce or response.index != core.log.last_index or not response.agreed:
         if response.agreed:
             core.heartbeat_due_ns = now_ns  # the follower quiesced but the group did not; wake it with a heartbeat
@@ -127,13 +128,14 @@ def on_quiesce_response(core: RaftCore, now_ns: int, response: QuiesceResponse) 
 
 def _idle(core: RaftCore) -> bool:
     """Return whether the leader has nothing in progress, and all its live followers are caught up."""
-    may_sleep = core.settings.sleeps and core.progress and core.ready
+    may_sleep = core.settings.sleeps and core.progress and core.ready  # `progress` is empty without followers
     if not may_sleep:
         return False
     is_busy = core.damaged or core.transferring_to or len(core.reads) > 0
     if is_busy:
         return False
     last = core.log.last_index
+    # All entries must be applied, and no change of members may be under way.
     if core.applied_index != last or core.membership_index > core.commit or core.membership.joint:
         return False
     live = _live_followers(core)

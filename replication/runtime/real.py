@@ -25,7 +25,10 @@ from replication.runtime.sockets import PolledListener, PolledStream
 
 T = TypeVar("T")
 Reserved = Mapping[tuple[str, int], Sequence[socket.socket]]
-"""By configured (host, port): sockets that a supervisor has bound, so that its nodes can all listen there."""
+"""Maps a configured (host, port) to the sockets that reserve it.
+
+A host may run several nodes. Their supervisor process binds these sockets, so that all of them can listen there.
+"""
 LISTEN_BACKLOG_CONNECTIONS = 1024
 """Size of a listener's accept backlog in the kernel."""
 KEEPALIVE_IDLE_S = 30
@@ -64,7 +67,7 @@ class RealFile:
 
     def pread(self, size_bytes: int, position: int) -> bytes:
         first = os.pread(self._descriptor, size_bytes, position)
-        if len(first) == size_bytes or not first:
+        if len(first) == size_bytes or not first:  # a complete read, or the end of the file
             return first
         parts = [first]
         read_bytes = len(first)
@@ -77,6 +80,7 @@ class RealFile:
         return b"".join(parts)
 
     def pread_cached(self, size_bytes: int, position: int) -> bytes:
+        """Read from the page cache only. Raises BlockingIOError if that would have to wait for the disk."""
         read = portable.cached_reader()
         data = read(self._descriptor, size_bytes, position)
         if data is None:

@@ -100,7 +100,7 @@ class SnapshotSender:
                 if self._is_throttled(group, node):
                     size = self._rate.chunk_bytes(size)
                 work = partial(self._read_entries, index, offset, size, parse_ranges(skip))
-            case Hurry():
+            case Hurry():  # the receiver asks that transfers ignore the limit on background disk work for a while
                 self._throttle.hurry()
                 return acknowledged()
             case _:
@@ -166,8 +166,9 @@ class SnapshotSender:
             if upload is not None:  # the group has a new log: end the old transfer, but keep its slot
                 pools_with_slot = [slots for slots in (self._slots, self._throttled_slots) if key in slots.active]
                 self._end(upload)
+                # `_end` has released the slot, so take it back. None marks it as in use, rather than idle.
                 for slots in pools_with_slot:
-                    slots.active[key] = None  # None means that a request is being served
+                    slots.active[key] = None
             upload = _Upload(key, log, until_ns=0, unpin_at_ns=now_ns + self._settings.hold_ms * NS_PER_MS)
             self._uploads[key] = upload
             log.pins += 1
@@ -222,6 +223,7 @@ class SnapshotSender:
         entries: list[Entry] = []
         request_began_ns = self._clock.monotonic_ns()
         budget_ns = self._settings.timeout_ms * NS_PER_MS // 4
+        # The job sizes each read so that this background work does not hold up the disk.
         job = Job(self._throttle, TRANSFER_LOAD_PERCENT, self._throttle.is_hurried)
         while next_offset is not None:
             step_bytes = min(size_bytes, job.read_bytes)
@@ -231,7 +233,9 @@ class SnapshotSender:
                 return SnapshotMoved(log.snapshot_index).to_response()
             job.record_read(step_entries, step_began_ns)
             entries += step_entries
-            asked_for_rest = step_bytes == size_bytes  # this step asked for all the bytes still wanted
+            # A step may return less than it asked for, or nothing. If it asked for all the bytes still wanted, the
+            # response is complete anyway, as long as it has any entries.
+            asked_for_rest = step_bytes == size_bytes
             size_bytes -= payload_bytes_of(step_entries)
             if entries and (asked_for_rest or size_bytes <= 0):
                 break

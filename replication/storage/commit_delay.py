@@ -24,11 +24,12 @@ _NO_BURSTS = (0, 0, 0, 0)
 class CommitDelay:
     def __init__(self) -> None:
         self.is_on = False
+        """Whether the disk is slow enough for writes to be delayed."""
         self.until_ns = 0
-        """The next write waits until then, or 0."""
-        self._sync_ns = 0
+        """The time until which the next write waits, or 0 if it need not wait."""
+        self._sync_ns = 0  # the estimated duration of a sync
         self._burst_sizes: dict[int, tuple[int, ...]] = {}
-        """By Raft group: the number of appends in each of the last four bursts that it began, oldest first."""
+        """Maps a Raft group to the number of appends in each of the last four bursts it began, oldest first."""
         # The latest burst: the group that began it, its end, and the appends that it has had and should have.
         self._first_group = 0
         self._burst_ends_ns = 0
@@ -62,7 +63,7 @@ class CommitDelay:
         self._first_group = group
         self._burst_ends_ns = now_ns + self._sync_ns // 2
         self._appends = 1
-        # Two kinds of burst often alternate, such as a transaction's partitions and its commit.
-        # The second and the fourth last are then of the same kind as this one.
+        # Two kinds of burst often alternate, such as a transaction's writes and its commit: sizes 3, 1, 3, 1, ...
+        # So predict from the second-last and the fourth-last burst, which are then of the same kind as this one.
         fourth_last, _, second_last, _ = self._burst_sizes.get(group, _NO_BURSTS)
         self._expected = min(fourth_last, second_last)

@@ -7,6 +7,9 @@ retried: all pending appends fail and `run` raises StorageFailed.
 A *seal* is an empty block that shows recovery that all earlier blocks were synced. A block's *echo* repeats the
 group ids of the blocks before it, so that recovery knows whom a corrupt block affects. A *turn* is one pass over
 the node's pending work (runtime/turn.py).
+
+A write starts in one of two places. Usually `append` schedules it for the end of the current turn. Otherwise the
+task `run` starts it. That task also rotates the files and writes the seals.
 """
 
 from __future__ import annotations
@@ -142,7 +145,7 @@ class Wal:
         self._save_manifest = save_manifest
         self._pending: deque[Append] = deque()
         self._deferred: list[Append] = []  # these follow the pending appends
-        self._deferred_bytes = 0  # reset only when a write begins, so that a hung disk soon ends the deferring
+        self._deferred_bytes = 0  # since the last write began, so on a hung disk `defer` soon reaches its limit
         self._wake = trio.Event()
         self._ended = trio.Event()
         self._closing = False
@@ -231,9 +234,10 @@ class Wal:
             self._write_soon()
 
     def defer(self, item: Append) -> bool:
-        """Queue records that a crash may lose, to be written with the next `append`, and drop `item.done`.
+        """Queue records that a crash may lose, to be written with the next `append`. `item.done` is not called.
 
-        If too many have gathered, `append` them instead and return False.
+        Return True if they were deferred. If too many bytes are deferred already, `append` them instead, with
+        their `done`, and return False.
         """
         self._deferred_bytes += item.size_bytes
         if self._deferred_bytes > DEFERRED_BYTES_MAX or self.failed is not None:
@@ -364,7 +368,7 @@ class Wal:
         """Write the pending appends at the end of this turn, or else let `run` do it."""
         self._writing = False
         if self._idle:
-            # A scheduled write counts as `_writing`. If no turn is open, `defer` returns False.
+            # A scheduled write counts as `_writing`. If no turn is open, `turn.defer` returns False.
             self._writing = self._environment.turn.defer(Stage.WAL, self._write_at_turn_end)
         if not self._writing:
             self._wake.set()
@@ -401,6 +405,7 @@ class Wal:
             if batch:
                 if size_bytes > min(free_bytes, self._settings.wal_write_bytes) or records > WAL_BLOCK_RECORDS:
                     break
+            # The first append needs only to fit into the file. An empty file takes it even if it must grow.
             elif size_bytes > free_bytes and not is_file_empty:
                 return None
             batch.append(pending.popleft())
@@ -440,8 +445,8 @@ class Wal:
             self._writing = False
             self.fail(error)
             return
-        if self._sealed:
-            self._wake.set()  # `run` starts its seal timer
+        if self._sealed:  # this is the first block since a seal, so `run` must start its timer for the next one
+            self._wake.set()
         self._record_sync(header)
         self._advance(header, groups)
         self.synced_seq = self._seq
@@ -492,14 +497,16 @@ class Wal:
         )
         parts = encode_block(header, self._seed, table, echo, payloads)
         end = header.end
-        if payload_bytes >= self._settings.keep_wal_entry_bytes:
+        # A flush may leave payloads of at least `keep_wal_entry_bytes` in this file, instead of copying them out.
+        if payload_bytes >= self._settings.keep_wal_entry_bytes:  # the block may have such a payload
             self._large_blocks.append(Block(header, b"".join(table)))
         is_large_on_average = payload_bytes >= max(records, 1) * self._settings.keep_wal_entry_bytes
-        if is_large_on_average:
+        if is_large_on_average:  # more large blocks are likely, so write no zeros for a while
             self._zeros_from = max(self._zeros_from, end + NO_ZEROS_BYTES)
         is_small = end - self._position < SMALL_BLOCK_BYTES
         if is_small and end > self._zeros_from:  # write zeros ahead, which makes the next syncs faster
-            self._zeros_from = max(end, min(end + len(_ZEROS_AHEAD), self._size_bytes))
+            zeros_end = min(end + len(_ZEROS_AHEAD), self._size_bytes)  # not past the end of the file
+            self._zeros_from = max(end, zeros_end)
             parts.append(_ZEROS_AHEAD[: self._zeros_from - end])
         assert self._file is not None, "no WAL file is open"
         self.sync_began_ns = self._environment.clock.monotonic_ns()
