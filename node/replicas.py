@@ -104,7 +104,7 @@ class Replicas:
         self.traffic: Traffic = defaultdict(int)
         self._topics: dict[int, _LocalTopic] = {}  # by topic id
         self._by_group: dict[int, Partition] = {}
-        self._unopened: dict[int, Topic] = {}  # by group: the empty queues left closed at startup
+        self._unopened: dict[int, Topic] = {}  # the empty queues left closed at startup, by Raft group
         self._requested: set[int] = set()  # the unopened groups that are about to open
         groups.on_missing = self._request
         self.on_assignment: Callable[[int], None] = lambda group: None
@@ -135,9 +135,9 @@ class Replicas:
 
         In a single-node cluster, also wait until each replica is serving or has failed.
         """
-        # Only a test broker has a `tap`, and it opens all its queues.
-        is_large = self._catalogue.topic_count >= LAZY_TOPICS_MIN and self._context.tap is None
-        await self._reconcile_all(is_lazy=is_large and self._context.alone())
+        is_large = self._catalogue.topic_count >= LAZY_TOPICS_MIN
+        is_test_broker = self._context.tap is not None  # it always opens all its queues
+        await self._reconcile_all(is_lazy=is_large and not is_test_broker and self._context.alone())
         for group_id, _ in self.groups.stored_replicas():
             if group_id != METADATA_GROUP and self._catalogue.partition_of(group_id) is None:
                 # Never delete data because metadata is missing: the catalogue may be stale.
@@ -153,7 +153,7 @@ class Replicas:
         """Queue a catalogue change. None means that a snapshot has replaced the catalogue."""
         if result is None or len(self._pending_changes) >= PENDING_CHANGES_MAX:
             self._pending_changes.clear()
-            result = None
+            result = None  # one full reconciliation replaces all queued changes
         self._pending_changes.append(result)
         self._has_changes.set()
 
@@ -207,7 +207,9 @@ class Replicas:
                 await self._nodes_changed()
 
     async def _reconcile_all(self, is_lazy: bool = False) -> None:
+        """Bring all local replicas in line with the catalogue. With `is_lazy`, empty queues stay unopened."""
         for number, topic in enumerate(list(self._catalogue.topics())):
+            # `may_idle` accepts only queues with a single partition, so `groups[0]` is the whole queue.
             if is_lazy and may_idle(topic) and await self._leave_closed(topic.groups[0]):
                 self._unopened[topic.groups[0]] = topic
             elif self._catalogue.topic_by_id(topic.topic_id) is not None:  # it may have been deleted since
@@ -236,19 +238,25 @@ class Replicas:
         log = self.groups.log_of(group_id, replica.replica)
         if not await is_empty(log):
             return False
-        log.retain(())
-        log.on_damage = lambda _: self._request(group_id)
+        log.retain(())  # no offset is needed any more
+        log.on_damage = lambda _: self._request(group_id)  # only an open replica can handle damage
         return True
 
     def _request(self, group_id: int) -> None:
-        """Begin to open a group if it is an unopened queue. Requests are retried meanwhile, as in an election."""
+        """Begin to open a group if it is an unopened queue.
+
+        Until it is open, it looks like a partition without a leader, so clients' requests to it are retried.
+        """
         if group_id in self._unopened and group_id not in self._requested:
             self._requested.add(group_id)
             self._pending_changes.append(self._unopened[group_id])
             self._has_changes.set()
 
     async def open_idle(self, topics: Iterable[Topic] | None = None) -> None:
-        """Open these queues, or all, for a report on them. A few at a time, so that clients' queues come first."""
+        """Open the unopened queues among `topics`, or all of them, so that their stats can be reported.
+
+        They are requested in chunks, so that a queue which a client needs does not wait behind all of them.
+        """
         if topics is None:
             closed = list(self._unopened.values())
         else:
@@ -317,6 +325,7 @@ class Replicas:
         partition = self._by_group.get(group_id)
         if partition is not None:
             return partition.failure is None
+        # The group is an unopened queue, a coordinator, the Redis strings, or not on this node.
         self._request(group_id)
         replica = self._command_replica(group_id)
         return replica is not None and replica.ready
@@ -339,10 +348,11 @@ class Replicas:
                 entry_node = self.groups.node_id
             self.traffic[group_id, entry_node] += 1 + len(publish.batch) // BYTES_PER_REQUEST
             check = partition.publishes.validator(publish, queued=validator.has_queued(client))
-        if partition is None or check is None:
+        if partition is None or check is None:  # the batch needs no check, or will be refused as not led here
             post(self, group_id, publish, publish.promise)
             return
-        validated = validator.validate(client, len(publish.batch), 0, check)
+        records_visited = 0  # the number of records that the check always visits
+        validated = validator.validate(client, len(publish.batch), records_visited, check)
         validated.then(partial(self._on_validated, group_id, partition.group.term, publish))
 
     def _on_validated(
@@ -400,6 +410,7 @@ class Replicas:
     async def _on_moved(self, topic: Topic, group: int) -> None:
         """Reconcile only the partition that has moved. Every node hears of every move, so this must be cheap."""
         local = self._topics.get(topic.topic_id)
+        # If the topic is not fully open here, or has changed since it was opened, reconcile all its partitions.
         if local is None or local.topic is not topic or not local.ready.is_set():
             await self._open(topic)
             return
@@ -431,7 +442,7 @@ class Replicas:
                 self._context.tasks.spawn(f"{topic.name}/settle", self._wait_ready, local)
             else:
                 self._forget_unopened(topic)
-                # Wake the waiters. Ready topics then share one event that is always set.
+                # Set the event, and replace it with a set one that all ready topics share, to save memory.
                 local.ready = set_and_share(local.ready)
         self._notify_change()
 
@@ -521,7 +532,8 @@ class Replicas:
     def _is_removed(self, group_id: int, replica: int) -> bool:
         """Return whether the catalogue proves that a replica was removed, so its log can be deleted."""
         assignment = self._catalogue.assignment(group_id)
-        # The log of a replica with which the group was created does not record the replica's id, so look it up.
+        # If the group was created with this replica, its log is stored under the placeholder id INITIAL_REPLICA.
+        # The assignment has the real id.
         if replica == INITIAL_REPLICA and assignment is not None:
             replica = assignment.initial_replica_on(self.groups.node_id)  # 0 if this node had none
             return replica != 0 and self._catalogue.replica_is_gone(group_id, replica)

@@ -25,7 +25,7 @@ HISTORY_MS = 86_400_000
 MERGE_MS = 1_000
 """Equal events on adjacent records within this interval are merged and take the latest time."""
 
-# The kinds of events. A dead-lettering has its reason code (REASONS) as its kind.
+# The kinds of events. In addition, each reason for dead-lettering (a key of REASONS, such as REJECTED) is a kind.
 ACKED = 101
 REQUEUED = 102
 """The consumer returned the record."""
@@ -126,7 +126,8 @@ class History:
         """The log time of the command being applied."""
         # The newest item of `_acked`. At first it is a placeholder that no ack can extend.
         self._latest = _Ack(at_ms=0, first=0, last=-2, state=UNDELIVERED, merge_until_ms=0)
-        self._acked: list[_Ack] | deque[_Ack] = []  # a list, which is smaller, until it is full
+        # This starts as a list, which takes less memory, and becomes a bounded deque once it is full.
+        self._acked: list[_Ack] | deque[_Ack] = []
         self._others: deque[Event] = EMPTY_DEQUE
         self._began_ms = 0  # when the newest event of `_others` began, before any merges
 
@@ -134,6 +135,7 @@ class History:
         """Record an ack. This runs for every acked range, so it must stay cheap."""
         self.acked_records += last - first + 1
         latest = self._latest
+        # Extend the newest ack if these records follow it directly, had the same state, and come soon enough.
         if latest.state is state and latest.last == first - 1 and log_time_ms < latest.merge_until_ms:
             latest.at_ms = log_time_ms
             latest.last = last

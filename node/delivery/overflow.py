@@ -31,7 +31,8 @@ def dead_letter_oldest(shared: SharedSubscription, log_time_ms: int, limit: int,
     chosen = window.oldest_free(limit, next_offset)
     for first, last in chosen:
         for low, high, state in window.states.within(first, last):
-            if state.kind == DELAYED:  # the leader lists a delayed record as ready shortly before its release
+            # Shortly before a delay ends, the leader already adds the record to `ready`, so remove it there too.
+            if state.kind == DELAYED:
                 window.ready.remove(low, high)
             assert state.kind in (RETURNED, DELAYED), "overflow must not take a leased or locked record"
             window.leave(low, high, state)

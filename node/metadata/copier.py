@@ -69,7 +69,7 @@ class CatalogueCopier:
         self._restore = restore
         self._polling = False
         self._is_stalled = False
-        self._reported_leader = 0
+        self._reported_leader = 0  # the leader according to the last polled peer, or 0
         self._recent: deque[tuple[int, bytes]] = deque()  # (log index, command)
         self._recent_bytes = 0
         self._recent_after = 0  # `_recent` has every command after this index
@@ -155,9 +155,9 @@ class CatalogueCopier:
         """Apply a peer's snapshot or command. Return False if this node leads the catalogue."""
         if self._raft_leader() == self._peers.identity.node_id:
             return False  # a leader returns each command's result to its submitter, so it must apply them itself
-        # `change` skips whatever is not above `copied_index`. Raise that first, because Raft may have applied the
-        # same commands during the poll.
+        # Raft may have applied the same commands during the poll. `change` skips everything up to `copied_index`,
+        # so bring that up to date first.
         self.copied_index = self._catalogue.applied_index
         change()
-        self.copied_index = self._catalogue.applied_index
+        self.copied_index = self._catalogue.applied_index  # so that Raft later skips what `change` has applied
         return True

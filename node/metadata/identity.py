@@ -43,9 +43,10 @@ _TEMP_SUFFIX = ".tmp"
 
 
 class PeerContact(msgspec.Struct, frozen=True):
-    """The start counts of this node and of a peer at their last connection.
+    """The incarnations of a peer and of this node when they last connected.
 
-    If the peer later appears without that start in its history, its disk was rolled back.
+    A node presents its recent incarnations when it connects. If the peer later lacks this one, its disk was rolled
+    back, for example to a backup.
     """
 
     incarnation: Incarnation
@@ -82,7 +83,10 @@ class NodeIdentity(msgspec.Struct, frozen=True):
         )
 
     def with_contact(self, node: int, incarnation: Incarnation) -> NodeIdentity:
-        """Return a copy that records the peer's latest start, or `self` if it conflicts with the known one."""
+        """Return a copy that records a connection to the peer's `incarnation`.
+
+        Return `self` if that is neither the known incarnation nor one that can have followed it.
+        """
         known = self.contacts.get(node)
         if (
             known is not None
@@ -151,7 +155,8 @@ def write_identity(disk: Disk, identity: NodeIdentity) -> None:
     """Write and sync both identity files (blocking). On OSError, an existing identity stays readable."""
     present = [name for name in disk.list("") if name in FILES]
     body = _encode(identity)
-    for name in sorted(FILES, key=lambda name: _is_valid(disk, name)):  # bad copy first, so one is always valid
+    # Write a bad copy first (False sorts before True), so that a crash cannot tear the only valid one.
+    for name in sorted(FILES, key=lambda name: _is_valid(disk, name)):
         if name in present:
             file = disk.open(name)
             try:
@@ -216,12 +221,12 @@ def _read(disk: Disk, name: str) -> NodeIdentity:
         )
     # Older formats lack some of the last four fields.
     defaults = [[], [], "", []]  # start nonces, contacts, cluster, addresses
-    optional_count = len(fields) - _FIRST_FIELDS
-    fields += defaults[optional_count:]
+    present_count = len(fields) - _FIRST_FIELDS  # how many of those four the file has
+    fields += defaults[present_count:]
     node_id, disk_id, starts, founders, start_nonces, contact_rows, cluster, addresses = fields
     contacts = {
-        node: PeerContact(Incarnation(incarnation, nonce), start)
-        for node, incarnation, nonce, start in contact_rows
+        node: PeerContact(Incarnation(peer_start, nonce), own_start)
+        for node, peer_start, nonce, own_start in contact_rows
     }
     return NodeIdentity(
         node_id, disk_id, starts, dict(founders), dict(start_nonces), contacts, cluster, dict(addresses)

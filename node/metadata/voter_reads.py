@@ -1,7 +1,10 @@
 """Confirms the catalogue's leadership for a read by asking only its voters.
 
-Raft's own ReadIndex wakes an idle group, and putting it to sleep again takes a message to every shard of the
-cluster. Here the voters give their terms (replication/group/witness.py), and the group stays asleep.
+The *catalogue* is the cluster's replicated metadata. Its Raft group has a few voters, and the other nodes are
+learners. Raft's own ReadIndex wakes an idle group, and putting it to sleep again takes a message to each of them.
+
+Here the leader only asks the other voters for their current terms, and the group stays asleep. Each answer is a
+`Witness`. If a majority is still in the leader's term, no other leader can have committed anything newer.
 """
 
 from __future__ import annotations
@@ -37,9 +40,9 @@ class VoterReads:
         group = self._replica.group
         if group is None or not group.ready:
             return resolved(False)
-        if not group.membership.learners:  # ReadIndex then also involves only the voters
+        if not group.membership.learners:  # nothing to gain: ReadIndex then also involves only the voters
             return resolved(False)
-        if is_confirmed_by(group):  # the only voter
+        if is_confirmed_by(group):  # no witness is needed if this node is the only voter
             return resolved(True)
         confirmed: Promise[bool] = Promise()
         witnesses: list[Witness] = []

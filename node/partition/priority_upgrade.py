@@ -64,8 +64,8 @@ async def upgrade_priorities(
         offset = window.first_unsettled(offset)
         try:
             if not has_barrier:
-                # The barrier makes all later leaders know the current feature level. Once it is applied, so is
-                # every entry with scaled priorities, and no leader writes another.
+                # After this barrier, no later leader serves before its node knows the current feature level. So
+                # once the barrier is applied, all entries with scaled priorities are too, and no more can follow.
                 await submit([queues.settings_barrier(context.catalogue_version())]).wait()
                 has_barrier = True
             elif offset >= state.next_offset or bytes_since_scaled >= NEWER_BYTES_MAX:
@@ -86,7 +86,8 @@ async def upgrade_priorities(
 
 
 def _is_before_level_7(entry: Entry) -> bool:
-    return not read_envelope(entry.payload).flags & KEEPS_SENDERS  # an unrelated flag that level 7 always sets
+    # The flag has nothing to do with priorities. It dates an entry, because from level 7 on it is always set.
+    return not read_envelope(entry.payload).flags & KEEPS_SENDERS
 
 
 def _corrections(attributes: AttributeIndex, exact: list[list[int]]) -> list[list[Any]]:

@@ -3,8 +3,8 @@
 A partition confirms a settings change by writing the catalogue version to its log. A later leader serves only once
 its node has that version. Otherwise it could deliver from a paused queue, or trim records that must now be kept.
 
-The catalogue is the cluster's metadata. Rule: a leader hands over its leadership here only while its copy is
-behind, and only to a voter, preferably one that has caught up with the log.
+The *catalogue* is the cluster's metadata, of which each node has a copy. A new leader whose copy stays behind
+tries to hand its leadership to another voter, preferably one that has caught up with the log.
 """
 
 from __future__ import annotations
@@ -96,8 +96,8 @@ def configure_commands(
     has_dead_letter_queue = has_dead_letter_target(settings)
     rules = Rules(settings.max_deliveries or 0, has_dead_letter_queue, settings.expired == "dead-letter")
     if topic.restore is not None:
-        rules = rules._replace(keeps_expired=True)
-    # Whether messages at `max_deliveries` stay in the queue if they have no dead-letter queue to move to.
+        rules = rules._replace(keeps_expired=True)  # a restored queue's expiry is paused
+    # `keeps_unmoved`: messages that reach `max_deliveries` stay in the queue if the dead-letter queue is missing.
     keeps_unmoved = settings.rules.keeps_unmoved and context.features() >= LEVEL_6
     if keeps_unmoved and settings.dead_letter and context.topic(settings.dead_letter) is None:
         # As in SQS, messages stay deliverable while their dead-letter queue does not exist.
@@ -115,8 +115,8 @@ def configure_commands(
     if rules != state.shared[QUEUE_SUBSCRIPTION].rules:
         commands.append(queues.configure(QUEUE_SUBSCRIPTION, rules.encoded()))
     target = settings.dead_letter or (VIA_EXCHANGE if has_dead_letter_queue else "")
-    # `set_target` also records which catalogue version the rules come from, and clears out some of the dead
-    # letters that are left without a target.
+    # `set_target` is needed for a new target, and in two more cases. After new rules, it records which catalogue
+    # version they come from. And if dead letters are left without a target, it clears out some of them.
     has_stranded_dead_letters = outbox.has_head and not target
     if commands or target != outbox.target.queue or has_stranded_dead_letters:
         if keeps_unmoved:

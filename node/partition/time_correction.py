@@ -7,7 +7,9 @@ back. If the clock later jumps forward by the same amount, the rewind was a mist
 The leader also keeps many deadlines in memory. To reset those, the leader role ends when such a command is
 proposed, and restarts once it is applied, as if the leader had changed.
 
-STEP_MS is the tolerance: a log time that is ahead by no more than that needs no command.
+STEP_MS is the tolerance: a log time that is ahead by no more than that needs no command. The cluster's time is
+*agreed* while it comes from a majority of the nodes. A *grace period* follows a suspicious jump of the clock, and
+during it nothing is deleted by age.
 """
 
 from __future__ import annotations
@@ -53,8 +55,8 @@ def correct_time(replica: LeadingReplica, context: PartitionContext, now_ns: int
     log_time_ms = replica.log_time_ms(now_ns)
     wall_ms = context.clock.wall_ms()
     if not status.is_agreed and log_time_ms > wall_ms + STEP_MS and now_ns >= status.grace_until_ns:
-        # An earlier leader's clock jumped forward, and the nodes do not agree which time is right. Start the grace
-        # period, during which nothing is deleted by age.
+        # An earlier leader's clock jumped forward, and the nodes do not agree which time is right. Start a grace
+        # period, since none is running.
         status.jumped_to_ms = log_time_ms
         status.grace_until_ns = now_ns + GRACE_MS * NS_PER_MS
     if not status.is_agreed or replica.publishes.is_importing:

@@ -57,7 +57,10 @@ class DiskAlarms:
         changed: Callable[[], None],
         other_hosts: Callable[[Iterable[int]], list[int]] = list,
     ) -> None:
-        """`changed` is called when any node's disk pressure changes. `other_hosts` keeps one node per host."""
+        """`changed` is called when any node's disk pressure changes.
+
+        A host may run several nodes. `other_hosts` reduces a list of peers to one node for each other host.
+        """
         self._peers = peers
         self._other_hosts = other_hosts
         self._pressure = pressure
@@ -114,17 +117,17 @@ class DiskAlarms:
         Hosts that are down are left out without waiting until they are declared dead. That needs the leader of the
         cluster's metadata, which may be this hung node.
 
-        Too many nodes may withdraw at once, as when shared storage stalls. To keep them from all returning
-        together, a withdrawn node counts withdrawn nodes with higher ids as serving. Only the highest ids then see
-        no majority, and return.
+        Too many nodes may withdraw at once, as when shared storage stalls. Then some must rejoin, but not all, so
+        the higher node ids go first. For example, if nodes 2 and 3 of three have withdrawn, node 3 finds only node
+        1 serving, and rejoins. Node 2 counts on that, finds a majority, and stays withdrawn.
         """
         peers = self._peers
         own = peers.identity.node_id
         up = peers.nodes_up()
         serving = []
         for node in up:
-            returns_first = peers.has_withdrawn and node > own
-            if node not in peers.withdrawn or returns_first:
+            would_rejoin_first = peers.has_withdrawn and node > own
+            if node not in peers.withdrawn or would_rejoin_first:
                 serving.append(node)
         hosts_up = len(self._other_hosts(up)) + 1  # with this one
         return 2 * len(self._other_hosts(serving)) > hosts_up

@@ -1,7 +1,10 @@
 """Downloads and decodes the blobs of tiered partitions, and reports those that fail or are late.
 
-A tiered partition has its old records only in the archive, an object store. Its objects, called packs, consist of
-blobs. An extent's blob holds record batches, and a span's blob lists consecutive extents.
+A *tiered* partition has its old records only in the archive, an object store. Each stored object is a *pack* of
+many *blobs*. Two kinds of blob are read here:
+
+- An *extent*'s blob holds the record batches of one range of offsets.
+- A *span*'s blob is an index: it lists consecutive extents.
 """
 
 from __future__ import annotations
@@ -126,7 +129,7 @@ class Downloader:
     async def wait(self, download: Download) -> list[Any]:
         """Return the download's items. Raises Unavailable."""
         if download.items is None:
-            if self.problem(download):
+            if self.problem(download):  # it has failed or is overdue, so give it only a moment
                 await self._clock.sleep_ms(FAILING_WAIT_MS)
             else:
                 with trio.move_on_after(WAIT_MS / 1_000):

@@ -1,7 +1,7 @@
 """Find old members that are still running, because a recovery would stop them and drop their newer writes.
 
-The probe is a HELLO that claims the id of the node it addresses. Every version refuses that and stores nothing,
-and the refusal code tells whether the cluster names match.
+The probe is a peer handshake (HELLO) that pretends to come from the very node that it is sent to. Every version
+of Plait refuses that and stores nothing. The code of the refusal tells whether the node is in the same cluster.
 """
 
 from __future__ import annotations
@@ -63,9 +63,10 @@ async def _probe(network: Network, cluster: str, node: int, address: str) -> str
             return "is running"
         if refusal.code == NODE_REMOVED:
             return "has already been recovered as a new cluster"
-        # Only the code "cluster" shows that the node belongs to another cluster, and only if the probe named the
-        # right one. A node with a secret or TLS refuses earlier, with another code.
-        if refusal.code != "cluster" or not cluster:
+        # The code "cluster" means that the node is in another cluster than the probe named. That proves nothing if
+        # the probe did not know the name. A node with a secret or TLS refuses earlier, with another code.
+        is_in_another_cluster = refusal.code == "cluster" and bool(cluster)
+        if not is_in_another_cluster:
             return "answers as a Plait node"
     except (Refusal, trio.BrokenResourceError):
         pass  # another program has the port

@@ -1,12 +1,16 @@
 """Keep this node's consumers attached to their partition leaders, local or remote.
 
-After a leader change or a broken link, a proxy finds the new leader and attaches again with the same consumer id
-and its last delivery. Leases are replicated under that id, so the client sees only a delay. The consumer is
-cancelled if the queue is deleted, or if a search takes REATTACH_MS while no other partition serves it. An AMQP
-consumer waits indefinitely, as on a quorum queue, because few AMQP programs consume again after a cancel.
+A consumer has one proxy for each partition. After a leader change or a broken link, a proxy finds the new leader
+and attaches again with the same consumer id and its last delivery. Leases are replicated under that id, so the
+client sees only a delay.
+
+The consumer is cancelled if the queue is deleted, or if a search takes REATTACH_MS while no other partition serves
+it. An AMQP consumer waits indefinitely, as on a quorum queue, because few AMQP programs consume again after a
+cancel.
 
 A *lease* is the leader's record that it has delivered a message to a consumer and awaits the ack. An AMQP
 consumer's leases never time out, so its `lease_ms` is NO_DEADLINE_MS. A *run* is a range of consecutive records.
+A `group` is a partition's Raft group. Posting `Poll` makes a local partition look for records to deliver.
 """
 
 from __future__ import annotations
@@ -103,7 +107,7 @@ class ConsumerProxy:
         self.session: _Session | None = None
         """The session with the remote leader, while attached or attaching there."""
         self.timed_out: Callable[[], None] = lambda: self.pause(False)
-        """Called after a lease has timed out and the consumer was paused."""
+        """Called after a lease has timed out and the consumer was paused. By default, it resumes at once."""
         self.admits: Callable[[LeasedRun], bool] = lambda leased: True
         """Called before delivering a suspected poison message. Returning False withholds it."""
         self.is_served: Callable[[], bool] = lambda: False
@@ -221,6 +225,7 @@ class ConsumerProxy:
 
     async def _reattach(self) -> None:
         try:
+            # An AMQP consumer, whose leases have no deadline, also searches without one.
             await self.attach(NO_DEADLINE_MS if self.lease_ms == NO_DEADLINE_MS else REATTACH_MS)
         except PlaitError as error:
             # Keep searching while other partitions serve the consumer. But if a peer can reach this partition,
@@ -315,7 +320,8 @@ class _Session:
         self.consumers: dict[int, ConsumerProxy] = {}  # by consumer number
         self.closed = False
         self.stream: ReorderBuffer[_Delivery] = ReorderBuffer()
-        self.stream.begin((number, 0))  # a session has only one stream of frames, numbered 0
+        """Puts the delivery frames back into the order in which the leader sent them."""
+        self.stream.begin((number, 0))  # a stream's id is (session, stream number), and a session has only one
         self._peers = peers
         # The leader answers this request only when the session ends.
         peers.call(node, CHANNEL, OpenSession(number).to_head(), timeout_ms=FOREVER_MS).then(self._on_closed)
@@ -360,7 +366,11 @@ class _Session:
             self._dispatch(rows, raw)
 
     def _dispatch(self, rows: list[list[Any]], raw: memoryview) -> None:
-        """Pass a frame's records to their consumers. Records precede a later timeout or detach in the frame."""
+        """Pass a frame's records to their consumers.
+
+        A row describes a run whose bytes are in `raw`, a lease timeout or a detach. A consumer's runs are gathered
+        and delivered together: before its next timeout or detach, or else at the end of the frame.
+        """
         position = 0
         runs: dict[int, list[LeasedRun]] = {}  # by consumer number
         for row in rows:
@@ -466,8 +476,8 @@ class ConsumerRouter:
     def release_leases(self, consumer: ConsumerProxy, cancelled: bool, loss: Loss) -> Promise[None]:
         """Ask the leader to release a consumer's leases, and queue a retry on failure."""
         request = ReleaseLeasesRpc([consumer.consumer_id], cancelled, loss)
-        # With KEEP, a cancelled consumer can still ack what it has received. The queued retry would release those
-        # leases too, so repeat this exact request instead.
+        # KEEP leaves a cancelled consumer the leases of what it has received, so that it can still ack them.
+        # `_retry_release` would release those too, so repeat this exact request instead.
         if loss.blame == Blame.KEEP:
             return self.call_until_applied(consumer.group, request)
         done: Promise[None] = Promise()

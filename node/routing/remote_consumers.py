@@ -146,6 +146,7 @@ class Session(Actor):
         for remote in consumers.values():
             partition = self._replicas.partition_of(remote.group)
             name = remote.consumer.consumer_id
+            # If the dispatcher has another consumer with this id, that one has attached since, and must stay.
             if partition is not None and partition.dispatcher.find(name) is remote.consumer:
                 partition.post(Detach([name]), always=True)
         self.closed.reject(Unavailable("the consumer session is closed; attach again"))
@@ -185,7 +186,7 @@ class Session(Actor):
         self._prune_threshold = max(PRUNE_THRESHOLD, 2 * len(self._consumers))
 
     def _deliver(self, number: int, runs: list[LeasedRun]) -> None:
-        if not runs:  # a lease timed out; the consumer's node resumes it
+        if not runs:  # a lease has timed out: pause the consumer until its own node resumes it
             self.pause(number, paused=True)
         self._waiting_bytes += sum(len(leased.run.body) for leased in runs)
         self._items.append((number, runs))
@@ -200,6 +201,7 @@ class Session(Actor):
         self._wake()
 
     def _wake(self) -> None:
+        """Have `handle` called soon, by posting an empty message to this actor."""
         if not self._scheduled:
             self.post(None, always=True)
 
@@ -304,7 +306,7 @@ class RemoteConsumers:
         peers.on_node.append(self._node_changed)
 
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
-        match head:
+        match head:  # an attach is decoded in full only once its session has been found
             case [AttachConsumer.TAG, int(session_number), *_]:
                 return self._attach(node, session_number, head)
         match parse(head, PauseConsumer, ThrottleConsumer, SetPrefetch, OpenSession):
@@ -346,6 +348,7 @@ class RemoteConsumers:
         return session.closed
 
     def _on_attached(self, group: int, response: Promise[Response], done: Promise[Response]) -> None:
+        """Answer an attach. To a NotLeader error, add the leader and term that the local replica knows of."""
         if isinstance(done.error, NotLeader):
             replica = self._replicas.group(group)
             leader, term = (replica.leader_node, replica.term) if replica is not None else (0, 0)

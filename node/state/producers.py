@@ -256,7 +256,8 @@ class SpeculativeProducers:
 
     def __init__(self, table: ProducerTable) -> None:
         self._table = table
-        # By producer id: (epoch, first sequence, last sequence) of each proposed batch. No list is empty.
+        # Maps a producer id to the (epoch, first sequence, last sequence) of each of its proposed batches.
+        # A producer without any has no entry.
         self._proposed: dict[int, list[tuple[int, int, int]]] = {}
         self._order: list[tuple[int, int]] = []  # (base offset, producer id), ascending
 
@@ -315,7 +316,7 @@ class SpeculativeProducers:
     def are_next(self, records: Iterable[tuple[int, int, int]]) -> bool:
         """Return whether each (producer id, epoch, sequence number) is the next that its producer may send.
 
-        No producer may occur twice, or have another batch in flight.
+        The answer is also False if a producer occurs twice, or has another batch in flight.
         """
         self.drop_applied()
         busy_producers = set(self._proposed)

@@ -1,11 +1,15 @@
 """Per-record deadlines, stored as runs and searchable by offset or by time.
 
-A run map holds each offset's deadline. A sorted queue holds (deadline, offset) for the first offset of each run
-until `pop_due` yields it, and possibly for other offsets. Every queue entry agrees with the map. Suspended records
-keep their deadline but are not queued.
+A *run* is a range of consecutive offsets with one deadline. The index has two parts:
 
-A run is a range of consecutive offsets with one deadline. A queue entry is `deadline << OFFSET_BITS | offset`,
-which sorts like the pair. That expression is written out wherever it is needed, to save a call per message.
+- `_times` maps each offset to its deadline.
+- `_queue` orders the runs by deadline. It has an entry for the first offset of each run, until `pop_due` yields
+  that run. It may also have entries for offsets inside a run. Every entry agrees with `_times`.
+
+A *suspended* record keeps its deadline in `_times`, but has no entry in `_queue`, so it does not become due.
+
+A queue entry is `deadline << OFFSET_BITS | offset`, which sorts like the pair (deadline, offset). That expression
+is written out wherever it is needed, to save a call per message.
 """
 
 from __future__ import annotations
@@ -63,7 +67,8 @@ class DeadlineIndex:
     def suspend(self, first: int, last: int) -> None:
         """Stop reporting first..last as due until `resume`.
 
-        This also suspends the rest of the last run, unless the caller immediately resumes `last` + 1.
+        If a run continues past `last`, its remainder may have no queue entry of its own, and so is suspended too.
+        To prevent that, the caller must immediately resume `last` + 1.
         """
         for low, high, deadline_ms in self.within(first, last):
             self._queue.remove(deadline_ms << OFFSET_BITS | low, deadline_ms << OFFSET_BITS | high)
@@ -78,7 +83,7 @@ class DeadlineIndex:
     def shift_times(self, first: int, shift: TimeShift) -> None:
         """Change the deadlines of the runs that begin at or after `first`. Suspended records stay suspended."""
         start = self._times.convert_from(first, shift.of_each)
-        if start != HIGHEST_OFFSET:
+        if start != HIGHEST_OFFSET:  # that value means that no run was changed
             self._queue = shifted_queue(self._queue, shift, start)
 
     def take_garbage(self) -> list[Garbage]:
@@ -90,7 +95,7 @@ class DeadlineIndex:
         return self._times.chunk_end(first, runs)
 
     def none_from(self, last: int) -> int:
-        """Return the offset after the last record up to `last` that has a deadline, or 0 if none has."""
+        """Return the lowest offset from which no record up to `last` has a deadline."""
         return self._times.none_from(last)
 
     def changes(self, first: int, last: int) -> int:
@@ -168,7 +173,8 @@ class DeadlineIndex:
 def shifted_queue(queue: SortedInts, shift: TimeShift, first: int = 0) -> SortedInts:
     """Return a copy of a queue in which the deadlines of the offsets from `first` on have had a clock correction.
 
-    This does what `shift.of` does, but on the packed entries, because a queue can have millions.
+    A shift leaves the deadlines before `since_ms` alone. It adds `by_ms`, which may be negative, to the others,
+    but takes none below `since_ms`. This works directly on the packed entries, because a queue can have millions.
     """
     since = shift.since_ms << OFFSET_BITS
     whole_from = shift.whole_from_ms << OFFSET_BITS

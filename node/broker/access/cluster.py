@@ -297,7 +297,7 @@ class SessionPermissions(GuardedService):
         """
         self._guard.require_administrator("change ACLs" if to_change else "list ACLs")
 
-        def grants() -> Promise[dict[str, Grant]]:
+        def grants() -> Promise[dict[str, Grant]]:  # runs once this node's copy of the catalogue is current
             definitions = self._guard.catalogue.definitions
             namespaces = {EVERYONE: self._guard.names.name}
             for user in definitions.users.all():
@@ -314,8 +314,8 @@ class SessionPermissions(GuardedService):
     def acl_editor(self) -> AclEditor:
         """Return a function with which one Kafka request creates or deletes ACLs.
 
-        Its `right` names a field of `Grant`. New rules always go into "acls". But Kafka clients also see the other
-        rights, such as "read", as ACLs, and so can remove a rule from any field.
+        The function's argument `right` names a field of `Grant`. New rules always go into "acls". But Kafka
+        clients also see the other rights, such as "read", as ACLs, and so can remove a rule from any field.
 
         The caller's permission is checked only once, here, because the request may delete the ACL that gives it.
         """
@@ -327,7 +327,7 @@ class SessionPermissions(GuardedService):
             assert remove or right == "acls", f"a Kafka request cannot add a {right} rule"
             # An empty `user` is EVERYONE, whose rules go into the caller's own default namespace.
             namespace = guard.catalogue.accounts.principal(user or guard.user).namespace
-            rules: dict[str, list[str]] = {"read": [], "write": [], "configure": []}
+            rules: dict[str, list[str]] = {"read": [], "write": [], "configure": []}  # `Grant` requires these
             rules[right] = [rule]
             grant = Grant(namespace, **rules)
             action = "revoke permissions" if remove else "grant permissions"

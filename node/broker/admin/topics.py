@@ -93,6 +93,7 @@ class TopicAdmin(BrokerService):
         was_known = self._catalogue.topic(name) is not None
         started_ms = self._clock.wall_ms()
         topic = await self._add_to_catalogue(kind, name, settings, user, is_local)
+        # This node's copy of the catalogue may be behind, so an unknown topic need not be new. Check its time too.
         is_new = not was_known and topic.created_ms >= started_ms
         if self._catalogue.topic_by_id(topic.topic_id) is None:
             raise NotFound(f"{name} was deleted while it was being created; create it again")
@@ -100,7 +101,7 @@ class TopicAdmin(BrokerService):
         queue = topic.settings
         if isinstance(queue, QueueSettings):
             redeclares_auto_delete = queue.auto_delete and not is_new
-            if redeclares_auto_delete or queue.expires_ms:
+            if redeclares_auto_delete or queue.expires_ms:  # a declaration counts as a use of the queue
                 await self._touch(topic)
         dead_letter_fields = check_dead_letter(self._catalogue, settings.get("dead_letter"), name)
         info = convert(describe_topic(topic, await self._local_stats(topic)) | dead_letter_fields, TopicInfo)
@@ -127,6 +128,7 @@ class TopicAdmin(BrokerService):
         stuck = await self._with_purpose(topic, stuck)
         await Pacer(self._clock).admit(len(stats))
         info = convert(describe_topic(topic, stats) | dead_letter_fields, TopicInfo)
+        # With `available`, report the partitions that gave no stats. Otherwise report those known to be down.
         left_out = [number for number, partition in enumerate(stats) if partition.is_unavailable]
         unavailable = left_out if available else self._unavailable(topic)
         # A reader that starts at the end uses this time in place of the unavailable partitions' offsets.
@@ -172,7 +174,8 @@ class TopicAdmin(BrokerService):
         topic = await self._metadata.change(name, settings, self._limits.max_record_bytes, expected)
         # A partition answers this request once it uses the settings of this version of the catalogue.
         barrier = SettingsBarrierRpc(self._catalogue.version)
-        # Skip the unavailable partitions. A pause must reach every partition, so the list is then empty.
+        # Skip the unavailable partitions. If `settings` pause the queue, `_unavailable` lists none, so that the
+        # pause reaches every partition.
         unavailable = self._unavailable(topic, settings)
         needed = sorted(set(range(len(topic.groups))).difference(unavailable))
         confirmations = {number: self._rpc.call(topic.groups[number], barrier) for number in needed}
@@ -312,7 +315,8 @@ class TopicAdmin(BrokerService):
         if topic.kind != "queue" or all(reason.code != "no_consumers" for reason in reasons):
             return reasons
         purpose = (await self._overview.dead_letter_queues.codes()).get(topic.name, "")
-        # MAY_DELAY is a queue with a TTL and a dead-letter target. If it has had acks, it is a work queue.
+        # A queue with a TTL and a dead-letter target (MAY_DELAY) may exist only to delay messages. But if any of
+        # its messages were acked, it is a work queue, and does need consumers.
         acked = await self._overview.acked(topic.name) if purpose == MAY_DELAY else None
         return with_purpose(reasons, purpose, acked)
 
@@ -391,10 +395,12 @@ class TopicAdmin(BrokerService):
                 )
             except AlreadyExists:
                 existing = self._catalogue.topic(name)
-                if existing is None:  # just deleted; "" stands for another connection, so that this retries
-                    owner: str | None = ""
+                # The connection that holds the name, or None if the existing queue or topic is not exclusive.
+                owner: str | None
+                if existing is None:
+                    owner = ""  # it has just been deleted; count that as another connection's, and so retry
                 else:
-                    owner = getattr(existing.settings, "exclusive", None)  # None unless it is exclusive
+                    owner = getattr(existing.settings, "exclusive", None)
                 is_worth_retrying = owner is not None and owner != settings.get("exclusive")
                 if not is_worth_retrying or clock.monotonic_ns() >= until_ns:
                     raise
@@ -407,7 +413,7 @@ class TopicAdmin(BrokerService):
 
     async def _leader_stats(self, topic: Topic, available: bool) -> list[PartitionStats]:
         """Read each partition's stats from its leader (linearizable)."""
-        required_count = 0 if available else len(topic.groups)
+        required_count = 0 if available else len(topic.groups)  # how many of the partitions must answer
         stats = await self._ask_available(topic, DescribeRpc(), required_count)
         return [stats.get(number) or unavailable_stats(number) for number in range(len(topic.groups))]
 

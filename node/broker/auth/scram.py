@@ -56,7 +56,7 @@ class ScramExchange:
         verifier = decoy(self._accounts.decoy_key, user, self.mechanism)  # always computed, for equal timing
         hashes = self._hashes()
         if hashes:
-            verifier = parse_hash(hashes[0], self.mechanism)
+            verifier = parse_hash(hashes[0], self.mechanism)  # during a rotation, both hashes have the same salt
         stored_key, server_key = verifier.keys[0]
         return verifier.salt, stored_key, server_key, verifier.iterations
 

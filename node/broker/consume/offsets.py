@@ -26,7 +26,7 @@ def check_positions(topic: Topic, positions: Sequence[tuple[int, int]], features
     for number, offset in positions:
         if not 0 <= number < len(topic.groups):
             raise TopicMissing(f"{topic.name} has no partition {number}; no position was stored")
-        if offset < 0 and features < LEVEL_7:
+        if offset < 0 and features < LEVEL_7:  # pending starts need feature level 7
             raise NotFound(f"there is no offset {offset}; no position was stored")
 
 

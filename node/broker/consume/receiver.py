@@ -2,8 +2,12 @@
 
 A single partition is long-polled directly. With several, a request first finds the partitions that have records,
 waiting on all of them if necessary, and then leases from one at a time so that it never exceeds its limits.
-It leaves out a partition without a leader: at once if its nodes are known to be down, after STRAGGLER_MS if
-another partition has records, and otherwise when the search for its leader fails.
+
+The request goes on without a partition that has no leader:
+
+- at once, if that partition's nodes are known to be down;
+- after STRAGGLER_MS, if another partition has records;
+- otherwise, when the search for its leader fails.
 
 This serves SQS's ReceiveMessage, AMQP's basic.get and Kafka's share fetches. A *lease* hides records from other
 consumers until they are *settled*: acknowledged, requeued or rejected. basic.get sets the option `hold`, which
@@ -72,7 +76,7 @@ class Receiver(BrokerService):
 
         If the promise is abandoned, the records are requeued without counting the delivery.
         """
-        if options.mergeable:
+        if options.mergeable:  # it may be combined with concurrent requests into one call of `_receive`
             return self._merger.receive(name, subscription, options)
         return self._receive(name, subscription, options)
 
@@ -87,7 +91,7 @@ class Receiver(BrokerService):
                 is_single_active = (
                     isinstance(topic.settings, QueueSettings) and topic.settings.single_active_consumer
                 )
-                # As in RabbitMQ, only basic.get on a classic queue may bypass a single active consumer.
+                # As in RabbitMQ, only basic.get (`hold`) on a classic queue may bypass a single active consumer.
                 if is_single_active and (not options.hold or topic.settings.rules.is_quorum):
                     raise single_active_error(topic.name)
             except PlaitError as error:
@@ -112,7 +116,7 @@ class Receiver(BrokerService):
             # These leases have no deadline, and end when this node stops.
             return node_owner(self._metadata.node_id, self._metadata.incarnation, options.request_id)
         if options.request_id.startswith(COUNTED_REQUEST) and self._catalogue.features >= LEVEL_7:
-            # For SQS, every lease timeout counts toward `max_deliveries`.
+            # The prefix marks a request from SQS, for which every lease timeout counts toward `max_deliveries`.
             return sqs_owner(options.request_id.removeprefix(COUNTED_REQUEST))
         if options.partition is not None and is_share_owner(options.request_id):
             # The request id of a Kafka share fetch is already an owner id.
@@ -167,6 +171,7 @@ class Receiver(BrokerService):
         async def settle() -> Settled:
             topic = await self._resolver.find_or_refresh(name)
             _, source_topic_id = source
+            # This node's metadata may be stale, so catch up before refusing.
             if topic.topic_id != source_topic_id or partition >= len(topic.groups):
                 await self._metadata.read_barrier()
                 topic = self._resolver.find(name)
@@ -213,8 +218,8 @@ class _Request:
         self._runs: dict[int, list[LeasedRun]] = {}  # the records leased so far, by partition
         self._times: dict[int, list[LeaseTimes]] = {}
         self._calls: dict[int, Promise[ReceiveResult]] = {}  # the latest call to each partition
-        self._asked: dict[int, None] = {}  # partitions that were asked to lease
-        self._partitions: list[int] = []  # without those found to be unavailable
+        self._asked: dict[int, None] = {}  # the partitions that were asked to lease, for `abandon` to requeue
+        self._partitions: list[int] = []  # the partitions to ask: all but those found to be unavailable
         self._abandoned = False
 
     def run_on_one_partition(self, partition: int) -> Promise[ReceivedRecords]:
@@ -236,7 +241,7 @@ class _Request:
                 received.available = call.result().available
                 promise.resolve(received)
 
-        if options.max_records:
+        if options.max_records:  # a call for 0 records leases nothing, so there would be nothing to requeue
             self._asked[partition] = None
         self._call(partition, records, size_bytes, wait=True).then(on_result)
         return promise
@@ -345,7 +350,7 @@ class _Request:
     async def _lease_from(self, partitions: list[int]) -> None:
         """Lease from each partition while there is room. A suspected poison message must be received alone."""
         for partition in partitions:
-            if not self._runs:
+            if not self._runs:  # nothing is leased yet, so even a suspect is fine, and an error fails the request
                 await self._lease(partition)
                 continue
             records_left, bytes_left = self._room()
@@ -416,6 +421,7 @@ class _Request:
             call.abandon()
 
     def _requeue(self, partition: int) -> None:
+        # With `hold`, the leases never time out, so the cancellation must be retried until it is applied.
         call = self._router.call_until_applied if self._options.hold else self._rpc.call
         call(self._topic.groups[partition], CancelReceiveRpc(self._owner, self._options.attempt))
 

@@ -55,11 +55,10 @@ _UNKNOWN_SERIAL = 1 << 62
 It is above every real serial, so the coordinator assumes that its own state may be stale, and confirms it first.
 """
 _ResendIfRefused = bool
-"""The result of preparing a partition for a write. It applies if the write then finds no open transaction.
-
-True: the preparation may have been lost, as in a change of leader, so the write must be sent again.
-False: the refusal is final.
-"""
+"""The result of preparing a partition for a write. It says what to do if the write finds no open transaction."""
+_RESEND: _ResendIfRefused = True
+"""The preparation may have been lost, as in a change of leader, so a refused write must be sent again."""
+_REFUSAL_IS_FINAL: _ResendIfRefused = False
 _Begin = Callable[[int, int], Rpc[Any]]
 """Builds the request that opens a transaction on a participant, from its serial and deadline."""
 
@@ -108,9 +107,9 @@ class TransactionalProducers(BrokerService):
         super().__init__(context)
         self._transactions = transactions
         self._joining: dict[tuple[TransactionKey, str | None], tuple[list[int], Promise[_ResendIfRefused]]] = {}
-        """By (transaction, owner): the Raft groups that a task is about to register, and that task's result."""
+        """Maps (transaction, owner) to the Raft groups that a task is about to register, and to its result."""
         self._pending: dict[tuple[TransactionKey, str | None, int], Promise[_ResendIfRefused]] = {}
-        """By (transaction, owner, Raft group): the result of a `join_partition` in flight.
+        """Maps (transaction, owner, Raft group) to the result of a `join_partition` in flight.
 
         Later batches wait for that result too, and so keep their order.
         """
@@ -151,17 +150,17 @@ class TransactionalProducers(BrokerService):
         group = self._resolver.raft_group(name, number, kind="")
         is_protocol_1 = is_added
         if (key, owner, group) in self._pending:
-            # That request began before this write, so its answer may be outdated. Resend if refused.
-            return self._pending[key, owner, group].map(lambda _: True)
+            # Wait for the join in flight. It began before this write, so its answer may be outdated.
+            return self._pending[key, owner, group].map(lambda _: _RESEND)
         partition = self._replicas.partition_of(group)
         if partition is not None:
             if partition.state.transactions.is_open(key.producer_id, key.epoch):
                 # In protocol 1, a stale replica may still show the previous transaction of the same epoch.
-                return resolved(True) if is_protocol_1 else None
+                return resolved(_RESEND) if is_protocol_1 else None
             # A leader's `openings` are the transactions that it may open when their first batch arrives.
             openings = partition.publishes.openings if partition.failure is None else None
             if openings and openings.is_allowed(partition.publishes.log_time_ms, key.producer_id, key.epoch):
-                return resolved(True)
+                return resolved(_RESEND)
         check_transaction_name(key.name)
         if is_protocol_1:
             joined = self._spawn("verify", self._verify(key, group))
@@ -176,13 +175,17 @@ class TransactionalProducers(BrokerService):
         return joined
 
     def _add(self, key: TransactionKey, group: int, owner: str | None) -> Promise[_ResendIfRefused]:
-        """Register a partition in protocol 2. All partitions of one Produce request share one task and promise."""
+        """Register a partition in protocol 2. All partitions of one Produce request share one task and promise.
+
+        The first call spawns the task, and each call adds its partition to the list in `_joining`. The task starts
+        only once the caller awaits, by which time the list has all of the request's partitions.
+        """
 
         async def add() -> _ResendIfRefused:
             groups, _ = self._joining.pop((key, owner))
             registered = await self._join(key, groups, owner)
             if registered is None:
-                return False
+                return _REFUSAL_IS_FINAL
             serial, until_ms = registered
             return await self._open_partitions(key, groups, serial, until_ms)
 
@@ -197,8 +200,8 @@ class TransactionalProducers(BrokerService):
 
         Otherwise this does nothing, and the partition refuses the write.
         """
-        if not await self._has_level(LEVEL_9):
-            return False
+        if not await self._has_level(LEVEL_9):  # below that, `add_partitions` opens the transaction
+            return _REFUSAL_IS_FINAL
         partition = self._replicas.partition_of(group)
         newest = _UNKNOWN_SERIAL
         if partition is not None and partition.failure is None:
@@ -206,7 +209,7 @@ class TransactionalProducers(BrokerService):
         request = VerifyParticipantRpc(key.name, key.producer_id, key.epoch, group, newest)
         registered = await self._rpc.call(coordinator_of(self._catalogue, key.name), request).wait()
         if registered is None:
-            return False
+            return _REFUSAL_IS_FINAL
         serial, until_ms = registered
         return await self._open_partitions(key, [group], serial, until_ms)
 
@@ -222,7 +225,8 @@ class TransactionalProducers(BrokerService):
         await self._open(
             key, open_now, partial(self._transactions.begin_request, key.producer_id), serial, until_ms
         )
-        return len(open_now) < len(groups)  # whether any opening was deferred
+        is_any_deferred = len(open_now) < len(groups)
+        return _RESEND if is_any_deferred else _REFUSAL_IS_FINAL
 
     def _allow_opening(self, group: int, producer_id: int, serial: int, until_ms: int) -> bool:
         """Try to let a partition that this node leads open the transaction with its first batch, saving a sync."""

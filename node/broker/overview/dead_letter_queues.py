@@ -56,9 +56,9 @@ class _Search:
         self._clock = clock
         self._exchanges = catalogue.definitions.exchanges
         self._routes: dict[str, Route] = {}
-        """By queue. Each is looked up once, because a binding can change it while the search pauses."""
+        """Each queue's route. It is looked up once, because a new binding can change it during the search."""
         self._reachable: dict[tuple[str, str], frozenset[str]] = {}
-        """By namespace and exchange, the queues that its bindings lead to with any routing key."""
+        """Maps (namespace, exchange) to the queues that the exchange's bindings lead to, with any routing key."""
         self._on_a_route: set[tuple[str, str]] = set()
         """The virtual host and name of each exchange that dead letters can pass."""
 
@@ -72,6 +72,7 @@ class _Search:
                 sources[route].append(queue.name)
         targets = {route: await self._targets(route) async for route in paced(self._clock, sources)}
         routed = await self._fed_by_other_queues(sources, targets)
+        # An SNS subscription is a binding, whose attributes can name a dead-letter queue.
         sns_targets = set(self._exchanges.attributes.values_of("dead_letter"))
 
         codes = {}
@@ -119,7 +120,8 @@ class _Search:
 
         passes_on = bool(settings.dead_letter)
         if route and not passes_on:
-            # A policy for all queues also gives the dead-letter queue an exchange, which leads back to it.
+            # A route that leads back to this queue does not count. That happens when a policy for all queues
+            # gives the dead-letter queue itself a dead-letter exchange too.
             passes_on = bool(targets[route]) and queue.name not in targets[route]
         if not passes_on:
             return DEAD_LETTERS
@@ -132,7 +134,9 @@ class _Search:
         namespace, name = exchange_owner(self._catalogue, queue.name)
         key = settings.dead_letter_routing_key
         if key is None and not any(self._exchanges.bindings.to_queue(queue.name)):
-            key = name  # dead letters keep their key, and only the default exchange leads to this queue
+            # Dead letters keep their routing key. Without bindings, they came through the default exchange, so
+            # that key is the queue's name.
+            key = name
         return namespace, settings.dead_letter_exchange, key
 
     async def _targets(self, route: Route) -> frozenset[str]:
@@ -141,7 +145,7 @@ class _Search:
         if (namespace, exchange) not in self._reachable:
             self._reachable[namespace, exchange] = await self._follow_bindings(namespace, exchange)
         matched = None if key is None else find_destinations(self._catalogue, namespace, exchange, [key], {})
-        if matched is None or matched.reads_headers:
+        if matched is None or matched.reads_headers:  # the key alone does not decide, so assume all of them
             return self._reachable[namespace, exchange]
         return frozenset(topic.name for topic in matched.topics)
 

@@ -48,7 +48,8 @@ def translate_origin(batch: memoryview, origin: SubscriptionOrigin | None, conte
     header = read_header(batch)
     if header.producer_id < OUTBOX_PRODUCERS:
         return
-    # The fallback has no Raft group, but still tells whether a queue dead-lettered the batch.
+    # This id is used if the source topic is unknown. It names no Raft group, but still tells whether the batch
+    # came from a queue (subscription id 0) or from a topic's subscription.
     producer_id = OUTBOX_PRODUCERS if is_outbox_of_queue(header.producer_id) else _UNKNOWN_SUBSCRIPTION
     topic = context.topic(origin.topic) if origin is not None else None
     if origin is not None and topic is not None and origin.partition < len(topic.groups):

@@ -1,6 +1,7 @@
 """Moves the pending dead letters (the outbox) of a queue or shared subscription to its dead-letter queue.
 
-Rule: the mover removes a dead letter from the outbox only after its target has stored it, or to end a cycle.
+Rule: the mover removes a dead letter from the outbox only after its target has stored it, or to end a *cycle*, in
+which queues would dead-letter a message to each other forever.
 
 The outbox publishes as an idempotent producer, whose sequence number is the count of records moved so far. So a
 target recognizes a batch that is sent again, and stores it only once.
@@ -123,7 +124,11 @@ class DeadLetterMover:
 
     @property
     def _current_target(self) -> str:
-        """The queue for the next batch. In order of precedence: former, replicated, pinned, default."""
+        """The queue for the next batch, or "" if this mover has nothing to do.
+
+        It is the first of these that is set: the former target, the target in the replicated state, the pinned
+        queue, and `self.target`.
+        """
         outbox = self._state.outbox
         target = outbox.former or outbox.target
         replicated = target.queue or outbox.pinned
@@ -171,8 +176,8 @@ class DeadLetterMover:
                         await self._fence(outbox.former)
                     elif outbox.pinned != target and self._context.features() >= LEVEL_8:
                         await self._pin(target).wait()
-                        continue
-                    if not outbox.has_head:
+                        continue  # start over, because the state may have changed during the wait
+                    if not outbox.has_head:  # the outbox was emptied while `_fence` waited
                         break
                     batch, offsets = await pack_dead_letters(
                         self._source, self._state.outbox, self._origin, self._state.delivery_state
@@ -183,7 +188,8 @@ class DeadLetterMover:
                         is_stored = await self._store(target, batch, term)
                         if not is_stored:
                             continue
-                    # The target has stored the batch, or the batch is empty because its records are in a cycle.
+                    # Unless the term has ended, the target has stored the batch, or the batch is empty because its
+                    # records are in a cycle.
                     if term == self._term:
                         commit = self._commit_moved if batch else self._commit_dropped
                         await commit(offsets).wait()

@@ -117,8 +117,9 @@ class StreamGroupReads:
         """Propose an operation on the group `name`. `request` identifies it, so that a retry is applied once."""
         context = self._context
         allows_high_limits = context.features() >= LEVEL_7 and context.pressure.memory_percent < 100
-        limits = list(LIMITS) if allows_high_limits else []  # [] selects the lower defaults of `GroupLimits`
-        # Older nodes do not accept the optional arguments.
+        # The command carries the limits on groups, consumers and pending entries. [] selects lower, default ones.
+        limits = list(LIMITS) if allows_high_limits else []
+        # Older nodes do not accept the optional arguments, so each is passed only from its feature level on.
         if context.features() >= LEVEL_9:
             keeps_order = True  # equally idle entries are claimed in order of delivery or nack, not of ID
             command = stream_groups.apply(request, operation, name, arguments, limits, keeps_order)
@@ -159,6 +160,7 @@ class StreamGroupReads:
                 await turn.wait()
                 if not is_pipelined:
                     await pipeline.drain()
+                # Taken before the entries are chosen, so that a change during the choice still wakes the reader.
                 wakeup = Wakeup(self._state.last_stable_offset, self._state.stream_groups.version, None)
                 group = self._state.stream_groups.groups.get(name)
                 proposed = None
@@ -186,6 +188,7 @@ class StreamGroupReads:
                     return result, entries, wakeup
                 is_pipelined = False  # the cursor was not where expected, so retry after the reads in flight
                 continue
+            # Nothing was proposed, because the group is missing or has nothing to deliver.
             if not is_confirmed:
                 await replica.read_index().wait()
                 is_confirmed = True
@@ -201,7 +204,8 @@ class StreamGroupReads:
         if pipeline.busy:
             if entries := await self._entries_after(pipeline.last_id, limit):
                 return pipeline.last_id, entries
-            await pipeline.drain()  # the read in flight may yet take fewer entries than it chose
+            # Nothing follows the read in flight. But it may take fewer entries than it chose, and leave some over.
+            await pipeline.drain()
         after_id = group.last_id
         return after_id, await self._entries_after(after_id, limit)
 
@@ -222,7 +226,7 @@ class StreamGroupReads:
         """
         now_ms = self.now_ms()
         entry_id = next(claimable(self._state, group, now_ms), None)
-        if entry_id is None:
+        if entry_id is None:  # nothing is pending, so no entry can have been idle for `min_idle_ms` any sooner
             return max(min_idle_ms, CLAIM_POLL_MS_MIN)
         entry = group.pending[entry_id]
         return 0 if entry.consumer is None else max(0, entry.delivered_ms + min_idle_ms - now_ms)

@@ -1,7 +1,8 @@
 """The leader's side of a stream trim that takes account of consumer groups. It proposes one step at a time.
 
-The rule for deleting: no step goes beyond `end`, which is fixed when the trim begins. With ACKED, that is at most
-the first entry that some group has not read. `plan_trim` chooses among the entries before it.
+The rule for deleting: no step goes beyond the offset `end`, which is fixed when the trim begins. With XTRIM's
+option ACKED, `end` is at most the first entry that some group has not read. `plan_trim` chooses among the entries
+before it.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from replication.runtime.coroutines import move_to_task
 
 
 async def trim_with_references(state: PartitionState, reader: StreamReader, trim: Trim, before: int | None) -> int:
-    """Return the number of removed entries. `before` is the offset of the trim's `min_id`."""
+    """Return the number of removed entries. `before` is the offset of the trim's MINID, or None for MAXLEN."""
     # An exact MAXLEN trim may have to skip entries that groups still need, so it can go up to the stream's end.
     # `plan_trim` stops it at the wanted length.
     end = state.last_stable_offset
@@ -25,7 +26,8 @@ async def trim_with_references(state: PartitionState, reader: StreamReader, trim
     if not is_exact_maxlen:
         without_limit = trim._replace(limit=0)  # the loop below applies the limit
         end = state.stream.trim_point(without_limit, before)
-    read_id = 0  # the last ID that every group has read
+    # The last ID that every group has read. The command checks again that no group is behind it. 0 always passes.
+    read_id = 0
     if trim.ref == References.ACKED:
         read_id = min((group.last_id for group in state.stream_groups.groups.values()), default=ID_MAX)
         if read_id < ID_MAX:
@@ -40,7 +42,7 @@ async def trim_with_references(state: PartitionState, reader: StreamReader, trim
                 break
             remaining_trim = trim._replace(limit=trim.limit - removed)
         step = plan_trim(state, remaining_trim, position, end)
-        if step.ranges:
+        if step.ranges:  # this was only a preview: the command plans the step again when it is applied
             command = stream_references.trim(list(remaining_trim), list(position), end, read_id)
             count, position = await reader.submit(command)
             removed += count

@@ -23,6 +23,7 @@ class ShareHeartbeatRpc(CoordinatorRead[list[Place]]):
         state = coordinator.state
         name = self.group
         is_joining = self.member.epoch == 0
+        # The name must not belong to a consumer group: one with members of either protocol, or with Kafka offsets.
         if is_joining and (
             state.groups.group(name) or state.classic.has_members(name) or state.positions.is_kafka_group(name)
         ):

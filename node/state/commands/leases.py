@@ -3,7 +3,9 @@
 Each of `items` is (lease id, first offset, last offset). Records that their lease no longer holds are "lost".
 `shared` is the delivery state of a queue or of a topic's subscription, or None if the subscription was deleted.
 
-Each handler takes (state, lease id, log time, *arguments), and `since` is its feature level; see declaration.py.
+Each handler takes (state, lease id, log time, *arguments). That lease id is a fresh one, which only the handlers
+that create a lease use. `@command` takes the command's number in the log, the feature level that it needs
+(`since`), and an estimate of its work (`cost`); see declaration.py.
 """
 
 from __future__ import annotations

@@ -106,8 +106,9 @@ def drop(
 ) -> None:
     """Drop the oldest unleased records below `before` until the queue is within `limits`.
 
-    Log entries from before level 5 have no `limits`, and drop a fixed number, `records`. They may also drop
-    records at or above `before` that have a delay, TTL, priority or group.
+    With `limits`, `records` only estimates the command's cost. Log entries from before feature level 5 have no
+    `limits`, and drop a fixed number, `records`. Those entries may also drop records at or above `before` that
+    have a delay, TTL, priority or group.
     """
     shared = state.shared[subscription]
     surplus, before = _surplus(state, subscription, records, before, limits)

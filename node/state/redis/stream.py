@@ -42,7 +42,7 @@ class StreamMarks(Struct):
     added_surplus: int = 0
     """`entries_added` minus the next offset. It is 0 unless XSETID has set that counter."""
     requests: dict[int, list[Stamp]] = field(default_factory=dict)
-    """By node, the outcomes of the stored requests that it may still retry, oldest first."""
+    """Maps a node id to the outcomes of the stored requests that the node may still retry, oldest first."""
     _idempotence: Idempotence | None = None
 
     @property
@@ -123,6 +123,7 @@ class StreamState:
     @property
     def length(self) -> int:
         log = self._log
+        # The records of aborted and open transactions are not entries, so with any of those, count the slow way.
         if log.transactions.aborted or log.last_stable_offset < log.next_offset:
             return self.count(0, log.next_offset)
         return log.next_offset - log.start_offset - log.compaction.removed_records
@@ -134,6 +135,7 @@ class StreamState:
         last = min(end, log.last_stable_offset) - 1
         if first > last:
             return []
+        # Leave out the records that were deleted or compacted away, and then those of aborted transactions.
         kept = log.compaction.kept(first, last) if first < log.compaction.end else [(first, last)]
         aborted = log.transactions.aborted
         return subtract(kept, aborted.overlapping(first, last)) if aborted else kept
@@ -154,17 +156,17 @@ class StreamState:
         marks.last_id = stamp.last_id
         if stamp.request:
             incarnation, number, *predecessor = stamp.request
-            # Only a pipelined request names a predecessor. The node may then still retry earlier requests, so
-            # their outcomes are kept. Without a predecessor, it will not retry them, so they are dropped.
+            # A request names a predecessor only if the node sent it while an earlier one was still in flight. The
+            # node may then retry the earlier ones, so their outcomes are kept. Otherwise they are dropped.
             earlier = self.recent_requests(incarnation) if predecessor else ()
             outcomes = Stamp(stamp.runs, [incarnation, number], stamp.skipped)
             node = incarnation >> NODE_BITS
             marks.requests[node] = [*earlier, outcomes][-REQUESTS_KEPT:]
         for producer, token, entry_id in stamp.tokens:
             marks.idempotence.record(producer, token, entry_id, self._log.log_time_ms)
-        # Each trim came after the first `records` of the batch, so it must ignore the entries that follow them.
-        for records, trim in stamp.trims:
-            later_entries = self.count(base_offset + records, self._log.next_offset)
+        # A batch combines several XADDs. One XADD's trim must ignore the entries that the later XADDs have added.
+        for records_before_trim, trim in stamp.trims:
+            later_entries = self.count(base_offset + records_before_trim, self._log.next_offset)
             self._log.trim(self.trim_point(trim, before=None, later_entries=later_entries))
 
     def delete(self, entries: Iterable[Sequence[int]]) -> list[bool]:
