@@ -1,4 +1,11 @@
-"""Warns of valid items that probably do not do what their author meant."""
+"""Warns of valid items in a definitions file that probably do not do what their author meant.
+
+An *item* is a queue, user, binding or the like. Its *place* is the path of keys that leads to it, such as
+("queues", "orders"), and the place's *section* is that path without its last key. A file may name an *owner*, so
+that several files can manage one cluster without pruning each other's items.
+
+`plan.new_items` are all of the cluster's items after the change, including those that the file does not list.
+"""
 
 from __future__ import annotations
 
@@ -39,6 +46,7 @@ def likely_mistakes(plan: Plan) -> list[Note]:
         return []
     warnings = []
     for place, item in plan.new_items.items():
+        # Check only the sections that the file has, and leave other owners' items to their own files.
         if place.section in plan.document.sections and not plan.ownership.other_owners(place):
             warnings += [Note(place, problem) for problem in _check_item(plan, place, item)]
     for place, _ in plan.actions():

@@ -85,13 +85,14 @@ async def describe_configs(request: Request) -> Response:
 def _topic_entries(request: Request, topic: TopicView) -> list[Response]:
     """Describe a topic's configs.
 
-    A topic's own value comes first even if a policy overrides it, because tools compare and export it.
+    A config lists its values from each source: the topic itself, a policy or the cluster, and Kafka's default.
+    The topic's own value comes first even if a policy overrides it, because tools compare and export it.
     """
     configs = _declared(request, topic)
-    overrides = configs.overrides()
+    overrides = configs.overrides()  # the configs that are set on the topic itself
     defaults = broker_configs.topic_defaults(request)
     entries = []
-    declared = topic.declared or topic.settings
+    declared = topic.declared or topic.settings  # `topic.declared` is None if no policy or default applies
     for name, config in sorted(CONFIGS.items()):
         values = [(overrides[name], TOPIC_SOURCE)] if name in overrides else []
         in_effect = getattr(topic.settings, config.setting, None)
@@ -157,7 +158,8 @@ async def _alter(request: Request, changes_of: Callable[[TopicConfigs, Sequence[
             resource.resource_type == TOPIC
             and broker.topology.topic(resource.resource_name, "alter_configs") is None
         ):
-            # Kafka reports invalid configs and names before a missing topic.
+            # The topic is missing, which `_find_topic` reports below. But Kafka reports invalid configs and names
+            # first, so check those as if for a new topic.
             new = TopicConfigs(None, broker.limits.max_record_bytes)
             changes = changes_of(new, resource.configs)
             if not resource.resource_name:
@@ -187,19 +189,20 @@ def _check_form(resource: Any) -> None:
     if len({config.name for config in resource.configs}) < len(resource.configs):
         raise KafkaError(Code.INVALID_REQUEST, "the request names a config more than once")
     for config in resource.configs:
-        if config.value is None and getattr(config, "config_operation", SET) != DELETE:
+        operation = getattr(config, "config_operation", SET)  # only IncrementalAlterConfigs has this field
+        if config.value is None and operation != DELETE:
             raise KafkaError(
                 Code.INVALID_REQUEST, f"config {config.name!r:.100} has no value; give one or omit it"
             )
 
 
 def _broker_changes(request: Request, given: Sequence[Any]) -> Changes:
-    if request.api is ALTER_CONFIGS:
+    if request.api is ALTER_CONFIGS:  # not incremental: the configs that the request leaves out are reset
         return dict.fromkeys(broker_configs.defaults(request)) | values_of(given)
     if any(config.config_operation not in (SET, DELETE) for config in given):
         raise KafkaError(Code.INVALID_CONFIG, "no broker config that can be changed is a list; set or delete it")
     values = values_of([config for config in given if config.config_operation == SET])
-    return {config.name: values.get(config.name) for config in given}
+    return {config.name: values.get(config.name) for config in given}  # None for a DELETE
 
 
 def values_of(given: Sequence[Any]) -> dict[str, str | None]:
@@ -211,6 +214,7 @@ def values_of(given: Sequence[Any]) -> dict[str, str | None]:
 
 
 def _apply_operations(configs: TopicConfigs, operations: Sequence[Any]) -> Changes:
+    # This completes each SET. The loop replaces the values of APPEND and SUBTRACT, and adds each DELETE.
     changes = values_of([config for config in operations if config.config_operation != DELETE])
     for config in operations:
         name = config.name

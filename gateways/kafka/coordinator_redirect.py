@@ -30,7 +30,8 @@ def redirect_or_answer(
 ) -> Response | Promise[Any] | Awaitable[Response | None] | None:
     """Run the handler, or redirect the client once if this host was found slow (`should_move`)."""
     if request.session.should_move and _may_refuse(request) and _coordinator_has_moved(request):
-        request.session.should_move = False  # a client that cannot reach the other node is served again
+        # Refuse only once, so that a client which cannot reach the other node is still served here.
+        request.session.should_move = False
         return _refusal(request)
     return handler(request)
 

@@ -19,12 +19,13 @@ from gateways.kafka.topics import Topics
 from node.broker.kafka.share_groups import Position, ShareGroup
 from plait.wire.errors import PermissionDenied, PlaitError
 
-NO_POSITION = Position(-1, -1)
+NO_POSITION = Position(start_offset=-1, lag=-1)
 
 
 async def share_group_describe(request: Request) -> Response:
     async def describe(name: str) -> Response:
         group = _existing(name, await request.broker.share_groups.describe(name, with_members=True))
+        # A member has one "place" per topic: its rank among the topic's subscribers, which decides its partitions.
         members = [
             {
                 "member_id": member.member,
@@ -35,9 +36,9 @@ async def share_group_describe(request: Request) -> Response:
                 "subscribed_topic_names": [place.topic for place in places],
                 "assignment": {"topic_partitions": list(assigned(request, places))},
             }
-            # A place is the member's position among a topic's subscribers, which decides its partitions.
             for member, places in group.members
         ]
+        # The group has no epoch of its own, so report the highest of its members.
         epoch = max([1, *(member.epoch for member, _ in group.members)])
         return {
             "group_state": group.state,
@@ -60,14 +61,14 @@ async def describe_share_group_offsets(request: Request) -> Response:
         group = await groups.describe(wanted.group_id)
         if wanted.topics is not None:
             asked = {topic.topic_name: topic.partitions for topic in wanted.topics}
-        else:
-            # None asks for every partition in which the group has a position.
+        else:  # the request asks for all of the group's topics
             asked = {name: None for name in (group.topics if group else ()) if topics.get(name)}
         return {"topics": [await of_topic(wanted.group_id, name, numbers) for name, numbers in asked.items()]}
 
     async def of_topic(group: str, name: str, numbers: list[int] | None) -> Response:
+        """Describe the partitions `numbers`, or with None, all in which the group has a position."""
         try:
-            view = topics.get(name)
+            view = topics.get(name)  # None if the topic does not exist
             failure = {}
             positions = await groups.positions(group, name).wait() if view else {}
         except PermissionDenied as error:

@@ -21,9 +21,9 @@ FETCH_BYTES_MAX = 4 * 1024 * 1024
 FETCH_IN_FLIGHT_BYTES = 64 * 1024 * 1024
 """Memory limit for one connection's in-flight fetches. Each read reserves the maximum batch size."""
 IDLE_FETCH_MS = 5_000
-"""A fetch with at least this `wait_ms` may be made to wait longer."""
+"""A fetch whose `wait_ms` is at least this may be kept waiting for longer than it asked."""
 IDLE_FETCHES_PER_S = 400
-"""Such waits are stretched so that about this many of the gateway's long polls time out per second, at most."""
+"""Those waits are made so long that at most about this many of the gateway's long polls time out per second."""
 FETCH_WAIT_MS_MAX = 60_000
 """Cap on the `wait_ms` of a FETCH or RECEIVE."""
 CONSUMERS_MAX = 10_000

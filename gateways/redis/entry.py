@@ -22,7 +22,7 @@ def encode_entries(entries: Sequence[StreamEntry]) -> bytes:
     parts: list[bytes] = []
     # An ID is one integer: the milliseconds, then SEQUENCE_BITS of sequence number. Neighbouring entries often
     # share their millisecond, so that part is formatted once, into a template such as b"1700000000000-%d".
-    first_id_of_ms = -SEQUENCE_MAX - 1  # too low for any entry
+    first_id_of_ms = -SEQUENCE_MAX - 1  # so low that the first entry counts as another millisecond
     id_template = b""
     for entry_id, _, key, body, headers in entries:
         sequence = entry_id - first_id_of_ms

@@ -494,7 +494,8 @@ def fields(struct: type[Struct] = Settings, path: tuple[str, ...] = ()) -> Itera
         if isinstance(hint, type) and issubclass(hint, Struct):
             yield from fields(hint, field_path)
             continue
-        meta = next((item for item in get_args(hint)[1:] if isinstance(item, Meta)), Meta())
+        metadata = get_args(hint)[1:]  # a hint is Annotated[TYPE, *metadata]
+        meta = next((item for item in metadata if isinstance(item, Meta)), Meta())
         # A setting's `extra` supplies these attributes of `Field`. Its "default" is only text for --help.
         extra = meta.extra or {}
         choices = "|".join(_choices(hint))
@@ -510,7 +511,7 @@ def _choices(hint: Any) -> tuple[str, ...]:
     inner = get_args(hint)[0] if get_origin(hint) is Annotated else hint
     alternatives = get_args(inner)
     if any(get_origin(alternative) is Annotated for alternative in alternatives):
-        return ()  # it also takes a number, as --shards does
+        return ()  # a union with a bounded number, as in --shards, is not a plain choice
     for candidate in (inner, *alternatives):
         if get_origin(candidate) is Literal:
             return get_args(candidate)
@@ -697,7 +698,8 @@ def parse_nodes(text: str) -> list[tuple[str, int]]:
     addresses: list[tuple[str, int]] = []
     for part in text.split(","):
         address = parse_address(part.strip())
-        if address[1] == 0:
+        _, port = address
+        if port == 0:
             raise SettingsError(f"{part.strip()!r} has port 0; use the node's peer port")
         if address in addresses:
             raise SettingsError(f"{part.strip()} is listed twice")

@@ -26,7 +26,8 @@ def prepare(data: Path, config: Path, variables: Mapping[str, str]) -> None:
     settings = {}
     pod = variables["POD_NAME"]
     if addresses := variables.get("KAFKA_ADDRESSES", "").split():
-        ordinal = int(pod.rpartition("-")[2])
+        _, _, pod_number = pod.rpartition("-")  # a StatefulSet names its pods plait-0, plait-1, ...
+        ordinal = int(pod_number)
         if ordinal >= len(addresses):
             sys.exit(f"kafkaExternal.addresses has no address for {pod}; add one")
         settings["advertise_kafka"] = addresses[ordinal]

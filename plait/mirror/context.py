@@ -66,6 +66,7 @@ class Context:
         self.mirrored: dict[str, Mirrored] = {}
         """The cluster's record of each mirrored queue and topic, by key."""
         gateway = plait.gateway(job.other.protocol, job.gateway)
+        # The URL's path selects, for example, the virtual host. By default it is the same as at the other broker.
         self.gateway = replace(gateway, path=gateway.path or job.other.path)
         self.site = plait.run(DescribeSite(gateway.user))
         """Plait's ports, limits and virtual hosts."""
@@ -82,13 +83,14 @@ class Context:
     def refresh(self) -> None:
         self.site = self.plait.run(DescribeSite(self.gateway.user))
         self._namespace = self._choose_namespace()
+        # The namespaces that exist, apart from the default one, "".
         self._registered = {namespace for namespace in self.site.virtual_hosts.values() if namespace}
         self.mirrored = self.plait.mirrored()
         self.local = {}
         for local in self.plait.run(ListLocal()):
             key = local.name
             _, _, without_namespace = key.partition(".")
-            # Reverse `key_of` by trying each form. A key of another namespace matches none.
+            # Find the name whose `key_of` is this key. For the key of another namespace, there is no such name.
             for name in (key, key.removeprefix(ESCAPE), without_namespace):
                 if self.key_of(name) == key:
                     self.local[name] = local
@@ -134,7 +136,7 @@ class Context:
         return self.is_inbound or self._belongs_to_protocol(name)
 
     def _belongs_to_protocol(self, name: str) -> bool:
-        """Return whether a name came to Plait through this protocol.
+        """Return whether a name came to Plait through this protocol. By default, only those are copied out.
 
         A gateway also lists the names of other protocols, which do not belong in the other broker.
         """

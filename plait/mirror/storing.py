@@ -65,8 +65,9 @@ def _split(page: Page, room_bytes: int, at_least: int) -> tuple[Page, Page | Non
     """
     for count, batch in enumerate(page.batches):
         room_bytes -= _size_bytes(batch)
-        if (room_bytes < 0 and count >= at_least) or count == PARTS_MAX:
-            offset, _ = batch.runs[0]
+        is_out_of_room = room_bytes < 0 and count >= at_least
+        if is_out_of_room or count == PARTS_MAX:
+            offset, _ = batch.runs[0]  # the first offset of the first batch that is left over
             head = replace(page, end=offset, batches=page.batches[:count])
             return head, replace(page, first=offset, batches=page.batches[count:])
     return page, None

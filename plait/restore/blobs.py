@@ -51,7 +51,7 @@ class _NeededSpan(Struct):
 
 async def find_tier_damage(archive: Archive, starts: Iterable[tuple[SavedPart, int]]) -> list[str]:
     """Describe the missing and truncated objects of tiers. `starts` has each partition's first needed offset."""
-    # By the cluster whose folder has the span, and then by the blob with the span's list.
+    # Group the spans by the cluster in whose folder they are stored, and then by the blob that holds their list.
     by_cluster: dict[str, dict[Blob, list[_NeededSpan]]] = defaultdict(dict)
     for saved, start in starts:
         partition = f"{saved.part.name}/{saved.part.partition}"
@@ -69,7 +69,8 @@ async def _find_span_damage(archive: Archive, spans: dict[Blob, list[_NeededSpan
     """Describe the damage in one cluster's folder. `spans` is keyed by the blob with each span's list."""
     damage: dict[str, Damaged] = {}  # by pack
     last_blobs: dict[str, Blob] = {}  # each pack's last needed blob, which shows how long the pack must be
-    ends: dict[str, dict[str, int]] = defaultdict(dict)  # by pack and partition, the end offset of its records
+    # `ends[pack][partition]` is the offset after the partition's last record that depends on the pack.
+    ends: dict[str, dict[str, int]] = defaultdict(dict)
 
     def need(blob: Blob, partition: str, end: int) -> None:
         ends[blob.pack][partition] = max(end, ends[blob.pack].get(partition, 0))

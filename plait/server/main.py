@@ -57,6 +57,7 @@ def serve(settings: Settings) -> int:
     gc.disable()  # imports create many objects but no garbage
     reuse_large_buffers()
     _start_logging(settings, plan)
+    # A *shard* is one of several nodes on a host. Shards that joined in an earlier run need the supervisor too.
     if count > 1 or joined_shards(settings.data):
         return _report_errors(settings, partial(_supervise, settings, plan, count))
     return _run(settings, plan)

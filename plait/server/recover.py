@@ -71,8 +71,11 @@ def recover(
     *,
     check_peers: bool,
 ) -> Outcome:
-    """Plan a recovery, pass the plan to `confirm`, and carry it out if that agrees. Raises RecoveryFailed."""
-    use_server_packages()
+    """Plan a recovery, pass the plan to `confirm`, and carry it out if that agrees. Raises RecoveryFailed.
+
+    The new cluster is written to `data`. `merged` are the data directories of the other surviving hosts.
+    """
+    use_server_packages()  # the server's packages can be imported only after this, hence the local imports
     from replication.machine.interface import NewerVersion
     from replication.storage.damage import StorageFailed
 
@@ -81,6 +84,7 @@ def recover(
     for number, folder in enumerate(hosts):
         if folder.resolve() in (earlier.resolve() for earlier in hosts[:number]):
             raise RecoveryFailed(f"{folder} was given twice; --merge takes the directories of other survivors")
+        # A shard's directory is HOST/shards/N, where HOST is a data directory and so has a WAL.
         is_shard = folder.resolve().parent.name == SHARDS and (folder.resolve().parents[1] / "wal").exists()
         if is_shard:
             raise RecoveryFailed(f"{folder} belongs to one shard; pass the host's directory, which includes it")
@@ -188,7 +192,7 @@ def _check_writable(disk: RealDisk, needed_bytes: int) -> None:
     """Raise RecoveryFailed if the new files would not fit, or if root would own them in place of the broker."""
     root = Path(disk.root)
     existing = [root / name for name in EXCHANGED if (root / name).exists()]
-    sample = existing[-1] if existing else root  # the broker's own files tell which user it runs as
+    sample = existing[-1] if existing else root  # any of the broker's own files tells which user it runs as
     owner = sample.stat().st_uid
     if os.geteuid() == 0 and owner != 0:
         raise RecoveryFailed(f"the broker could not open files that root creates; run this as user {owner}")
@@ -239,7 +243,7 @@ def _exchange(disk: RealDisk, archive: str) -> None:
     disk.make_folder(archive)
     disk.sync_folder(_DATA_ROOT)
     for name in EXCHANGED:
-        if not (root / STAGING / name).exists():
+        if not (root / STAGING / name).exists():  # it has no replacement, or was exchanged before a crash
             continue
         if (root / name).exists():
             disk.rename(name, f"{archive}/{name}")

@@ -63,5 +63,6 @@ def dotted(identifier: Item) -> str:
 
 def _signed_fields(certificate: bytes) -> list[Item]:
     """Return the serial number, signature algorithm, issuer, validity, subject and later fields."""
-    signed = read_items(certificate)[0].children()[0]
+    whole = read_items(certificate)[0]
+    signed = whole.children()[0]  # the signature's algorithm and the signature follow it
     return [field for field in signed.children() if field.tag != _VERSION_TAG]

@@ -44,7 +44,7 @@ async def overview(call: Call) -> Json:
     figures = await call.rates.figures()
     visible = await queues.find_all(call, None)
     queue_figures = [figures.get(queue.key) for queue in visible]
-    messages, stats = queues.totals(queue_figures)
+    queue_totals, message_stats = queues.totals(queue_figures)
     connected = await connections.find_all(call)
     row = {
         **VERSIONS,
@@ -57,8 +57,8 @@ async def overview(call: Call) -> Json:
         "is_op_policy_updating_enabled": True,
         "default_queue_type": "classic",
         "exchange_types": [{"name": kind, "enabled": True} for kind in TYPES],
-        "message_stats": stats,
-        "queue_totals": messages,
+        "message_stats": message_stats,
+        "queue_totals": queue_totals,
         "object_totals": {
             "connections": len(connected),
             "channels": sum(len(connection.details["channels"]) for connection in connected),
@@ -67,7 +67,7 @@ async def overview(call: Call) -> Json:
             "queues": len(visible),
         },
     }
-    select = selector(call)
+    select = selector(call)  # keeps the fields that the query's `columns` asks for
     if call.cluster.topology.is_monitor:
         row["listeners"] = listeners(call)
     return select(row)

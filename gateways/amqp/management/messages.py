@@ -119,7 +119,8 @@ async def get(call: Call, vhost: str, queue: str) -> list[Json]:
             received = await scope.broker.receiver.receive(queue, no_subscription, options).wait()
             to_settle.append(received)
             leased = [lease for runs in received.runs.values() for lease in runs]
-            # Each message reports how many remain after it, including the later ones of this receive.
+            # Each message reports how many remain after it: those still in the queue (`ready`), and the later ones
+            # of this receive. A lease covers a `run` of consecutive records.
             remaining = received.ready + sum(lease.run.count for lease in leased)
             records = ((lease.deliveries, record) for lease in leased for record in iterate_run(lease.run))
             async for deliveries, record in paced(call.env.clock, records):
@@ -133,7 +134,8 @@ async def get(call: Call, vhost: str, queue: str) -> list[Json]:
         raise explain_consume(scope, queue, error) from None
     finally:
         settling = _settle(to_settle, action)
-    # `all_of` ignores failures. The messages are returned regardless, because they may have left the queue.
+    # `all_of` ignores a failure to settle. The client gets the messages anyway, since they may be gone from the
+    # queue.
     await all_of(settling).wait()
     return rows
 
@@ -193,7 +195,8 @@ def _encode_properties(given: Json) -> bytes:
                 properties[name] = encode_table(value)
                 decode_table(properties[name])  # raises if the table is nested too deeply
             else:
-                properties[name] = short(value.encode())[1:]  # check the length, and drop its prefix
+                # `short` raises if the text is too long for an AMQP short string. Drop the length byte it adds.
+                properties[name] = short(value.encode())[1:]
         except (ValueError, TypeError, AttributeError, ArithmeticError, LookupError, RecursionError, struct.error):
             raise BadRequest(f"the property {name} cannot have the value {value!r:.100}") from None
     encoded = encode_properties(properties)

@@ -44,7 +44,7 @@ def put_user(state: State, place: Place, body: Any) -> Iterator[Command]:
     # while the cluster has nodes that cannot read it.
     pair = readable_at(state.catalogue.features, new.password_hash) if new.password_hash else ""
     has_password = old is not None and bool(old.password or old.password_sha512)
-    if pair and not has_password:
+    if pair and not has_password:  # the user's first password, which needs no rotation
         yield PutAccountKeepingLogins(
             name, check_new_hash(pair), keep_password=False, tags=new.tags, log_time_ms=0
         )
@@ -52,6 +52,7 @@ def put_user(state: State, place: Place, body: Any) -> Iterator[Command]:
         yield PutAccountKeepingLogins(name, password_hash="", keep_password=True, tags=new.tags, log_time_ms=0)
         if new.keep_old_ms == 0:
             yield from _end_rotation(state, name)
+        # Rotate only if the file's password is known to differ from the stored one.
         if pair and can_compare(state, name, pair) and not state.catalogue.accounts.has_password(name, pair):
             yield RotatePassword(name, pair, new.keep_old_ms, state.clock.wall_ms())
     yield SetDefaultNamespace(name, new.namespace, log_time_ms=0)

@@ -5,7 +5,11 @@ such rule, the broker's own checks are asked about sample names, before and afte
 removal only if a deny rule goes, or a group is no longer reserved.
 
 A consumer group is *reserved* once a user's `group` rule matches it, which excludes users without one. A
-*sample name* is a made-up name that matches a rule's glob. A regular expression has none.
+*sample name* is a made-up name that matches a rule's pattern, such as "orders.*". The pattern is in `rule.glob`
+even if it is a regular expression, but a regular expression has no sample name.
+
+A `Plan` is what `plait apply` would change, and has the `State` of the cluster `before` and `after`. A `Place` is
+the position of an item in the definitions file, such as one user's permissions in one namespace.
 """
 
 from __future__ import annotations
@@ -64,7 +68,7 @@ class RuleChange:
     """The change of one item of `permissions`."""
 
     def __init__(self, plan: Plan, place: Place, existing: dict[tuple[str, str], list[str]]) -> None:
-        """`existing` has the names in use, by namespace and resource."""
+        """`existing` maps (namespace, resource type), such as ("shop", "topic"), to the names in use."""
         self._before = plan.before
         self._after = plan.after
         self._place = place
@@ -118,9 +122,10 @@ class RuleChange:
     def _exclusions(
         self, rule: StoredAcl, open_state: State, reserved_state: State, with_sample: bool
     ) -> Iterator[tuple[str, list[str]]]:
-        """Yield the rule's first group that some readers may join in `open_state`, but not in `reserved_state`.
+        """Yield at most one (group, users) pair, as an example of whom a `group` rule excludes.
 
-        It comes with those readers. `with_sample` also tries a made-up name that matches the rule.
+        The group matches the rule. The users may join it in `open_state`, but not in `reserved_state`.
+        `with_sample` tries the rule's sample name in addition to the existing groups.
         """
         if rule.resource != "group" or not rule.allows:
             return
@@ -152,9 +157,10 @@ class RuleChange:
         if old.unrestricted or new.unrestricted or not self._before.catalogue.accounts.exists(user):
             return ""  # logins.py reports an administrator who is demoted
         held = _rules(self._before, self._place, user) + _rules(self._before, self._place, EVERYONE)
-        # The samples of the user's other rules find the names on which they overlap with this rule.
+        # Also try the sample names of the user's other rules. If this rule denies "*" and another allows
+        # "orders.*", only the other rule's sample shows the loss.
         samples = [sample_name(other.glob) for other in [rule, *held] if other.resource == rule.resource]
-        samples += [shortest_name(sample) for sample in samples if sample]
+        samples += [shortest_name(sample) for sample in samples if sample]  # each `*` may also match no text
         for name in existing + _matching(rule, filter(None, samples)):
             kept = set(_operations(new, rule.resource, name))
             for operation in _operations(old, rule.resource, name):

@@ -48,7 +48,7 @@ async def consumers(call: Call, name: str, subscription: str = "") -> Json:
 
 
 async def add_holders(call: Call, name: str, subscription: str, leases: list[Json]) -> None:
-    """Give each item that names a `consumer` its `connection`, or None if that is gone or hidden."""
+    """Add the key "connection" to each lease that has a "consumer". It is None if that is gone or hidden."""
     leases = [lease for lease in leases if lease.get("consumer")]
     if leases:
         consumers = await _consumers(call, name, subscription)
@@ -58,7 +58,7 @@ async def add_holders(call: Call, name: str, subscription: str, leases: list[Jso
 
 
 async def _consumers(call: Call, name: str, subscription: str) -> list[tuple[Json, ConsumerInfo]]:
-    """Return each consumer of a queue or subscription, after the description of its connection."""
+    """Return a (description of its connection, consumer) pair for each consumer of a queue or subscription."""
     source = call.broker.names.qualify(name), call.broker.names.qualify(subscription)
     consumers = []
     for connection in await call.broker.overview.connections().wait():

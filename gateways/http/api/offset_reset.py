@@ -104,6 +104,7 @@ async def _plan(
             "nothing was changed: name the topic and its other partitions, or reset to a time or an offset"
         )
     value = request.value or 0
+    # A lookup gives the partition's `start` and `end`, and the `offset` of the time or of the start.
     at = max(0, value) if request.to == "time" else "start"
     lookups = [(number, call.broker.reader.locate(topic, number, at)) for number in numbers]  # run concurrently
     changes = []

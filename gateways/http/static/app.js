@@ -56,6 +56,7 @@ const NoSuchPage = () => html`
 function Page({ route, session }) {
   const [error] = useErrorBoundary(console.error);
   if (error) return html`<${Notice} tone="bad" title="This page failed">${String(error)}. Reload it to try again.<//>`;
+  // Every second segment is a name, so topics/orders/subscriptions/audit becomes topics/*/subscriptions/*.
   const pattern = route.path.map((segment, index) => (index % 2 ? "*" : segment)).join("/");
   return html`<${PAGES.get(pattern) ?? NoSuchPage} ...${route} session=${session} />`;
 }

@@ -42,6 +42,7 @@ class _Loader(SafeLoader):
         return super().resolve(kind, value, implicit)  # type: ignore[no-untyped-call]  # not in the stubs
 
     def flatten_mapping(self, node: yaml.MappingNode) -> None:
+        """Check a map's keys, and make them text. PyYAML calls this for each map, to resolve its merges (<<)."""
         seen = set()
         for key, _ in node.value:
             if not isinstance(key.value, str) or key.value in seen:
@@ -51,7 +52,8 @@ class _Loader(SafeLoader):
             if key.tag != f"{_TAG}merge":
                 key.tag = f"{_TAG}str"
         super().flatten_mapping(node)
-        # A merge (<<) can repeat a key. Keep the last, so that the check above passes if this node is reused.
+        # A merge can bring in a key that the map also has. Keep only the last, which wins anyway. Otherwise the
+        # check above would find a duplicate when this map is itself merged into another.
         last_pairs = {key.value: (key, value) for key, value in node.value}
         node.value = list(last_pairs.values())
 

@@ -170,7 +170,8 @@ class Connection:
         """Resolves at the next connect, or when the client ends."""
         self._down_since_s = anyio.current_time()
         self._last_error: Exception | None = None
-        # The refusal of a broker that waits for other nodes. `unavailable` prefers it to a mere connection error.
+        # The error of a broker that refused the connection because it cannot reach a majority of its cluster.
+        # `unavailable` reports it in preference to a mere failure to connect.
         self._no_majority: Unavailable | None = None
         self._tags = 0
         self._collectors: dict[Callable[[], None], None] = {}
@@ -190,7 +191,8 @@ class Connection:
     @property
     def host(self) -> str:
         """The host of the current connection, or of the current attempt to connect."""
-        return self._failover.current[0]
+        host, _ = self._failover.current
+        return host
 
     @property
     def up(self) -> bool:
@@ -422,7 +424,7 @@ class Connection:
         try:
             try:
                 login = self.login
-                # A password starts a SCRAM exchange. After a refusal, it is tried as typed, without SASLprep.
+                # A password login uses SCRAM. After a refusal, the password is tried as typed, without SASLprep.
                 exchange = await login.begin(as_typed=self._refusals > 0) if isinstance(login, Login) else None
                 token = await login.get() if isinstance(login, TokenLogin) else ""
                 client_first = exchange.client_first if exchange is not None else ""
@@ -439,6 +441,7 @@ class Connection:
                 self._no_majority = None
                 self._refusals = 0
                 assert core.welcome is not None, "the handshake has ended"
+                # The handshake may already suggest a nearer host. To go there, close this connection unused.
                 should_move = self._failover.on_nearer_host(core.welcome.limits.get(NEARER_HOST), self.loop.time())
                 if not should_move:
                     await self._serve(stream, core)
@@ -454,12 +457,14 @@ class Connection:
         if self._failover.is_trying_nearer:  # never fatal: the client returns to its configured addresses
             self._failover.on_nearer_failed()
             return
-        # The result is a TLS error if that rules out connecting to any address, and otherwise None.
-        self.fatal = self._failover.on_failed_attempt(error)
+        # One node's bad certificate must not stop the client, so `Failover` decides about TLS errors. It returns
+        # one as fatal only after every address has failed, and otherwise None.
+        fatal_tls_error = self._failover.on_failed_attempt(error)
+        self.fatal = fatal_tls_error
         if isinstance(error, AuthenticationFailed) and self._may_log_in_later():
             self._refusals += 1
         elif isinstance(error, PlaitError) and not error.retriable and not isinstance(error, TlsFailed):
-            self.fatal = error  # a retry would get the same response
+            self.fatal = error  # any other permanent error is fatal at once: a retry would get the same response
         if isinstance(error, Unavailable) and error.missing_nodes is not None:
             self._no_majority = error
 
@@ -635,7 +640,7 @@ class Connection:
             await self._move_wanted.wait()
             if await detach_consumers(self.receivers):
                 break
-            self._move_wanted = new_event()
+            self._move_wanted = new_event()  # the move is called off, so wait for the next suggestion
         self._drain_s = SLOW_DRAIN_S
         self._draining.set()
 
@@ -728,7 +733,7 @@ class Connection:
             self.timers.call_later(self.deadline_s, self._wake_waiters)
 
     def _wake_waiters(self) -> None:
-        """Wake waiting consumers and producers if still disconnected, so that they see `outage_error`."""
+        """If still disconnected, repeat `on_disconnect`, so that waiting listeners wake and see `outage_error`."""
         if not self.up:
             for listener in list(self.listeners):
                 listener.on_disconnect()

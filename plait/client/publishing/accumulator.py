@@ -13,6 +13,7 @@ These terms are used below:
 - A record's "insertion index" (`number`) is its place in the order of adding. Its index in the encoded batch can
   differ, because a queue's records are grouped by priority and invalid records are removed.
 - A partition's `Sequencer` holds its closed batches, and decides when each is sent, retried or failed.
+- To "pump" a partition is to do whatever is due for it now: close, send or fail batches.
 """
 
 from __future__ import annotations
@@ -286,7 +287,7 @@ class Accumulator:
         batch = buffer.open
         if batch is not None:
             is_full = batch.size_bytes + size_bytes > self.options.batch_bytes
-            if not is_full and headers and self.options.group_by_priority:
+            if not is_full and headers and self.options.group_by_priority:  # a queue's record with headers
                 is_full = batch.count >= HEADER_RECORDS_MAX
             if is_full:
                 self._close(buffer, batch)
@@ -430,8 +431,9 @@ class Accumulator:
             self._settle(sequencer.expire(now_s))
             self._send(buffer, now_s)
         if buffer.due and buffer.open is not None:
-            # A full window has no timer left once all its batches have timed out without a response. Close the
-            # open batch then too, because only a closed batch has a deadline.
+            # Normally the open batch waits for room in the window. But if all batches in a full window have timed
+            # out without a response, no timer is left (`next_time_s` is None). Close the open batch then, because
+            # only a closed batch has a deadline, and this one could otherwise wait forever.
             should_close = sequencer.has_room or sequencer.next_time_s(now_s) is None
             if should_close:
                 self._close(buffer, buffer.open)
@@ -450,6 +452,7 @@ class Accumulator:
             return
         for batch in buffer.sequencer.take(now_s):
             self._post(buffer, batch, now_s)
+        # The remaining batches may be waiting for a producer id. If one is at hand, they can go at once.
         if buffer.sequencer.needs_identity and self._identify(buffer):
             for batch in buffer.sequencer.take(now_s):
                 self._post(buffer, batch, now_s)
@@ -542,7 +545,7 @@ class Accumulator:
             producer = read_result(ProducerCreated, reply)
             self._identity = (producer.producer_id, producer.epoch)
             self.pump()
-        elif self._connection.up:
+        elif self._connection.up:  # after a disconnect, `on_connect` pumps, and so asks again
             if not reply.retriable:
                 for buffer in self._buffers.values():
                     if buffer.sequencer.needs_identity:
@@ -559,7 +562,7 @@ class Accumulator:
             elif outcome.error is not None:
                 owner.future.reject(outcome.error)
                 if not owner.awaited and self.on_unawaited_error is not None:
-                    already_counted = len(owner.rejected)
+                    already_counted = len(owner.rejected)  # by `_retry_valid_records`
                     self.unreported_records += (owner.records or owner.count) - already_counted
                     self.on_unawaited_error(outcome.error)
         if outcomes:

@@ -107,7 +107,7 @@ class Sequencer:
         """Batches to resend. They return to the front of `_waiting` once nothing is in flight."""
         self._not_before_s = 0.0
         """No batch is sent before this time, which a retry delay or the broker's throttling sets."""
-        self._count = 0
+        self._count = 0  # the batches added so far
         self._identity: tuple[int, int] | None = None
         self._next_sequence = 0
         self._has_sequence_gap = False
@@ -185,9 +185,9 @@ class Sequencer:
         """Handle an error response by scheduling a retry or failing the batch."""
         self._in_flight.remove(batch)
         final = self._final_error(batch, error, now_s)
-        if final is not None or batch.failed:
+        if final is not None or batch.failed:  # it fails now, or has already timed out; it is not resent
             self._has_sequence_gap = self._has_sequence_gap or batch.sequence is not None
-            if not isinstance(error, SequenceOutOfOrder):
+            if not isinstance(error, SequenceOutOfOrder):  # the other batches are not to blame for this gap
                 self._reset_identity_counts()
         else:
             batch.last_error = error
@@ -196,7 +196,7 @@ class Sequencer:
         return [] if final is None or batch.failed else [Outcome(batch, None, final)]
 
     def retry_with(self, batch: Batch, data: bytes, count: int) -> None:
-        """Retry a rejected batch with fewer records, ahead of later batches. No attempt may have been stored."""
+        """Retry a rejected batch with fewer records, ahead of later batches. `maybe_stored` must be false."""
         self._reset_identity_counts()
         self._in_flight.remove(batch)
         self._has_sequence_gap = self._has_sequence_gap or batch.sequence is not None
@@ -276,8 +276,9 @@ class Sequencer:
         self._identity = None
         self._has_sequence_gap = False
         for later in self._waiting:
-            # Under the old id, the broker would reject this batch, and newer ones would overtake it. But a
-            # batch that may be stored keeps its id, so that the broker can deduplicate it.
+            # Clearing `sequence` moves a batch to the new id. Under the old id, the broker would reject it, and
+            # newer batches would overtake it. But a batch that may be stored keeps the old id, so that the broker
+            # can deduplicate it.
             if not later.maybe_stored:
                 later.sequence = None
 
@@ -288,7 +289,7 @@ class Sequencer:
         if error.unknown:
             batch.maybe_stored = True
             return None if self._idempotent else error
-        if not error.retriable or quota_of(error):
+        if not error.retriable or quota_of(error):  # an exceeded quota is not retried either
             # The refusal is final, but an earlier attempt may have stored the batch.
             return _unknown(batch, error) if batch.maybe_stored else error
         self._not_before_s = max(self._not_before_s, now_s + max(error.retry_after_s, RETRY_AFTER_MIN_S))
@@ -297,7 +298,7 @@ class Sequencer:
     def _final_sequence_error(self, batch: Batch, error: PlaitError) -> PlaitError | None:
         """Handle SequenceOutOfOrder: return the error that fails the batch, or None to retry it."""
         if self._retries and not self._has_sequence_gap:
-            return None  # retry after the earlier rejected batch
+            return None  # an earlier batch was rejected and will be resent; this one then follows it in order
         if batch.maybe_stored:
             return _unknown(batch)  # the broker may have stored it and then expired this producer
         if batch.identities >= IDENTITIES_PER_BATCH_MAX:
@@ -324,6 +325,7 @@ class Sequencer:
 
 
 def _too_late_to_retry(batch: Batch, now_s: float) -> bool:
+    """Return whether a batch that is certainly not stored should be left to expire. See LAST_TRY_S."""
     refused = batch.last_error is not None and not batch.maybe_stored
     return refused and batch.deadline_s - now_s < LAST_TRY_S
 

@@ -49,6 +49,7 @@ class Publisher:
 
     @cached_property
     def _exchange(self) -> str:
+        """The name of the fanout exchange. The first use declares it and binds the queue."""
         name = EXCHANGE_PREFIX + self._queue
         if len(name.encode()) > NAME_BYTES_MAX:
             name = EXCHANGE_PREFIX + sha256(name.encode()).hexdigest()
@@ -61,7 +62,8 @@ class Publisher:
         for count, message in enumerate(messages):
             # The search in the raw bytes spares most messages the decoding of their headers.
             has_cc = b"CC" in message.properties and "CC" in headers_of(message.properties)
-            exchange = self._exchange if has_cc or message.routing_key != self._queue else ""
+            names_only_this_queue = not has_cc and message.routing_key == self._queue
+            exchange = "" if names_only_this_queue else self._exchange  # "" is the default exchange
             try:
                 self._channel.basic_publish(
                     exchange,
@@ -70,7 +72,7 @@ class Publisher:
                     EncodedProperties(message.properties),
                     mandatory=True,
                 )
-            except exceptions.NackError:
+            except exceptions.NackError:  # only with confirms, so all earlier messages are confirmed
                 return count
             except exceptions.UnroutableError:
                 raise _deleted() from None

@@ -115,6 +115,7 @@ class KafkaLink(Link):
         ]
 
     def create(self, tasks: list[Task]) -> None:
+        # A new topic in Kafka must accept the largest batch that Plait may hold.
         config = {} if self.context.is_inbound else {"max.message.bytes": str(self.context.site.max_batch_bytes)}
         for part in in_parts(tasks, TOPICS_PER_CREATE):
             existing = self._target.describe([task.name for task in part])
@@ -156,6 +157,7 @@ class KafkaLink(Link):
         levels = self._logs.measure(tasks)
         if not with_readers:
             return levels
+        # `wanted` has the commits that the target should get, by consumer group and partition.
         wanted = self._groups.wanted({partition for task in levels for partition in partitions_of(task)})
         objections = self._groups.objections_to_finishing(wanted)
         # Each topic's committed offsets. If they differ between two measurements, a consumer is still active.
@@ -200,7 +202,8 @@ class KafkaLink(Link):
     def compare(self, task: Task) -> list[str]:
         """Describe the differences.
 
-        After the cutover, the target's configs may change and its groups may advance.
+        A "finished" topic has been cut over: its clients now use the target. So it is no difference if the
+        target's configs have changed since, or if its groups are further ahead.
         """
         source = configs.describe(self._source, [task.name])[task.name]
         differences = self._logs.compare(task, configs.is_compacted(source))

@@ -79,7 +79,8 @@ class LogCopier(ABC):
         for partition, chunk in chunks.items():
             if chunk.problem:
                 self._tasks[partition.name].problem = chunk.problem
-        # A reader whose offset has left the log has stopped. `_read` fails its task, or restarts it after the gap.
+        # Reading stops in a partition whose next offset the source no longer has. `_read` then either fails the
+        # task, or continues after the gap.
         lost = [partition for partition, chunk in chunks.items() if chunk.is_out_of_range]
         if lost:
             self._source.stop_reading(lost)
@@ -123,7 +124,7 @@ class LogCopier(ABC):
             with self._link.guard(self._tasks[partition.name]):
                 self._check_position(partition)
         readable = list(filter(self._is_active, partitions))
-        # An empty chunk moves a position past the offsets that the source has deleted.
+        # If a position is below the source's start, storing an empty chunk moves it up to that start.
         self._advance({partition: Chunk(end=self._bounds[partition].start) for partition in readable})
         self._source.read_from({partition: self._positions[partition] for partition in readable})
 

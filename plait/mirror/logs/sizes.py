@@ -23,8 +23,9 @@ def preview_log(context: Context, item: Item, source: Log, target: Log) -> Previ
     copied = {}  # by partition number, the source's offset up to which an earlier mirror has copied
     statuses = context.plait.run(Inspect(task.key)) if task.previous else []
     for number, status in enumerate(statuses):
-        if status.plan:  # only a copy out of Plait has a plan
-            # `planned_end` is an offset of the other broker. Convert it to Plait's.
+        if status.plan:
+            # Only a copy out of Plait has a plan, which maps Plait's offsets to those of the other broker.
+            # `planned_end` is an offset of the other broker, so convert it back.
             copied[number] = to_source(status.plan, status.plan.planned_end)
         else:
             copied[number] = status.copied_end

@@ -94,7 +94,9 @@ def mean_bytes(entries: list[Entry]) -> int:
 
 def next_count(entries: list[Entry]) -> int:
     """Return how many entries to read after this page: about eight times as many, up to PAGE_BYTES."""
-    return min(RECORDS_MAX, 8 * len(entries) + 8, 1 + PAGE_BYTES // max(1, mean_bytes(entries)))
+    grown_count = 8 * len(entries) + 8
+    fitting_count = 1 + PAGE_BYTES // max(1, mean_bytes(entries))
+    return min(RECORDS_MAX, grown_count, fitting_count)
 
 
 class RedisServer:

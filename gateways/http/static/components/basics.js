@@ -73,9 +73,10 @@ export const MenuLink = ({ to, isCurrent, reason, children }) =>
     ? html`<a key="disabled" aria-disabled="true" title=${reason}>${children}</a>`
     : html`<a href=${to} aria-current=${isCurrent ? "page" : null}>${children}</a>`;
 
+// The action that a user must be allowed to take to open a tab. Tabs that are not listed are open to all.
 const TAB_ACTIONS = { messages: "browse", leases: "browse" };
 
-/** `tabs` maps the values of the page's `tab` parameter to titles. */
+/** `tabs` maps the values of the page's `tab` parameter to titles. `denied` maps forbidden actions to reasons. */
 export const Tabs = ({ path, query, tabs, current, denied }) => html`
   <nav class="tabs" aria-label="Sections">
     ${Object.entries(tabs).map(

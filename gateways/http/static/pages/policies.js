@@ -20,6 +20,7 @@ const COLUMNS = [
   numberColumn("Priority", "priority", String),
 ];
 
+/** Creates a policy or, if `target` has a name, edits that one. Its name and kind then cannot be changed. */
 function Save({ path, target, onDone, onClose }) {
   const { name, operator } = target;
   const send = (body) => act(path, body).then(() => onDone(`Saved the policy ${body.name}.`));
@@ -55,6 +56,7 @@ function Delete({ path, target: { name, operator, definition }, onDone, onClose 
   `;
 }
 
+// An action's `id` names the permission that it needs. Its button is disabled if the API lists that as denied.
 const id = ({ operator }) => (operator ? "change_operator_policy" : "change_policy");
 
 export const Policies = () => html`

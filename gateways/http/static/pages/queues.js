@@ -99,8 +99,9 @@ function RedirectIfTopic({ name }) {
 
 export function Queue({ path, query: { tab = "activity" } }) {
   const resource = useResource(apiUrl(path));
-  // The settings are current, while `paused` can be a second old. They are missing without a quorum.
-  const isPaused = (resource.data?.settings ?? resource.data)?.paused;
+  // Prefer `settings.paused`, which is current. Without a quorum there are no settings, so use the overview's
+  // `paused`, which can be a second old.
+  const isPaused = resource.data?.settings?.paused ?? resource.data?.paused;
   const actions = [publish, pauseOrResume(isPaused), redrive, edit, purge, remove];
   return html`
     <${ActionHeader}

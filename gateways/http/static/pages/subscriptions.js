@@ -33,9 +33,10 @@ const edit = editing("ChangeSubscription", ({ detail }) => detail?.settings);
 const remove = deletion(
   ({ backlog }) =>
     `This deletes the subscription's position, with its lag of ${about(backlog, "message")}. The topic keeps its messages.`,
-  ({ kind }) => ({ kind }),
+  ({ kind }) => ({ kind }), // the query parameters of the DELETE request
 );
 
+/** A "shared" subscription is consumed like a queue. A "stream" subscription is only a set of committed offsets. */
 function actionsOf({ kind, detail } = {}) {
   if (kind === "shared") return [pauseOrResume(detail?.settings?.paused), edit, purge, remove];
   return kind === "stream" ? [remove] : [];
@@ -91,10 +92,11 @@ function Details({ path, subscription, tab }) {
 
 export function Subscription({ path, query: { kind, tab = "activity" } }) {
   const resource = useResource(apiUrl(path, { kind }));
-  const parent = html`<${Link} to=${["topics"]}>Topics<//> / <${Link} to=${path.slice(0, 2)} />`;
+  const [, topic, , name] = path; // ["topics", TOPIC, "subscriptions", NAME]
+  const parent = html`<${Link} to=${["topics"]}>Topics<//> / <${Link} to=${["topics", topic]} />`;
   return html`
     <${ActionHeader}
-      title=${path[3]}
+      title=${name}
       parent=${parent}
       path=${path}
       target=${resource.data}
