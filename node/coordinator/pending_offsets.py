@@ -5,10 +5,14 @@ on the subscription's coordinator, which may differ from the transaction's, and 
 commits. Until it ends, reads of the subscription's offsets are rejected, because a reader that resumed from the
 old offsets could process records twice (KIP-447).
 
-A *serial* identifies one transaction of a producer: it packs the producer's epoch and a transaction number. The
-`epoch` fields of commands hold serials, with one exception. A Kafka producer knows only its bare epoch, which
-`StageGroupOffsets` and `StagedOffsets.check_open` take. Its offsets join the transaction that `OpenOffsets` has
-opened here.
+A *serial* identifies one transaction of a producer: it packs the producer's epoch and a transaction number.
+Despite its name, a command's `epoch` field holds a serial, except in `StageGroupOffsets`.
+
+Offsets are staged in one of two ways:
+
+- A native producer sends `StageOffsets`, which opens its transaction here if necessary (`stage`).
+- For a Kafka producer, `OpenOffsets` opens the transaction first (`open`). The producer knows only its bare epoch,
+  so its `StageGroupOffsets` join whichever transaction is open for that epoch (`check_open`, then `add`).
 
 A commit's `annotations` are Kafka's leader epoch and metadata for each offset. Only a Kafka client's commits have
 them, so the code uses them to recognize such a commit.
@@ -100,6 +104,7 @@ class StagedOffsets:
         error = self._fences.check_open(self.log_time_ms, command.producer_id, command.epoch, command.until_ms)
         if error is not None:
             raise error
+        # Refuse for now if another transaction of this producer is still open here, or too many are open.
         if staged is not None or len(self._open) >= STAGED_MAX:
             raise Overloaded(
                 f"the coordinator has {len(self._open):,} open transactions and cannot open one for producer "
@@ -147,7 +152,9 @@ class StagedOffsets:
         """Store a transaction's staged offsets on commit, or discard them on abort. Idempotent."""
         self.log_time_ms = max(self.log_time_ms, command.log_time_ms)
         staged = self._open.get(command.producer_id)
-        if staged is not None and staged.serial <= command.epoch:  # offsets of an older serial are discarded
+        # `command.epoch` is the serial of the transaction that ends. Offsets that the producer staged in an older
+        # transaction are removed too, but never stored.
+        if staged is not None and staged.serial <= command.epoch:
             del self._open[command.producer_id]
             for commit in staged.commits.values():
                 self._count -= _size(commit)
@@ -158,9 +165,10 @@ class StagedOffsets:
         self._fences.end(self.log_time_ms, command.producer_id, command.epoch, command.until_ms)
 
     def supersede(self, stored: CommitOffsets, before_ms: float = inf) -> None:
-        """Unstage the offsets that Kafka producers staged before `before_ms` for a stored commit's partitions.
+        """Discard the staged Kafka offsets that the commit `stored` has made obsolete.
 
-        In Kafka, the offset that was sent last wins, not the one whose transaction commits last.
+        Those are the offsets for the same group and partitions that were staged before `before_ms`. In Kafka, the
+        offset that was sent last wins, not the one whose transaction commits last.
         """
         partitions = {partition for partition, _ in stored.positions}
 
@@ -196,7 +204,7 @@ class StagedOffsets:
         return self._count < count_before
 
     def _is_current(self, commit: CommitOffsets) -> bool:
-        """Return whether no later seek has invalidated the commit."""
+        """Return False if the subscription's offsets were reset (a seek) after the committer read them."""
         return commit.seek_epoch in (ANY_SEEK, self.positions.seek_epoch(commit.subscription, commit.topic_id))
 
     def unstable(self, subscription: str) -> set[tuple[int, int]]:
@@ -287,7 +295,7 @@ class CoordinatedTransactions:
         if command.member:
             member = CommitAsMember(commit.subscription, command.member, command.generation, command.commit)
             self._groups().check_commit(member, commit.topic_id, [number for number, _ in commit.positions])
-        else:
+        else:  # the committer is not a member, so both kinds of group must allow a commit from outside
             self._groups().check_standalone_commit(commit.subscription, commit.topic_id)
             self._classic.check_commit(
                 commit.subscription, member_id="", generation=-1, instance_id=None, transactional=False
@@ -300,6 +308,7 @@ class CoordinatedTransactions:
         group = commits[command.commits[0]].subscription  # all commits are for the same group
         member = command.member
         generation = command.generation
+        # `_groups` has the groups whose partitions the broker assigns, and `_classic` Kafka's classic groups.
         if self._groups().group(group) is None:
             self._classic.check_commit(group, member, generation, command.instance or None, transactional=True)
         elif member or generation >= 0:  # producers from before KIP-447 name no member
@@ -343,6 +352,7 @@ def _without(commit: CommitOffsets, partitions: set[int]) -> CommitOffsets:
 
 
 def _size(commit: CommitOffsets) -> int:
+    """Return how many offsets a commit counts as toward STAGED_MAX."""
     return len(commit.positions) + sum(len(text) for _, text in commit.annotations) // METADATA_PER_OFFSET
 
 

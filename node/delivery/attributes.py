@@ -94,7 +94,7 @@ class AttributeIndex:
     def ranges(self) -> int:
         """An upper bound on the extra offset ranges that attributes add to the in-flight window.
 
-        Each run can split one of the window's ranges at both of its ends.
+        The window stores the records' delivery states as ranges. Each run can split one of them at both its ends.
         """
         return 2 * (len(self._orderings) + len(self.schedule) + len(self.expiry) + len(self.sizes.runs))
 
@@ -145,14 +145,16 @@ class AttributeIndex:
     def set_priority(self, first: int, last: int, priority: int) -> None:
         """Change the priority of unsettled records. The caller moves them to that level of its `ReadyQueue`."""
         before = self._orderings.within(first, last)
+        # First overwrite the whole range as if it had no message groups. Priority 0 needs no entry.
         if priority:
             self._orderings.assign(first, last, UNGROUPED[priority])
             self.records += last - first + 1
         else:
             self._orderings.assign(first, last, None)
+        # Then correct `records` for the overwritten runs, and put their message groups back.
         for low, high, ordering in before:
-            self.records -= high - low + 1  # this run was overwritten above
-            if ordering.group:  # restore its message group
+            self.records -= high - low + 1
+            if ordering.group:
                 self._orderings.assign(low, high, Ordering(priority, ordering.group))
                 if not priority:  # with a priority, the whole range is already counted
                     self.records += high - low + 1
@@ -167,7 +169,7 @@ class AttributeIndex:
         for low, high, ordering in self._orderings.within(first, last):
             if first < low:  # the records between two runs have priority 0 and no group
                 yield first, low - 1, 0
-            first = high + 1
+            first = high + 1  # the start of what is left to split
             if not ordering.group:
                 yield low, high, ordering.priority
             else:
@@ -198,8 +200,7 @@ class AttributeIndex:
     def plain_from(self, first: int, last: int) -> int:
         """Return the offset from which no record up to `last` has a priority, group, TTL or size.
 
-        The result is at least `first`.
-        """
+        The result is at least `first`."""
         return max(first, *(table.none_from(last) for table in (self._orderings, self.expiry, self.sizes.runs)))
 
     def subset(self, ranges: Iterable[Range], budget: int) -> AttributeIndex | None:
@@ -211,7 +212,7 @@ class AttributeIndex:
         if not self:
             return subset
         for first, last in ranges:
-            # Give up before listing the runs of a range that is too large by itself.
+            # If `budget` runs do not reach the end of this range, give up without listing its runs.
             if self.chunk_end(first, budget) <= last:
                 return None
             for low, high, ordering in self._orderings.within(first, last):
@@ -239,7 +240,7 @@ class AttributeIndex:
     def chunk_end(self, first: int, runs: int) -> int:
         """Return the exclusive end offset of a chunk from `first` that is small enough to remove in one step.
 
-        It spans about `runs` stored ranges per attribute table and at most GROUPED_RECORDS_MAX grouped records.
+        It spans about `runs` runs per attribute table and at most GROUPED_RECORDS_MAX grouped records.
         """
         tables = (self._orderings, self.schedule, self.expiry, self.sizes.runs)
         until = min(table.chunk_end(first, runs) for table in tables)

@@ -68,6 +68,7 @@ class LeaseSelector:
         if undelivered > 0:
             for first, last in shared.window.reserved.ranges_from(shared.window.end):
                 undelivered -= last - first + 1
+        # Never-delivered records can be selected only as far as the window has room for them.
         fresh = min(undelivered, self._capacity()) if undelivered > 0 else 0
         self.is_limited = undelivered > 0 and not fresh
         return self._within_rules(shared.window.ready.count + fresh)
@@ -96,8 +97,9 @@ class LeaseSelector:
     def next_suspect(self, limit: int, next_offset: int) -> tuple[int, int]:
         """Find the next suspected poison message, in the order of `choose`.
 
-        Returns (the records before it, up to `limit`; the leases that it has lost in a row, or 0 if none is
-        found).
+        A suspect is a record whose lease was lost, as when its consumer crashed. Returns two numbers: how many
+        ordinary records come before it (at most `limit`), and how many leases in a row it has lost. The second is
+        0 if no suspect is found.
         """
         shared = self._shared
         if shared.fair is not None:
@@ -107,17 +109,21 @@ class LeaseSelector:
                 return limit, 0
             if lost_leases is not None:  # the next record is a suspect
                 return 0, lost_leases
-        # Delivery is by age.
+        # The queue is not fair, or `next_suspicion` returned None. Either way, the oldest record is next.
         return shared.window.next_suspect(limit, ENTRY_RANGES_MAX)
 
     def _next_priority(self, limit: int, end: int) -> _Next:
-        """Decide which priority to select from: the highest, except as a quorum queue's rules require."""
+        """Decide which priority to select from. It is the highest, except in an AMQP quorum queue.
+
+        Such a queue gives its oldest record a turn now and then, unless it has the setting `strict_priorities`.
+        Records stored under that setting have priorities from STRICT_LOWEST_LEVEL up.
+        """
         shared = self._shared
         ready = shared.window.ready
         highest, _ = next(ready.levels())
         if shared.selected is None:  # only a quorum queue counts its selected records
             return _Next(highest, limit, end)
-        if highest >= STRICT_LOWEST_LEVEL:  # stored under `strict_priorities`, where the oldest gets no turn
+        if highest >= STRICT_LOWEST_LEVEL:
             return self._before_setting_change(limit, end) or _Next(highest, limit, end)
         if ready.default_level:  # records of priority 0 are waiting
             before_oldest_is_due = OLDEST_EVERY_RECORDS - 1 - shared.selected % OLDEST_EVERY_RECORDS
@@ -132,6 +138,7 @@ class LeaseSelector:
         Records stored with and without that setting have separate priority levels, which cannot be compared.
         """
         ready = self._shared.window.ready
+        # The oldest range of ready offsets at each priority.
         oldest_ranges = {priority: next(iter(level)) for priority, level in ready.levels() if level}
         strict_firsts = [
             first for priority, (first, _) in oldest_ranges.items() if priority >= STRICT_LOWEST_LEVEL
@@ -139,7 +146,7 @@ class LeaseSelector:
         other_firsts = [first for priority, (first, _) in oldest_ranges.items() if priority < STRICT_LOWEST_LEVEL]
         if not other_firsts:
             return None
-        # The first offset that was stored under the newer setting.
+        # Each kind of record has an oldest offset. The later of the two is where the setting changed.
         change = max(min(strict_firsts), min(other_firsts))
         # Among the records from before the change, the highest priority goes first.
         priority = max(priority for priority, (first, _) in oldest_ranges.items() if first < change)
@@ -168,7 +175,7 @@ class LeaseSelector:
     def _choose_oldest(self, priority: int, limit: int, next_offset: int, ranges_max: int) -> list[Range]:
         shared = self._shared
         chosen = shared.window.ready.take(priority, limit, ranges_max)
-        if priority:
+        if priority:  # only a selection at priority 0 goes on to the never-delivered records
             return self._reserve(chosen, ranges_max)
         # Fill up with records that were never delivered, from the gaps between the reserved ranges.
         left = min(limit - sum([last - first + 1 for first, last in chosen]), self._capacity())
@@ -207,6 +214,7 @@ class LeaseSelector:
                 break
             head, _ = chosen[0]
             offsets.append(head)
+            # Add the records that follow the head in its message group.
             for offset in islice(window.followers(now_ms, head), limit - len(offsets)):
                 window.reserved.add(offset, offset)
                 offsets.append(offset)
@@ -237,7 +245,7 @@ class LeaseSelector:
         """Reserve the first record of the message group whose turn it is."""
         window = self._shared.window
         if window.ready.count < 2 or not len(window.attributes.groups) or self._shared.fair is not None:
-            return self.choose(1, next_offset)
+            return self.choose(1, next_offset)  # no groups compete for the turn, or the fair order decides
         head = self._shared.group_turns.next(self._ready_heads(), window.ready.count)
         window.ready.remove(head, head)
         return self._reserve([(head, head)], 1)
@@ -266,7 +274,7 @@ class LeaseSelector:
         shared = self._shared
         for first, last in ranges:
             shared.window.reserved.remove(first, last)
-            if first < shared.window.end and not all_leased:
+            if first < shared.window.end and not all_leased:  # inside the window, unleased records become ready
                 shared.window.offer(first, last)
             if shared.fair is not None and last >= shared.window.end:
                 shared.fair.backlogs.on_available(first, last)
@@ -295,6 +303,7 @@ class LeaseSelector:
     def _capacity(self) -> int:
         """Return how many more never-delivered records may be selected before the in-flight limit is reached."""
         window = self._shared.window
+        # The window limits both its offset ranges and its records. Reservations count toward both.
         if window.reserved.count:
             reserved_ranges = len(window.reserved)
             if window.free_range_capacity(self.large) <= reserved_ranges:

@@ -2,7 +2,8 @@
 
 The controller writes the decisions of cluster/placement/rebalance.py to the catalogue, and each group's leader
 carries them out (node/raft_groups/reassignment.py). It has no durable state; a new catalogue leader scans all
-groups again. It surveys the load first (load_survey.py), or it would undo the moves that were made for load.
+groups again. Before that it takes a *survey* of the hosts' disk and CPU load (load_survey.py). Without one, it
+would undo the moves that were made to balance the load.
 
 The *catalogue* is the cluster's replicated metadata. A group's assignment is *unsettled* while its replicas move.
 A *shard* is one of the nodes that a host runs to use several cores. A host's id is the node id of its first shard.
@@ -121,6 +122,7 @@ class Controller(Actor):
         elif self._in_flight == 0:
             self._survey_if_due(now_ns)
             self._check_groups()
+        # Run again soon during a scan, less soon while a node is down or a move runs, and else at the next survey.
         if self._unscanned is not None or self._rescan or self._in_flight:
             self._schedule_in(SCAN_INTERVAL_MS)
         elif self._unreachable or self._catalogue.assignments.unsettled:
@@ -188,7 +190,7 @@ class Controller(Actor):
             if node.incarnation > 0 and node.node_id not in self._unreachable
         ]
         shards_up = Counter([node.host_id for node in up])
-        # Only a first shard can match, because only its node id is also a host id.
+        # `shards_up` is keyed by host id, which is the first shard's node id. So each host is listed only once.
         return {(node.node_id, node.shards) for node in up if shards_up.get(node.node_id, 0) >= node.shards}
 
     def _on_survey(self, taken: Promise[Survey]) -> None:
@@ -210,12 +212,16 @@ class Controller(Actor):
         for usage in (self._survey.cores, self._survey.disks):
             if usage.has_overload():
                 heavy += [group for group, _ in Counter(usage.amounts).most_common()]
-        return list(dict.fromkeys(heavy + [group for group, _ in self._catalogue.assignments.items()]))
+        all_groups = [group for group, _ in self._catalogue.assignments.items()]
+        return list(dict.fromkeys(heavy + all_groups))  # keeps each group's first occurrence
 
     # Groups
 
     def _check_groups(self) -> None:
-        """Run one step. Each step waits until the catalogue has the commands of the one before."""
+        """Run the urgent checks, and then the scan's next chunk.
+
+        Each runs only while no command is in flight, so that it sees the results of the earlier ones.
+        """
         if self._urgent:
             self._urgent = False
             self._rebalance(METADATA_GROUP, self._plans())
@@ -283,6 +289,7 @@ class Controller(Actor):
         )
         self._survey.count_as_moved(group, assignment.nodes, nodes, self._catalogue.host_of)
         places = [[node, int(votes)] for node, votes in move.placements]
+        # ExplainedMove is a Reassign that also records its reason. `_submit` fills in `log_time_ms`.
         if group == METADATA_GROUP or self._catalogue.features < LEVEL_9:
             self._propose(Reassign(group, assignment.epoch, places, renew=[], log_time_ms=0))
         else:

@@ -56,9 +56,9 @@ class CatalogueVisibility:
         The peer may have timed out and confirmed the change, so an older local copy must not be trusted.
         """
         self._declared_ns: OrderedDict[str | None, int] = OrderedDict()
-        """The times of recent declarations, by the name of the exchange or of the binding's destination.
+        """Maps the name of a recently declared exchange, or of a new binding's destination, to that time.
 
-        The key None is a snapshot, which may have declared any name.
+        The key None stands for an installed snapshot, which may have declared any name.
         """
         peers.serve(CHANNEL, self._serve)
 

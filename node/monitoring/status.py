@@ -108,7 +108,7 @@ class StatusService:
             if node.node_id != own and self._peers.is_up(node.node_id)
         }
         reports = {own: dict(await self.local())}
-        led = {own: self._led}
+        led = {own: self._led}  # maps each node to the Raft groups that it leads
         for node_id, promise in pending.items():
             try:
                 head, payload = await promise.wait()
@@ -118,6 +118,7 @@ class StatusService:
             except (PlaitError, LookupError, TypeError, ValueError, cbor2.CBORError):
                 continue  # the status shows that this node has not answered
         _shorten(reports)
+        # A node counts as up if it has answered, or is at least connected.
         up = {*reports, *self._peers.nodes_connected()}
         hosts: dict[int, list[Node]] = {}
         for node in nodes:
@@ -181,6 +182,7 @@ class StatusService:
             "slow": {slowness.cause: slowness.describe()} if slowness is not None else {},
             "limits_reached": self._limits.recent(),
             "uptime_s": (now_ns - self._began_ns) // 1_000_000_000,
+            # The other hosts that this node can reach.
             "hears": other_hosts(self._catalogue, self._groups.node_id, self._peers.nodes_up()),
             "replicas": replicas.replicas,
             "leads": replicas.leaders,

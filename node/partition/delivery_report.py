@@ -1,4 +1,10 @@
-"""A leader's view of a queue, shared subscription or Redis group: its figures, and why messages are not moving."""
+"""A leader's view of a queue, shared subscription or Redis group: its figures, and why messages are not moving.
+
+A *lease* is a delivery that awaits its ack. A subscription's *window* has the delivery state of the offsets from
+`window.floor`, the lowest unsettled one, up to `window.end`. Later records were never delivered. The window's
+`ready` records wait for a consumer, and the `reserved` ones have been picked for one. If the subscription has a
+filter, delivery stops at `filtered_until`, where the filter has got to.
+"""
 
 from __future__ import annotations
 
@@ -31,8 +37,8 @@ REDELIVERIES = 5
 OF_SUBSCRIPTION = "of_subscription"
 """An extra item in `stuck`, after "paused". It tells a paused subscription of a topic from a paused queue."""
 PROGRESS = "progress"
-"""Not a problem, but listed in `stuck` if a consumer has settled a message recently. When the partitions' reports
-are combined, it overrides the stalls that other partitions report.
+"""A code that reports no problem. It is listed in `stuck` if a consumer has settled a message recently. When the
+partitions' reports are combined, it overrides the stalls that other partitions report.
 """
 
 
@@ -59,7 +65,7 @@ def report_delivery(partition: Partition, name: str, now_ms: int) -> DeliveryRep
     _, polled_ms = dispatcher.activity(name)
     consumers = dispatcher.consumer_count(name)
     if not consumers and now_ms - polled_ms < POLLED_MS:
-        consumers = 1
+        consumers = 1  # a pull consumer, which has polled recently
     if state.is_queue:
         backlog = state.backlog_records()
         dead_letters = state.outbox.records
@@ -87,7 +93,7 @@ def report_delivery(partition: Partition, name: str, now_ms: int) -> DeliveryRep
         )
     # Soft leases exist only in the leader's memory, so the window does not count them.
     leased = window.leased_count + dispatcher.soft.records(name)
-    # `window.floor` is the lowest unsettled offset. Records from `window.end` on were never delivered.
+    # The age of the oldest unsettled record.
     age = age_ms(partition, window.floor, now_ms)
     report = DeliveryReport(backlog, leased, window.counts[DELAYED], consumers, age, stuck, dead_letters)
     is_full = not window.free_capacity(dispatcher.allows_large_windows())
@@ -129,25 +135,29 @@ def _diagnose(partition: Partition, name: str, report: DeliveryReport, since_set
         return "rate_limited"
     lease_age_ms = _oldest_lease_age_ms(window, now_ms)
     last_assigned_ms, _ = dispatcher.activity(name)
-    # Delivery has stalled if the oldest lease (or else record) is old, and no consumer was given a record lately.
+    # Delivery has stalled if the oldest lease is old, and no consumer was given a record lately. Without any
+    # lease, the oldest record's age counts instead.
     waited_ms = lease_age_ms if report.leased else age
     is_stalled = waited_ms >= STALLED_MS and now_ms - last_assigned_ms >= STALLED_MS
     if is_stalled:
         if has_ready and dispatcher.is_out_of_credit(name, single=partition.policy.single):
             return "prefetch_full"
-        # Records that wait for delivery, and are neither ready nor picked, are behind their message group.
+        # RETURNED counts the window's records that wait for delivery. One that is neither ready nor reserved must
+        # be waiting for an earlier record of its message group.
         if not has_ready and len(window.attributes.groups) and window.counts[RETURNED] > window.reserved.count:
             return "blocked_group"
     if lease_age_ms >= UNACKNOWLEDGED_MS and since_settled_ms >= UNACKNOWLEDGED_MS:
         return "unacknowledged"
     oldest = window.states.get(window.floor) or UNDELIVERED
+    # Either an open transaction has acked the oldest record (HELD), or that record is not stable yet.
     awaits_transaction = oldest.kind == HELD or state.last_stable_offset <= window.floor
     if awaits_transaction:
         return "open_transaction" if age >= TRANSACTION_MS else ""
     is_retried = oldest.deliveries >= REDELIVERIES and oldest.kind != DEAD_LETTER_PENDING
     if is_retried and oldest.kind != DELAYED and now_ms - oldest.first_delivery_ms >= STALLED_MS:
         return "redelivering"
-    return "delayed" if report.delayed and not (has_ready or report.leased) else ""
+    has_only_delayed = report.delayed and not (has_ready or report.leased)
+    return "delayed" if has_only_delayed else ""
 
 
 def _oldest_lease_age_ms(window: InflightWindow, now_ms: int) -> int:
@@ -206,7 +216,7 @@ async def _cursor(partition: Partition, group: StreamGroup) -> int:
         return await partition.stream.seek(group.last_id + 1)
     with trio.move_on_after(ARCHIVE_WAIT_S), suppress(Unavailable):
         return await partition.stream.seek(group.last_id + 1)
-    return partition.state.tier.end
+    return partition.state.tier.end  # the archive was too slow or unavailable
 
 
 def age_ms(partition: Partition, offset: int, now_ms: int) -> int:

@@ -88,6 +88,7 @@ class ProposalQueue:
         publishes = self._publishes
         proposals: list[Proposal] = []
         waiters: list[list[Waiter]] = []
+        # First, one entry with the commands that open transactions.
         if publishes.openings is not None and publishes.openings.commands:
             opening_commands = publishes.openings.commands
             base_offset = publishes.proposed_next
@@ -99,12 +100,15 @@ class ProposalQueue:
             proposals.append(Proposal(KIND_COMMANDS, base_offset, record_count=0, payload=payload))
             waiters.append([waiter for _, waiter in opening_commands])
             opening_commands.clear()
+        # Then one entry for each batch.
         for proposal, publish in publishes.proposals:
             proposals.append(proposal)
             waiters.append([partial(self._on_published, publish)])
+        # Last, the queued commands. They are packed into entries by their cost, so that each is quick to apply.
         ordered = self._soft.order_commands(self.commands, publishes.log_time_ms)
         costs: Costs = self._state.cost
-        # Many acks in flight may fragment the stored ranges, and make commands slower to apply than they look.
+        # A command's cost is the number of stored offset ranges that it touches. Each ack in flight (`acking`) may
+        # split such a range before the command is applied. If there are many, assume the worst cost.
         if self._soft.acking > SOFT_RANGES_MAX:
             costs = partial(worst_cost, costs)
         chunks = pack_entries(ordered, costs, self._split_item) if ordered else ()
@@ -137,7 +141,10 @@ class ProposalQueue:
         return True
 
     def _split_item(self, subscription: str, item: Sequence[int], budget: int) -> Iterable[Sequence[int]]:
-        """Split a (lease id, first, last) of a soft lease, or else of a replicated one, into cheaper parts."""
+        """Split a command's item, (lease id, first offset, last offset), into parts that are cheaper to apply.
+
+        `_soft` splits it if the lease is soft, and otherwise returns nothing.
+        """
         return self._soft.split_item(item) or self._state.split_item(subscription, item, budget)
 
     def propose_import(self, group: Group, proposals: list[Proposal]) -> Promise[Any]:

@@ -2,6 +2,8 @@
 
 Clients that connect to leaders, such as Kafka's, need both from any node. The state is not replicated: a node
 sends all of it again after a reconnect. Nodes send nothing until one of them advertises an address.
+
+A *round* is one run of `handle`, which `_schedule` arranges. It sends an announcement to each peer that needs one.
 """
 
 from __future__ import annotations
@@ -77,15 +79,15 @@ class Announcements(Actor):
         self._peers = peers
         self._catalogue = catalogue
         self._group_of = group_of
-        self._addresses: dict[int, dict[str, Address]] = {self.node_id: {}}  # by node, by listener
+        self._addresses: dict[int, dict[str, Address]] = {self.node_id: {}}  # node -> listener name -> address
         self._current = {self.node_id}  # nodes that have announced since they last went down
-        self._led: dict[int, int] = {}  # term by group
-        self._leaders = LeaderTable()
+        self._led: dict[int, int] = {}  # the term of each Raft group that this node leads
+        self._leaders = LeaderTable()  # the leaderships that peers have announced
         self._outboxes: dict[int, _Outbox] = {}
-        """By peer. Removing an outbox makes `handle` send that peer everything again."""
-        self._missing: dict[str, MissingListener] = {}  # by this node's listener
-        self._listed_until_ns: dict[int, int] = {}  # by node that went down
-        self._starting = {self.node_id: True}  # by node: whether it has yet to open its listeners
+        """Each peer's outbox. Removing one makes `handle` send that peer everything again."""
+        self._missing: dict[str, MissingListener] = {}  # for each local listener, warns of nodes that lack it
+        self._listed_until_ns: dict[int, int] = {}  # when each node that went down leaves the list of brokers
+        self._starting = {self.node_id: True}  # whether each node has yet to open its listeners
         self._next_round_ns = 0
         peers.serve(CHANNEL, self._on_announcement)
         peers.on_node.append(self._node_changed)
@@ -179,7 +181,8 @@ class Announcements(Actor):
         for listener, missing in self._missing.items():
             names = []
             for node in self._catalogue.nodes():
-                # A host runs `shards` nodes. One with a higher number is leaving, and opens no listeners.
+                # A host runs `shards` nodes, numbered from 0 by `shard`. A node beyond that count is leaving,
+                # and opens no listeners.
                 serves_clients = node.shard < node.shards
                 has_listener = listener in self._addresses.get(node.node_id, ())
                 if serves_clients and not has_listener and self._has_started(node.node_id):
@@ -188,9 +191,10 @@ class Announcements(Actor):
                 self._schedule(wait_ms)
 
     def _has_started(self, node: int) -> bool:
-        """Return whether a node is up and past opening its listeners. Early versions announce nothing."""
+        """Return whether a node is up and has finished opening its listeners."""
         if node in self._current:
             return self.is_up(node) and not self._starting.get(node)
+        # The node has announced nothing. Below LEVEL_6 no node does, so one that is up counts as started.
         return self.is_up(node) and self._catalogue.features < LEVEL_6
 
     def _send(self, node: int, outbox: _Outbox) -> None:

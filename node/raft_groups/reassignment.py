@@ -4,6 +4,9 @@ New replicas join as learners and catch up at a throttled rate. The voters then 
 leader reports completion to the catalogue. Each step follows from the group's current membership, so a new leader
 resumes an interrupted reassignment.
 
+The catalogue is the cluster's replicated metadata. A group's *assignment* in it lists the `target` replicas, and
+the old ones that are `leaving`. A replica has an id of its own, so a node's replacement replica is a new member.
+
 A node can go down after the controller has planned a move. Before the voters change, the leader therefore appends
 a probe entry, and waits until a majority of the new voters has stored it.
 
@@ -56,9 +59,9 @@ class Reassigner(Actor):
         self._led: dict[int, Group] = {}
         self._pending: dict[int, None] = {}  # groups whose membership may differ from their assignment
         self._in_flight: dict[int, None] = {}  # groups with a step in flight
-        self._lost: dict[int, int] = {}  # local replicas to replace, by group
-        self._learners: dict[int, LearnerTracker] = {}  # by group
-        self._probed_at_ns: dict[int, int] = {}  # by group: when its latest probe was appended
+        self._lost: dict[int, int] = {}  # maps a group to the id of its local replica that must be replaced
+        self._learners: dict[int, LearnerTracker] = {}  # for each group whose new replicas are catching up
+        self._probed_at_ns: dict[int, int] = {}  # when each group's latest probe was appended
 
     def on_leadership(self, group: Group, leads: bool) -> None:
         """Record whether this node leads `group`, and request a new replica if the local one has lost data."""
@@ -84,6 +87,7 @@ class Reassigner(Actor):
 
     def handle(self, messages: list[Any]) -> None:
         """Advance pending reassignments and replacements by one step."""
+        # Update the learners' progress, and forget the probes of groups that are no longer moving.
         for number in list(self._learners):
             if self._catalogue.assignment(number) is not None:
                 self._throttle_learners(self._led[number])
@@ -174,6 +178,7 @@ class Reassigner(Actor):
             self._track_catch_up(group, [*missing, *to_promote])
             return
         is_catching_up = self._track_catch_up(group, to_promote)
+        # After the catch-up, a change of the voters needs a fresh probe. A change of only the learners does not.
         if is_catching_up:
             self._probed_at_ns.pop(group.group, None)
         elif voters == members.voters or self._confirm_majority(group, voters):
@@ -190,7 +195,7 @@ class Reassigner(Actor):
     def _confirm_majority(self, group: Group, voters: Mapping[int, int]) -> bool:
         """Return whether most of `voters` are up and have stored a recent probe. Send a probe if one is needed."""
         assert group.core is not None, "a leader has a Raft core"
-        probe_index = group.core.membership_index
+        probe_index = group.core.membership_index  # a probe is the latest membership entry
         caught_up = {group.replica}
         has_probe = {group.replica}
         for follower in group.followers():

@@ -41,7 +41,7 @@ def strip_entry(entry: Entry, live: Sequence[Range]) -> Entry:
         return entry
     if rewritten is None:  # the batch stays as it is
         return entry
-    head = memoryview(entry.payload)[: len(entry.payload) - len(batch)]
+    head = memoryview(entry.payload)[: len(entry.payload) - len(batch)]  # all that precedes the batch
     return Entry(
         entry.index, entry.term, entry.kind, entry.base_offset, entry.record_count, b"".join((head, rewritten))
     )

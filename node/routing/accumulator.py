@@ -6,8 +6,8 @@ After a refusal, batches go one at a time, so that the refused one can be split 
 reordering. The forwarder handles leader changes.
 
 A message has *flow control* (`flow`) if its gateway can slow the client down. Such a message waits through any
-overload or outage. Others fail after PUBLISH_WAIT_MS, or at once if the cause will last, so that their clients get
-a response.
+overload or outage. Any other is *impatient*: it fails after PUBLISH_WAIT_MS, or at once if the cause will last, so
+that its client gets a response.
 
 A full queue refuses a batch with the reason "backlog". If its policy is to dead-letter what it refuses, the
 messages are sent again as a REJECTED batch, and their clients then get the original error. A batch *stalls* if it
@@ -102,7 +102,7 @@ class SharedBatch(Protocol):
 
 
 class _Sent(Struct, eq=False):
-    """A batch in flight, or one that was refused and waits for the results of those behind it."""
+    """A batch in flight, or one that was refused and waits for the results of the batches sent after it."""
 
     pending: PendingPublish
     messages: list[WaitingMessage]
@@ -131,7 +131,7 @@ class Accumulator(Actor):
         self._sent: list[_Sent] = []
         self._may_pipeline = False  # whether the partition's limits allow several batches in flight
         self._has_failed = False  # set by a failure, until a batch that was sent alone is stored
-        self._retry_ns = 0
+        self._retry_ns = 0  # after a refusal, the next batch waits until this time
         self._busy = False  # whether messages wait, and `handle` is therefore going to run
         self._sent_ns = 0
         """When the last batch was sent, or a message ended an idle period.
@@ -145,13 +145,13 @@ class Accumulator(Actor):
         if not self._busy:
             self._busy = True
             self._sent_ns = self.host.clock.monotonic_ns()
-            self.post(None, always=True)
+            self.post(None, always=True)  # has `handle` run after this event loop turn
         message.arrived_ns = self._sent_ns
         waiting = self._waiting.get(client)
         if self._waiting_bytes + self._waiting_count * WAITING_MESSAGE_BYTES > WAITING_BYTES_MAX:
             if flow is not None:
                 flow.on_wait(too_many_waiting_error(self._partition_name), message)
-            elif waiting is not None:
+            elif waiting is not None:  # a client's first waiting message is accepted even now
                 message.reject(too_many_waiting_error(self._partition_name))
                 return
         if waiting is None:
@@ -207,7 +207,8 @@ class Accumulator(Actor):
     def _send(
         self, batch: bytes, header: BatchHeader, messages: list[WaitingMessage], shared: SharedBatch | None = None
     ) -> None:
-        # A blocking queue may have room for only a part of the batch. Have it refuse at once, so as to split it.
+        # A full queue that blocks publishers may have room for a part of the batch. With a wait of 0, it refuses
+        # the batch at once, and `_on_refused` splits it.
         wait_ms = 0 if header.count > 1 and self._blocks else PUBLISH_WAIT_MS
         pending = PendingPublish(batch, len(batch), header, f"accumulator/{self._group}", self._sent_ns, wait_ms)
         pending.kind = BatchKind.DIVISIBLE if self._dead_letter_error is None else BatchKind.REJECTED
@@ -229,7 +230,8 @@ class Accumulator(Actor):
         self._records_max = _batch_limit(BATCH_RECORDS, limits.backlog_records, limits.records_per_s)
         self._bytes_max = _batch_limit(self._owner.batch_bytes, limits.backlog_bytes, limits.bytes_per_s)
         self._blocks = limits.overflow == "block"
-        # Under these limits batches would queue at the leader, where this node's clients cannot take turns.
+        # Under these limits, pipelined batches would wait at the leader. Messages wait here instead, where the
+        # clients take turns.
         self._may_pipeline = not (self._blocks or limits.records_per_s or limits.bytes_per_s)
         self._dead_letters_rejected = length is not None and length.dead_letters_rejected
 
@@ -269,13 +271,14 @@ class Accumulator(Actor):
         error = result.error
         # Break the reference cycle, so that the batch is freed without the garbage collector.
         sent.pending.on_stall = None
+        # After a success, the fanout normally answers its messages. Otherwise this queue answers its own copies.
         if sent.shared is not None:
             is_answered_by_fanout = False
             if error is None:
                 is_answered_by_fanout = sent.shared.on_stored(self)
             if not is_answered_by_fanout:
                 sent.messages = sent.shared.copies_for(self)
-        if error is None and self._dead_letter_error is None:
+        if error is None and self._dead_letter_error is None:  # stored, and not merely as dead letters
             self._sent.remove(sent)
             if not (self._sent or self._parts):
                 self._has_failed = False
@@ -314,7 +317,7 @@ class Accumulator(Actor):
     def _take_back_refused(self) -> None:
         """Put the messages of refused batches back among the waiting ones, newest batch first.
 
-        Only the oldest batch's error is acted on. The later ones could not have been stored without it.
+        Only the oldest batch's error is acted on. The later batches were refused because that one was.
         """
         while self._sent:
             error = self._sent[-1].pending.promise.error
@@ -323,7 +326,7 @@ class Accumulator(Actor):
             sent = self._sent.pop()
             unanswered = [message for message in sent.messages if not message.done]
             self._busy = True  # a client that is answered below may publish again at once
-            if self._sent:
+            if self._sent:  # this is not the oldest batch
                 self._requeue(unanswered)
                 continue
             was_dead_letter_batch = self._dead_letter_error is not None
@@ -351,7 +354,7 @@ class Accumulator(Actor):
         """
         if len(messages) > 1 and _part_may_fit(error, could_not_wait):
             half = len(messages) // 2
-            self._parts += (messages[half:], messages[:half])
+            self._parts += (messages[half:], messages[:half])  # the first half goes last, so it is sent next
             return 0
         if not isinstance(error, PlaitError) or not can_resend(error):
             _reject(messages, error)
@@ -386,6 +389,7 @@ class Accumulator(Actor):
         first = messages[0]
         held = messages + self._take_parts(lambda _: True)
         failed = []
+        # Impatient messages wait only through an overload that ends by itself.
         if error.reason in LASTING_REASONS or not isinstance(error, Overloaded):
             failed = [message for message in held if message.flow is None]
             held = [message for message in held if message.flow is not None]
@@ -405,6 +409,8 @@ class Accumulator(Actor):
             sent.pending.on_stall = None
             sent.pending.stalled_ns = 0  # otherwise its wait for a leader would start over
             return
+        # Impatient messages in this batch get "outcome unknown". Those that wait, or are in a batch that was
+        # refused, are certainly not stored, and get `error`.
         unsent = self._take_parts(lambda message: message.flow is None) + self._take_impatient(waited_ms=0)
         for refused in self._sent:
             if refused.pending.promise.done:
@@ -443,6 +449,7 @@ class Accumulator(Actor):
             self._waiting_bytes += message.size_bytes
 
     def _report_wait(self, error: PlaitError) -> None:
+        """Tell the gateway of each waiting client that has flow control why its oldest message waits."""
         for oldest in [queue[0] for queue in self._waiting.values()]:
             if oldest.flow is not None:
                 oldest.flow.on_wait(error, oldest)

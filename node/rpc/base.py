@@ -77,7 +77,10 @@ class Rpc(Struct, Generic[T]):
 
     @property
     def wait_ms(self) -> int:
-        """How long the handler may wait, which is added to the RPC timeout. A long poll has `max_wait_ms`."""
+        """How long the handler may wait, which is added to the RPC timeout.
+
+        An RPC that is a long poll has a field `max_wait_ms` for this. Any other uses its class's WAIT_MS.
+        """
         return getattr(self, "max_wait_ms", self.WAIT_MS)
 
     def for_retry(self, waited_ms: int) -> Self:
@@ -224,8 +227,10 @@ class CoordinatorRead(CoordinatorRpc[T]):
 def run_rpc(request: Rpc[T], replicas: LocalReplicas, group: int, promise: Promise[T]) -> None:
     """Run a request on this node's replica.
 
-    An error that the client would not retry, or a result that `needs_confirmation`, is passed on only after
-    ReadIndex. A refusal by a limit is recorded, so that the partition's description can name the limit.
+    A leader that has been replaced could answer from outdated state. So an error that the client would not retry,
+    or a result that `needs_confirmation`, is passed on only after ReadIndex.
+
+    A refusal by a limit is recorded, so that the partition's description can name the limit.
     """
 
     def on_result(done: Promise[T]) -> None:

@@ -12,8 +12,10 @@ from replication.runtime.empty_deque import EMPTY_DEQUE
 DEDUP_IDS_MAX = 500_000
 """Maximum ids per partition while memory is tight. Further ids are refused until old ones expire."""
 DEDUP_IDS_LARGE_MAX = 20_000_000
-"""The maximum while the node has memory to spare. It must stay well below what fills the memory: a full node
-refuses all publishes, and only a publish with a new id removes expired ones.
+"""The maximum while the node has memory to spare.
+
+These ids must never fill the memory, because the node could not recover: a full node refuses all publishes, and
+only a publish with a new id removes expired ones.
 """
 EXPIRE_IDS_MAX = 10
 """Maximum ids expired per new id. This bounds the work after a pause in which all ids have expired."""
@@ -59,7 +61,7 @@ class DedupTable:
         self._entries.pop(dedup_id, None)  # so that the new entry goes to the end
         entry = (dedup_id, offset, until_ms, message_id, len(self._shifts))
         self._entries[dedup_id] = entry
-        if self._order is EMPTY_DEQUE:
+        if self._order is EMPTY_DEQUE:  # a shared placeholder, which saves memory until the first id
             self._order = deque()
         self._order.append(entry)
         return None
@@ -70,7 +72,7 @@ class DedupTable:
 
     def shift_times(self, shift: Callable[[int], int]) -> None:
         """Move all expiry times, in constant time: each is shifted when it is read."""
-        self._shifts = (*self._shifts, shift) if self._order else ()
+        self._shifts = (*self._shifts, shift) if self._order else ()  # an empty table needs no shifts
 
     def original(self, dedup_id: str) -> tuple[int, str] | None:
         """Return the (offset, message id) of the record that holds an id, or None if it has been forgotten."""

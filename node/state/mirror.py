@@ -16,7 +16,7 @@ class MirrorState(Struct, frozen=True):
     copied_end: int = 0
     """The offset after the records that were copied from the other broker."""
     next_gaps: list[tuple[int, int]] | None = None
-    """Set if the next batch is the mirror's: the inclusive ranges of the offsets that it leaves out."""
+    """The inclusive offset ranges that the next batch leaves out. None if that batch is not the mirror's."""
     plan: ReturnPlan | None = None
     """The progress of a mirror that copies this partition back to the other broker."""
 

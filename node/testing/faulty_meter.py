@@ -3,7 +3,8 @@
 A session's *meter* counts its traffic against quotas. Every protocol passes it, so one subclass covers them all.
 
 A `key` is the name of a queue or topic with its namespace. `Faults.strike` draws whether a fault hits an event.
-The gateway gives the meter `_abort` and `_slow_down`, which close and pause its connection, if it has one.
+If the session has a connection, its gateway gives the meter two callbacks: `_abort` closes the connection, and
+`_slow_down` pauses it.
 """
 
 from __future__ import annotations
@@ -54,7 +55,7 @@ class FaultyMeter(Meter):
             self._drop()
 
     def count_consumed(self, key: str, size_bytes: int) -> bool:
-        is_fetching_client = self._slow_reads is not None  # Kafka and Redis
+        is_fetching_client = self._slow_reads is not None  # only the Kafka and Redis gateways set this callback
         if size_bytes and is_fetching_client and self._faults.strike("disconnect", key):
             self._drop()
         return super().count_consumed(key, size_bytes)
@@ -88,7 +89,7 @@ class FaultyMeter(Meter):
         try:
             await stored.wait()
         except PlaitError:  # as during an election: there is no confirmation to lose
-            self._faults.refund(fault)
+            self._faults.refund(fault)  # so this publish does not count as one that the fault has hit
             raise
         self._drop()
         await self._clock.sleep_ms(CLOSE_MS)

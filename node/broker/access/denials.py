@@ -20,7 +20,7 @@ from node.broker.exchanges.admin import BindingInfo
 BINDINGS_MAX = 500
 """The most bindings that `unbind` checks. The console shows no more."""
 Denied = dict[str, str]
-"""The refusal's message, by action. An action that is missing can still be refused for its arguments."""
+"""Maps each refused action to its error message. An unlisted action may still be refused for its arguments."""
 
 
 class Denials:
@@ -35,7 +35,8 @@ class Denials:
         def administrator(action: str) -> Callable[[], None]:
             return partial(guard.require_administrator, action)
 
-        # From the default namespace, a name with a prefix reaches any other namespace.
+        # A session in the default namespace can create a queue in any other, by a name such as "shop.orders".
+        # So for such a session, the right to create in any namespace is enough.
         in_default_namespace = not guard.names.name
         create = partial(guard.require_some, "create", anywhere=in_default_namespace)
         return self._refusals(
@@ -103,7 +104,7 @@ class Denials:
         )
 
     def unbind(self, bindings: Sequence[BindingInfo]) -> list[str]:
-        """Return the refusal, or "", for each of the first bindings."""
+        """For each of the first BINDINGS_MAX bindings, return why it may not be removed, or "" if it may."""
         check = self._session.exchanges.check_binding
         return [self._guard.why_refused(partial(check, binding)) for binding in bindings[:BINDINGS_MAX]]
 
@@ -111,6 +112,7 @@ class Denials:
         return partial(self._guard.key, right, name)
 
     def _refusals(self, **checks: Callable[[], object]) -> Denied:
+        """Run each action's check, and return the actions that are refused."""
         denied = {}
         for action, check in checks.items():
             message = self._guard.why_refused(check)

@@ -54,7 +54,7 @@ class SessionPublisher(MeteredService):
     ) -> Promise[Published]:
         key = self._guard.publish_key(name, batch)
         publish = self._broker.publisher.publish
-        if not self._meter.limits:
+        if not self._meter.limits:  # no quota applies
             return publish(key, partition, batch, client, wait_ms, flow, is_alone)
         store = partial(publish, key, partition, batch, client, wait_ms, flow, is_alone)
         return self._meter.publish(key, len(batch), store)
@@ -64,7 +64,10 @@ class SessionPublisher(MeteredService):
         return self._broker.publisher.originals(self._guard.key("write", name), dedup_ids)
 
     def leader_elsewhere(self, name: str, partition: int) -> tuple[int, str]:
-        """Locate a partition's leader after a publish. It checks no right, so a revocation cannot fail it."""
+        """Return (node id, client address) of a partition's leader, or (0, "") if it is local or unknown.
+
+        This is called after a publish, and checks no right, so that a right revoked meanwhile cannot fail it.
+        """
         return self._broker.publisher.leader_elsewhere(self._guard.names.qualify(name), partition)
 
     def set_entry_node(self, client: str, node: int) -> None:
@@ -104,7 +107,7 @@ class SessionReader(MeteredService):
         return None if pinned is None else self._broker.reader.partition_count(pinned.topic_id)
 
     def locate(self, name: str, partition: int, at: str | int) -> Promise[Located]:
-        # Any grant on the name gives the right "use".
+        # Looking up an offset needs no read permission: any grant on the name gives the right "use".
         return self._broker.reader.locate(self._guard.visible_key(name, "use"), partition, at)
 
     def peek(self, name: str, partition: int, query: PeekQuery) -> Promise[PeekPage]:

@@ -20,13 +20,13 @@ class SessionMirrors(GuardedService):
         self._guard.require_administrator("mirror another broker")
         operation = decode_operation(encoded)
         match operation:
-            case ClaimName(claim) if not claim.replaces:
+            case ClaimName(claim) if not claim.replaces:  # a mirror that reconnects replaces its earlier claim
                 audited = self._guard.log(
                     f"mirror {claim.route.direction} another broker", claim.name, url=claim.route.url
                 )
-            case Update(RequestFinish(names, request)) if request is not None:
+            case Update(RequestFinish(names, request)) if request is not None:  # None withdraws a request
                 audited = self._guard.log("ask a mirror to finish", ", ".join(names), force=request.force)
-            case Finish(epochs):
+            case Finish(epochs):  # `epochs` is keyed by the names of the queues and topics
                 audited = self._guard.log("finish a mirror", ", ".join(epochs))
             case _:
                 return self._broker.mirrors.run(operation)
@@ -34,8 +34,9 @@ class SessionMirrors(GuardedService):
             return audited.follow(self._broker.mirrors.run(operation))
 
     def set_connection_name(self, name: str) -> None:
-        """Take the id of a mirror's run from the name of its Redis connection.
+        """Record which mirror a Redis connection belongs to. The mirror puts the id of its run in the name.
 
-        The connection may then change the streams that this run has locked. It still needs the usual permissions.
+        A mirror locks the streams that it copies against other clients. This connection may then change those that
+        its run has locked. It still needs the usual permissions.
         """
         self._guard.mirror_run = name.removeprefix(CONNECTION_PREFIX)

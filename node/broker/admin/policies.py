@@ -66,9 +66,9 @@ class PolicyAdmin(BrokerService):
         return is_any_new
 
     async def tried(self, namespace: str, put: Sequence[Policy], deleted: tuple[str, bool] | None) -> Policies:
-        """Return the policies as they would be after a change, without making it. Raises like the method `put`.
+        """Return the policies as they would be after a change, without making it. Raises NotFound or LimitReached.
 
-        The change adds or replaces the policies `put`, and removes the `deleted` (name, is operator policy).
+        `put` has the policies to add or replace. `deleted` names one to remove: (name, is an operator policy).
         """
         host = await self._host(namespace)
         table = self._definitions.policies.copy()
@@ -89,9 +89,9 @@ class PolicyAdmin(BrokerService):
         budget_ns = MATCH_NS_MAX
         topics = list(self._catalogue.topics()) if patterns else []
         async for topic in paced(clock, topics, ITEMS_PER_CHECK):
-            owner, name = self._definitions.policies.owner(topic.name)
+            topic_host, name = self._definitions.policies.owner(topic.name)
             began_ns = clock.monotonic_ns()
-            if owner != host:
+            if topic_host != host:
                 continue
             compiled.matching(name)
             spent_ns = clock.monotonic_ns() - began_ns
@@ -126,7 +126,7 @@ class PolicyAdmin(BrokerService):
         A partition that is unavailable does not fail the change.
         """
         before = {topic.topic_id: topic.settings for topic in self._catalogue.topics()}
-        await self._metadata.submit_nowait(command).wait()
+        await self._metadata.submit_nowait(command).wait()  # this fills in the command's `log_time_ms`
         await self._visibility.wait()  # until the other connected nodes have the change
         # A partition answers this request once it uses the settings of this version of the catalogue.
         barrier = SettingsBarrierRpc(self._catalogue.version)

@@ -72,7 +72,7 @@ class AccessControl:
         host = self.catalogue.definitions.hosts.named(virtual_host)
         namespace = virtual_host.removeprefix("/") if host is None else host.namespace
         if not self.is_member(who.user, namespace):
-            self.check_current()
+            self.check_current()  # raises a temporary error instead, if this node may have missed a grant
             self.audit.denied(who, f"no permission in virtual host {virtual_host!r}")
             raise PermissionDenied(f"user {who.user!r} has no permission in virtual host {virtual_host!r}")
         if host is not None:
@@ -88,7 +88,7 @@ class AccessControl:
     def is_member(self, user: str, namespace: str) -> bool:
         """Return whether the user has any permission in a namespace."""
         restricted = self.enforced() and not self.is_administrator(user)
-        # "any" is the right to see a queue, topic or exchange (rights.py).
+        # "any" is the name of a right (rights.py): that to see a queue, topic or exchange.
         return not restricted or (namespace, "any") in self.rules(user)
 
     def is_administrator(self, user: str) -> bool:
@@ -122,7 +122,8 @@ class AccessControl:
     def _permissions(self, user: str) -> Iterator[tuple[str, Permissions]]:
         """Yield each namespace with the user's permissions there, including the ACLs of `User:*`.
 
-        The deny rules of `User:*` apply in all of them, and its allow rules only in the user's default namespace.
+        The deny rules of `User:*` apply in every namespace, and its allow rules only in the user's default one.
+        Permissions are stored by virtual host (`host`), and each virtual host has one namespace.
         """
         users = self.catalogue.definitions.users
         hosts = self.catalogue.definitions.hosts

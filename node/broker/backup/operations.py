@@ -1,11 +1,11 @@
 """Runs the operations of plait/backup_protocol/operations.py (`Broker.archive`).
 
-A restore may delete a queue or topic only while that is still loading from the source that the request names, or
-if it is one of the restore's own markers.
-
 A *cut* is a consistent snapshot of the whole cluster, with one *part* per Raft group. A *marker* is an empty topic
 that shows which backup a whole cluster is being restored from. A *standby* is a cluster that keeps loading another
 cluster's archive until it is promoted.
+
+Rule: a restore may delete only its own markers, and queues or topics that are still loading from the source that
+its request names.
 """
 
 from __future__ import annotations
@@ -124,7 +124,8 @@ class BackupOperations(BrokerService):
             entries = definitions.entries + first_strings_page.entries
         check_majority(self._metadata)
         await self._metadata.read_barrier()
-        # A restored topic has a source while it loads, and an empty one from then until its expiry resumes.
+        # A restored topic is first "loading", and names its source. Once it is loaded, its source is "" and its
+        # expiry is still "paused". When the expiry resumes, the topic no longer has `restore`.
         sources = {topic.name: topic.restore.source for topic in self._catalogue.topics() if topic.restore}
         return ops.Target(
             cluster_id=self._catalogue.cluster_id,

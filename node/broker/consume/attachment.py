@@ -60,6 +60,7 @@ def settle_command(
             if text:
                 return leases.reject(subscription, encoded, shorten_error(text))
             return leases.reject(subscription, encoded)
+    # The remaining actions, "hide" (an SQS visibility change) and "extend", set the lease's end.
     if span_ms > LEASE_MS_MAX:
         raise SettingInvalid(
             f"a lease lasts at most {LEASE_MS_MAX:,} ms from now, not {span_ms:,}; nothing was extended"
@@ -96,7 +97,8 @@ class Attachment:
         self._has_uncounted_claims = False
         """Whether this consumer has used `claim` without raising the records' delivery counts.
 
-        Its records must then not be *released*. That lowers the count, and would undo another consumer's delivery.
+        Its records must then not be *released*, that is, requeued as if they had not been delivered. Releasing
+        lowers the delivery count, and would here undo the delivery to the consumer that had them before.
         """
         self._rpc = rpc
         self._attachments = attachments
@@ -232,9 +234,11 @@ class Attachment:
     async def _attach_partitions(self) -> None:
         """Attach to each partition. One that has no leader is normally retried in the background.
 
-        Its error is raised instead in three cases: the consumer is exclusive, and so needs every partition; it is
-        the last partition, and none has attached; or only another node can reach its leader, so that the error
-        sends the client there.
+        The partition's error is raised instead in three cases:
+
+        - The consumer is exclusive, and so needs every partition.
+        - This is the last partition, and no other has attached.
+        - Only another node can reach the partition's leader. The error then sends the client there.
         """
         first_attached: ConsumerProxy | None = None
         to_retry: dict[ConsumerProxy, PlaitError] = {}
@@ -275,7 +279,7 @@ class Attachment:
             proxy.admits = partial(self._admit_suspect, number)
             proxy.is_served = self._is_served
             proxy.copy_attach_time(self._proxies[0])
-            if self._attached:
+            if self._attached:  # the partition was added later, so bring its proxy in line with the others
                 proxy.throttle(self._proxies[0].throttled)
                 proxy.pause(self._is_paused(number))
                 proxy.on_detached(Unavailable("not yet attached to the new partition"))  # triggers the attach
@@ -295,7 +299,7 @@ class Attachment:
                 proxy.throttle(throttled or self.is_over_quota)
 
     def set_over_quota(self, is_over_quota: bool) -> None:
-        """Like `throttle`, for a consume quota. New leases need both to allow them."""
+        """Like `throttle`, for a consume quota. New leases stop while the consumer is throttled or over quota."""
         self.is_over_quota = is_over_quota
         self.throttle(self._throttled)
 
@@ -363,15 +367,18 @@ class Attachment:
     def _loss(self, partition: int, seen: Mapping[int, Delivered] | None, excused: bool, keep: bool) -> Loss:
         """Describe how the leaving consumer's leases in one partition end. `detach` explains the arguments.
 
-        The *blame* says which deliveries count toward `max_deliveries`: ALL, NONE, or with SOLE only a record that
-        the consumer held alone. KEEP leaves the seen records leased. The result also has the (lease id, offset) of
-        the last delivery that may have reached the application. Later deliveries are undone.
+        A `Loss` has two parts:
+
+        - The *blame* says which deliveries count toward `max_deliveries`: ALL, NONE, or SOLE, which counts a
+          record only if the consumer held no other. KEEP instead leaves the seen records leased.
+        - The position, (lease id, offset), is the last delivery that may have reached the application. Later
+          deliveries are undone.
         """
         blame = Blame.NONE if excused else Blame.SOLE
         if self._has_uncounted_claims:  # give no position, so that no delivery is undone
             return Loss(blame)
         delivered = self._proxies[partition].delivered
-        if seen is None:
+        if seen is None:  # the client has not said what it saw, so assume that it saw all that was delivered
             return Loss(blame, *delivered)
         blame = Blame.KEEP if keep else Blame.ALL
         lease_id, offset = min(delivered, seen.get(partition, NOTHING_DELIVERED))
@@ -392,7 +399,7 @@ class Attachment:
         broker ended the consumer, so nothing counts toward `max_deliveries`. With `keep`, which needs `seen` and
         `ConsumerOptions.hold`, the seen records stay leased until they are settled or this is called again.
         """
-        on_detached = self.on_detached if not self._closed else None
+        on_detached = self.on_detached if not self._closed else None  # only the first call runs it
         self._closed = True
         self._attachments.remove(self)
         ends = [

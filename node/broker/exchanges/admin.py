@@ -1,6 +1,7 @@
 """Exchange and binding administration (`Broker.exchanges`). A completed change is on every connected node.
 
-The *catalogue* is the cluster's replicated metadata.
+The *catalogue* is the cluster's replicated metadata. It stores exchanges by virtual host (`host`), and each
+namespace has one. Commands are built with `log_time_ms=0`, which `submit_nowait` replaces with the time.
 """
 
 from __future__ import annotations
@@ -102,6 +103,7 @@ class ExchangeAdmin(BrokerService):
             exists = self._definitions.exchanges.bindings.has(Binding(host, *fields))
             return None if exists else Bind(host, *fields, log_time_ms=0)
 
+        # Only a binding to a queue that certainly still exists may take the fast path of `_change`.
         is_lasting = binding.to == "queue" and self._metadata.is_known_to_exist(
             self._catalogue.topic(binding.destination)
         )
@@ -126,7 +128,10 @@ class ExchangeAdmin(BrokerService):
     def configure_fanout(
         self, namespace: str, name: str, queue: str, create: bool, attributes: Mapping[str, str | None]
     ) -> Promise[None]:
-        """Set the SNS attributes of a fanout exchange, or of its binding to `queue`. Fails like `bind`."""
+        """Set the SNS attributes of a fanout exchange's binding to `queue`, or with "" of the exchange itself.
+
+        Fails like `bind`.
+        """
         check_short_text("exchange name", name)
 
         def command(host: str) -> ConfigureFanout | None:

@@ -44,8 +44,8 @@ class CatalogueRouter:
     async def match(self, queue: str, exchange: str, routing_keys: Sequence[str], headers: Headers) -> list[Topic]:
         namespace, _ = exchange_owner(self._catalogue, queue)
         if exchange == DEFAULT_EXCHANGE:
-            # A temporary (broker-named) queue may not be in the catalogue yet. A read barrier with its key makes
-            # its node add it. Only such a queue's name includes a node.
+            # A temporary (broker-named) queue may so far exist only on its client's node, whose id is part of its
+            # name. A read barrier that is given the queue's key makes that node add the queue to the catalogue.
             temporary_names = [name for name in routing_keys if node_of_queue(name)]
             for name in temporary_names:
                 key = _names(self._catalogue, namespace).qualify(name)
@@ -116,7 +116,8 @@ def exchange_owner(catalogue: Catalogue, key: str) -> tuple[str, str]:
     """Return the namespace of a queue's dead-letter exchange, and the queue's name there."""
     topic = catalogue.topic(key)
     namespace = getattr(topic.settings, EXCHANGE_NAMESPACE, None) if topic else None
-    # Only a registered namespace can be recognised in a key. A queue in any other records it in this setting.
+    # A key such as "shop.orders" shows its namespace only if "shop" is registered. So a queue in an unregistered
+    # namespace records that namespace in the setting EXCHANGE_NAMESPACE.
     if namespace:
         return namespace, key.removeprefix(f"{namespace}.")
     return _names(catalogue, "").owner(key)

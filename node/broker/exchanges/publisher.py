@@ -82,7 +82,8 @@ class Plan(NamedTuple):
     only: Put | None
     """The fast path: a single function that stores every copy.
 
-    It is set for one destination or at least QUEUES_MIN, if each has one partition and needs no key and no delay.
+    It is set if there is a single destination, or enough for a `Fanout` (QUEUES_MIN). Each of them must have one
+    partition, and need no key and no delay.
     """
     limit_bytes: int
     """The lowest record limit of the targets."""
@@ -112,11 +113,11 @@ class ExchangePublisher(BrokerService):
         self._temporary = TemporarySender(context, temporary, self._accumulators)
         self._fanouts: dict[tuple[Accumulator, ...], Fanout] = {}
         self._collecting: dict[str, Fanout] = {}
-        """By client, the fanout that has messages of that client which it has not sent yet."""
+        """Maps a client to the fanout that still has unsent messages from it."""
         self._valid_headers: dict[bytes, bytes] = {}
         """A cache from packed headers, as a client sent them, to their validated form."""
         self.held: dict[str, list[_Held]] = {}
-        """By client, the messages that wait for the catalogue to catch up."""
+        """Maps a client to its messages that wait for this node's catalogue to catch up."""
         self._held_bytes = 0
         self.may_be_behind = context.metadata.may_be_behind
 
@@ -127,12 +128,12 @@ class ExchangePublisher(BrokerService):
         """
         topics = destinations.topics
         sender = self._temporary
-        # The sender tries to pass a message straight to a temporary queue's consumer, without storing it. The
-        # default exchange uses the sender for every temporary queue. A named exchange uses it only for a queue
-        # that has earlier messages waiting in the sender, so as not to overtake them.
+        # The sender tries to pass a message straight to a temporary queue's consumer, without storing it.
         if exchange:
+            # A named exchange uses the sender only if earlier messages wait in it, so as not to overtake them.
             via_sender = {topic.name for topic in topics if topic.name in sender.waiting}
         else:
+            # The default exchange uses it for every temporary queue. Only such a queue's name includes a node.
             via_sender = {topic.name for topic in topics if node_of_queue(topic.name)}
         targets = []
         for topic in topics:
@@ -167,7 +168,7 @@ class ExchangePublisher(BrokerService):
             elif len(targets) >= QUEUES_MIN and not (via_sender or destinations.deferred):
                 accumulators = tuple(self._accumulators.of(topic, 0) for topic in topics)
                 put_all = self._fanout(accumulators).put
-        packed_without_count = packed_headers(headers)[1:]
+        packed_without_count = packed_headers(headers)[1:]  # a count of at most 2 takes one byte
         return Plan(targets, tuple(headers), packed_without_count, put_all, lowest_limit_bytes(targets))
 
     def _fanout(self, queues: tuple[Accumulator, ...]) -> Fanout:
@@ -195,7 +196,7 @@ class ExchangePublisher(BrokerService):
             packed = self._checked(headers)
         content_bytes = len(value or b"") + len(key or b"")
         if route_headers:
-            # Append them without decoding the others. Only the count in front changes.
+            # Append the route's headers without decoding the message's own. Only the count in front changes.
             if packed[0] < 0x80:  # a zigzag varint of one byte, which is read inline to save a call
                 count = packed[0] >> 1
                 start = 1
@@ -260,7 +261,7 @@ class ExchangePublisher(BrokerService):
         """Validate and encode headers. Those that record an earlier route are dropped."""
         pairs = read_headers(headers) if isinstance(headers, bytes) else headers
         check_header_count(len(pairs))
-        read_delivery(pairs)
+        read_delivery(pairs)  # raises if a delivery option, such as a delay, is invalid
         kept = [pair for pair in pairs if pair[0] != EXCHANGE and pair[0] != ROUTING_KEY]
         if not isinstance(headers, bytes):
             return packed_headers(kept)
@@ -276,8 +277,8 @@ class ExchangePublisher(BrokerService):
     ) -> Promise[int]:
         """Call `publish` after the local catalogue has caught up, and after the client's earlier held messages."""
         held = _Held(publish, size_bytes + WAITING_MESSAGE_BYTES, flow, Promise())
-        # If too much is held, slow the client down. One that cannot be slowed is refused, unless it has nothing
-        # held.
+        # If too much is held, slow the client down through `flow`. Without flow control, accept only its first
+        # held message.
         if self._held_bytes > WAITING_BYTES_MAX:
             if flow is not None:
                 flow.on_wait(too_many_waiting_error("routing"), held.promise)
@@ -293,12 +294,13 @@ class ExchangePublisher(BrokerService):
     async def _release(self, client: str) -> None:
         """Publish a client's held messages in order, after bringing the catalogue up to date.
 
-        If that fails, a message that finds no destination cannot be called unroutable. With flow control it is
-        held again, with all later ones. Otherwise it fails.
+        If the update fails, a message that finds no destination may not really be unroutable. If its client has
+        flow control and the failure is temporary, it is held again, with all later ones. Otherwise it fails.
         """
         while self.held[client]:
             held = self.held[client]
-            self.held[client] = []  # these arrive after the read barrier starts, so they need the next one
+            # The read barrier covers only the messages held so far. Later ones wait for the next pass.
+            self.held[client] = []
             failure = None
             try:
                 await self._metadata.read_barrier()

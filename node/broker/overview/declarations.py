@@ -51,7 +51,7 @@ class ClientDeclarations:
         """Remember a declaration if it succeeds."""
         if not settings or settings.get("exclusive"):
             return
-        self._by_session.setdefault(session, set())
+        self._by_session.setdefault(session, set())  # so that `on_done` can tell whether `forget` has run since
 
         def on_done(_: Promise[Any]) -> None:
             if outcome.error is None and session in self._by_session:  # the session may have closed meanwhile
@@ -87,7 +87,7 @@ class ClientDeclarations:
             self._share(declared)
 
     def _share(self, declared: Declared) -> None:
-        """Merge a declaration into the shared table. Whenever that has doubled, drop what no longer exists."""
+        """Merge a declaration into the shared table. Each time the table doubles, drop the deleted items."""
         if len(self._shared) >= self._prune_at_size:
             self._shared = {key: kept for key, kept in self._shared.items() if kept.settings_in(self._catalogue)}
             self._prune_at_size = max(PER_SESSION_MAX, 2 * len(self._shared))

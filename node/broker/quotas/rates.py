@@ -44,7 +44,9 @@ class Rate:
         return self._bucket.take_within(size_bytes, now_ns, DEBT_NS_MAX)
 
     def bytes_per_s(self, now_ns: int) -> int:
+        # At a steady rate, the level settles at that rate times the time constant.
         return round(self._decayed(now_ns) / AVERAGE_S)
 
     def _decayed(self, now_ns: int) -> float:
+        """Return the level as of `now_ns`. It falls by a factor of e every AVERAGE_S."""
         return self._level * math.exp(min(0, self._level_ns - now_ns) / (AVERAGE_S * NS_PER_S))

@@ -123,6 +123,7 @@ def apply_group_offsets(state: CoordinatorParts, payload: bytes) -> list[int] | 
         state.positions.store(commit)
         if command.supersedes:
             state.transactions.staged.supersede(commit)
+    # Each commit also drives the expiry of unused groups' offsets.
     state.positions.expire(command.log_time_ms, lambda name: _is_in_use(state, name))
     return None
 
@@ -143,6 +144,7 @@ def _delete(state: CoordinatorParts, command: DeleteGroupOffsets) -> list[int]:
     classic_topics = set(classic.topics if classic is not None else ())
     kept = []
     for topic_id, topic_name, partitions in command.topics:
+        # A classic group knows its topics by name, and the other kind by id.
         if topic_name in classic_topics or (group is not None and topic_id in group.partitions):
             kept.append(topic_id)
         else:

@@ -2,6 +2,9 @@
 
 A fair queue uses this to let its tenants take turns. A run is a range of consecutive records of one tenant.
 Settling a record does not update the index; `sweep` removes such records later.
+
+The *window* tracks which offsets below `window.end` are unsettled. The later records were never delivered, and so
+are all unsettled.
 """
 
 from __future__ import annotations
@@ -45,6 +48,7 @@ class TenantIndex:
 
         An offset that compaction removed gets the tenant of the record before it.
         """
+        # Split `starts` into the runs that begin at or before `self.end`, and the later ones.
         started_count = bisect_right(starts, self.end, key=itemgetter(0))
         later = starts[started_count:]
         # The run that contains `self.end` continues until the first of the later runs starts.
@@ -65,7 +69,8 @@ class TenantIndex:
         A record that was settled, swept and then reopened by a redrive gets NO_TENANT.
         """
         runs = self.runs.within(first, last)
-        # `changes` counts the boundaries inside the range. If n runs cover it, there are n - 1. Gaps add more.
+        # `changes` counts the boundaries inside the range. If n runs cover it without gaps, there are n - 1
+        # boundaries. So n or more mean that there is a gap.
         has_gaps = len(runs) <= self.runs.changes(first, last)
         if has_gaps:
             unknown = subtract([(first, last)], [(low, high) for low, high, _ in runs])
@@ -76,6 +81,7 @@ class TenantIndex:
         """Return the first range of unsettled offsets at or after `offset`. It may lie beyond the log."""
         for first, last, _ in self._window.runs_from(offset):
             return max(first, offset), last  # only the first run is needed
+        # The window has none, so return the records that were never delivered.
         first = max(offset, self._window.end)
         return first, max(first, self.end)
 
@@ -96,7 +102,7 @@ class TenantIndex:
             if offset >= stop:
                 break
             unsettled_first, unsettled_last = self.next_unsettled(offset)
-            if offset < unsettled_first:
+            if offset < unsettled_first:  # the offsets before the unsettled range are settled, so forget them
                 self.runs.assign(offset, min(unsettled_first, stop) - 1, None)
             offset = unsettled_last + 1 if unsettled_first < stop else stop
         self._swept_until = offset if offset < self.end else 0  # at the end, start over

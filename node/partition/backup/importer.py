@@ -80,6 +80,7 @@ class Importer:
         await self._partition.read_index().wait()
         state = self._partition.state
         progress = state.imported
+        # With tiered storage, the records below `tier.end` stay in the archive, so the batches start after them.
         start = state.tier.end
         is_offset_0_dropped = progress.dropped.count_within(0, 0) > 0
         if is_offset_0_dropped:  # the import then starts after the first dropped range
@@ -91,6 +92,7 @@ class Importer:
             start=start,
             end=progress.end,
             is_final=progress.is_final,
+            # After the import, `end` is where clients' publishes began. It is kept only if there is an origin.
             has_new_messages=progress.origin is not None and state.next_offset > progress.end,
             messages=state.backlog_records(),
         )
@@ -116,6 +118,8 @@ class Importer:
             if topic is None or not topic.is_loading:
                 raise self._refused("is not being restored", "run the restore again")
             is_still_following = has_same_id and not progress.is_final
+            # An import that is still following skips this check. Its promotion changes `snapshot_bytes` from 0 to
+            # the real size, which `_check` would take for another export.
             if not is_still_following:
                 # Check the request as if it were the import's first page, without contents.
                 empty = Page(
@@ -143,10 +147,12 @@ class Importer:
         commands = []
         if not progress.is_active:
             commands.append(imports.begin(request.export_id, request.snapshot_bytes))
+            # Decide on the other commands by the state that `begin` is going to create.
             progress = ImportProgress(request.export_id, request.snapshot_bytes, is_active=True)
-        keeps_origin = progress.is_final and progress.origin is not None
+        keeps_origin = progress.is_final and progress.origin is not None  # it follows no later checkpoint
         if request.origin != progress.origin and not keeps_origin and self._context.features() >= LEVEL_9:
             commands.append(imports.set_origin(list(astuple(request.origin)) if request.origin else []))
+        # The request's ranges exclude their end, and the import's include it.
         gaps = normalize((first, end - 1) for first, end in request.dropped if first < end)
         dropped = [gap for gap in gaps if not _covers(progress.dropped, gap)]
         if dropped or request.snapshot_bytes != progress.snapshot_bytes:
@@ -257,10 +263,12 @@ class Importer:
         # Replace the source's leader epoch with this partition's term, which may be lower. Kafka consumers ignore
         # metadata with a lower leader epoch than that of a batch they have read.
         assign(batch_of(payload), batch.base_offset, self._partition.publishes.term)
+        # This `origin` is a dead letter's source, and is unrelated to the import's origin.
         translate_origin(batch_of(payload), batch.origin, self._context)
         return Proposal(KIND_BATCH, batch.base_offset, batch.record_count, bytes(payload))
 
     def _command(self, offset: int, command: list[Any]) -> Proposal:
+        """Build a command's log entry. `offset`, its base offset, is the end of the batches before it."""
         log_time_ms = self._partition.log_time_ms(self._context.clock.monotonic_ns())
         return Proposal(KIND_COMMANDS, offset, 0, encode_commands(log_time_ms, [command]))
 
@@ -284,13 +292,14 @@ class Importer:
         if missing_subscriptions:
             raise self._overloaded("is still creating its subscriptions")
         topic = self._context.topic(partition.topic.name)
+        # `partition.topic` is the partition's copy of the catalogue's entry, and may be behind.
         has_stale_topic = topic is not None and topic.restore != partition.topic.restore
         # `configure_commands` only builds commands. If there are any, the state lags behind the settings.
         if has_stale_topic or configure_commands(partition.topic, state, self._context):
             raise self._overloaded("is still applying its settings")
 
         def restart_leader(done: Promise[Any]) -> None:
-            """Restart the leader role without delay, because it refers to parts of the state that was replaced."""
+            """Restart the leader role at once. It still refers to the state that the snapshot replaced."""
             if done.error is None:
                 partition.role_changed(RoleChange(partition.publishes.term, Role.LEADER, ready=True))
 

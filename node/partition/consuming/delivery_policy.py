@@ -3,7 +3,9 @@
 The policy decides how many records may be leased; the dispatcher decides which consumer gets them. The token
 bucket is not replicated, so a new leader starts with a full one.
 
-A soft lease is kept only in the leader's memory (node/dispatch/soft_leases.py). Any other is a LEASE command.
+A *lease* is a delivery that awaits its ack, and a *grant* is the set of records chosen for one consumer. A *soft*
+lease is kept only in the leader's memory (node/dispatch/soft_leases.py). Any other is replicated by a LEASE
+command. *Eviction* removes ready records that exceed the queue's length limit.
 """
 
 from __future__ import annotations
@@ -90,7 +92,8 @@ class DeliveryPolicy:
         the commands that remove records which a full queue stored only to drop or dead-letter them.
         """
         if self._is_quorum and state.shared[QUEUE_SUBSCRIPTION].selected is None:
-            # Start to count the selected records. By that count, a quorum queue gives low priorities a turn.
+            # An AMQP quorum queue counts the records that it selects, to give low priorities a turn now and then.
+            # Replacing None with 0 turns the counting on.
             state.shared[QUEUE_SUBSCRIPTION].selected = 0
         length = publishes.length
         if self.awaits_priorities:
@@ -106,7 +109,8 @@ class DeliveryPolicy:
         commands += length.evict_requeued(end=first_new)
         leases, soft = self._lease(dispatcher, publishes, state, settings)
         self._offered_next = publishes.leasable_next
-        # `length.credit` calls `amqp_credit` below. If consumers can take more, eviction waits for the next turn.
+        # `length.credit()` is how many more records the AMQP consumers can take (see `amqp_credit`). If they have
+        # just taken some and can take more, eviction waits for the next call.
         if (leases or soft) and length.credit():
             return commands + leases, soft
         # Evict only among the records that consumers were offered. With soft leases, those are the committed ones.
@@ -128,6 +132,7 @@ class DeliveryPolicy:
         allowance = self.allowance()
         if not allowance or not dispatcher.may_choose(publishes.proposed_next):
             return [], []
+        # `is_open` says whether more leases may be kept in memory now. Soft leases take only committed records.
         softly = self.soft and dispatcher.soft.is_open
         next_offset = state.next_offset if softly else publishes.leasable_next
         grants = dispatcher.choose(next_offset, state.mean_record_bytes(), allowance, single=self.single)
@@ -148,8 +153,9 @@ class DeliveryPolicy:
                 shared = state.shared[consumer.subscription]
                 soft.append(SoftLease(grant, shared, lease_ms, publishes.log_time_ms, grant.records))
             else:
-                # In AMQP, a record with a TTL of 0 must not go to a consumer that arrived after it.
-                is_new_consumer = consumer.attached_ms in (0, publishes.log_time_ms)  # 0 for a pull request
+                # In AMQP, a record with a TTL of 0 must not go to a consumer that arrived after it. A consumer is
+                # new if it attached in this very millisecond, or is a pull request, whose `attached_ms` is 0.
+                is_new_consumer = consumer.attached_ms in (0, publishes.log_time_ms)
                 if lease_ms == NO_DEADLINE_MS and is_new_consumer:  # only AMQP leases have no deadline
                     commands += _expire_zero_ttl(grant, publishes, state)
                 commands.append(_lease_command(dispatcher, grant, lease_ms))
@@ -161,7 +167,8 @@ class DeliveryPolicy:
     ) -> list[QueuedCommand]:
         """Deliver the in-memory leases that waited for this node to confirm that it is still the leader.
 
-        Return LEASE commands for those that must be replicated instead, which is all of them unless `leads`.
+        `check_id` identifies that confirmation, and `leads` is its result. Return LEASE commands for the leases
+        that must be replicated instead. If `leads` is false, that is all of them.
         """
         commands: list[QueuedCommand] = []
         for lease in dispatcher.soft.pop_unconfirmed(check_id):
@@ -188,6 +195,7 @@ def _expire_zero_ttl(grant: Grant, publishes: PublishHandler, state: PartitionSt
     if not state.is_queue or publishes.features() < LEVEL_8:
         return []
     is_basic_get = is_node_owner(grant.consumer.consumer_id)
+    # The records below `end` arrived before the consumer.
     end = publishes.proposed_next if is_basic_get else grant.consumer.stored_before
     ranges = [(first, min(last, end - 1)) for first, last in grant.ranges if first < end]
     if not ranges:
@@ -213,7 +221,7 @@ def _is_soft_share(grant: Grant, dispatcher: Dispatcher, state: PartitionState) 
     shared = state.shared.get(consumer.subscription)
     if shared is None or last >= state.next_offset or state.compaction:
         return False
-    # Only a LEASE command skips the records of aborted and open transactions.
+    # `uncommitted` has the offsets of aborted and of open transactions. Only a LEASE command skips those records.
     return not any(offsets.overlapping(first, last) for offsets in shared.uncommitted or ())
 
 
@@ -228,7 +236,8 @@ def _is_current(lease: SoftLease, state: PartitionState) -> bool:
 def _lease_command(dispatcher: Dispatcher, grant: Grant, lease_ms: int) -> QueuedCommand:
     consumer = grant.consumer
     command = lease_commands.lease(consumer.subscription, consumer.consumer_id, lease_ms, grant.ranges)
-    # Optional arguments are added only where needed, because older nodes do not accept them.
+    # Optional arguments are added only where needed, because older nodes do not accept them. They are positional,
+    # so `large` (the grant used the higher in-flight limits) needs `whole_groups` before it.
     if dispatcher.large:
         command += [consumer.whole_groups, dispatcher.large]
     elif consumer.whole_groups:

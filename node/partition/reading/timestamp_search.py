@@ -52,8 +52,8 @@ class TimestampSearch:
 
     async def first_stored_at(self, log_time_ms: int, end: int) -> Match | None:
         """Find the first batch that was stored at or after a log time, whatever its timestamps."""
-        # Skip records that were stored earlier. The index finds them with its query for retention: at
-        # `log_time_ms`, a retention of 1 ms would trim only such records.
+        # Skip the records that were stored earlier, by reusing the index's query for retention: ask where a
+        # retention of 1 ms would trim the log at `log_time_ms`. Every record before that point is too old.
         offset = self._state.time_index.trim_point(log_time_ms, retention_ms=1, retention_bytes=None)
         while entries := await self._read(offset, end, lambda span: span.stored_ms >= log_time_ms):
             for entry in entries:
@@ -72,9 +72,9 @@ class TimestampSearch:
             return best
         # The record with the index's highest timestamp has been removed, so scan the whole log.
         offset = 0
-        # Each archived span knows its highest timestamp. If the span still has all its records, the result is at
-        # least that high, so spans with lower timestamps need no download. The first span may have lost records to
-        # retention, and any span to compaction.
+        # Avoid downloading archived spans that cannot hold the result. Each span knows the highest timestamp that
+        # it ever had. If it is intact, that record still exists, so the result is at least as high: `floor_ms`.
+        # The first span may have lost records to retention, and any span to compaction.
         intact_spans = () if self._state.compaction else self._state.tier.spans[1:]
         floor_ms = max((span.timestamp_ms for span in intact_spans if span.end <= end), default=-1)
         while entries := await self._read(offset, end, lambda span: span.timestamp_ms >= floor_ms):
@@ -103,9 +103,8 @@ class TimestampSearch:
     async def _matches(self, entry: Entry, timestamp_ms: int) -> list[Match]:
         """Search an entry's retained records for those at or after a timestamp.
 
-        Returns the first of them and, if that is another record, the one with the highest timestamp. There may be
-        none even if the header says so, because a compressed batch's maximum timestamp may not have been
-        validated.
+        Returns up to two of them: the first, and the one with the highest timestamp. The result may be empty even
+        if the header's maximum timestamp is high enough, because that may be wrong in a compressed batch.
         """
         if not entry.payload:  # compacted away
             return []
@@ -120,7 +119,9 @@ class TimestampSearch:
         matches = decode_inline(work, header.count)  # None if the batch is too large for that, or damaged
         try:
             return matches if matches is not None else await decode_in_thread(self._tasks, work)
-        except BatchInvalid:  # stored without being decoded; leave the error to the consumer
+        except (
+            BatchInvalid
+        ):  # the batch was stored without being decoded; trust its header, and let consumers fail
             return [Match(first, header.max_timestamp_ms, header.leader_epoch)]
 
 

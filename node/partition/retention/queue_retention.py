@@ -60,7 +60,7 @@ class QueueRetention:
     def _first_unlocked(self, before: int) -> int:
         """Return the first unsettled offset that a purge can remove, or one at or after `before` if there is none.
 
-        Otherwise, old records that a purge spares would start a useless purge at every check.
+        This skips the old records that a purge spares, which would start a useless purge at every check.
         """
         window = self._state.shared[QUEUE_SUBSCRIPTION].window
         for first, _, state in window.states:
@@ -69,6 +69,7 @@ class QueueRetention:
         return window.end  # from here on, records were never delivered, so none is locked
 
     def _purge(self, first: int, before: int) -> None:
+        """Purge the offsets from `first` up to `before` in steps. Stop on an error, or if the setting changes."""
         max_age_ms = self._max_age_ms()
 
         def on_step(result: Any) -> None:

@@ -74,7 +74,7 @@ class StreamGroups:
         self.groups: dict[bytes, StreamGroup] = {}
         self._results: RequestResults | None = None
         self.version = 0
-        """Counts the commands after which a blocked read must look again, although no entry was added."""
+        """Counts the commands that add no entry, but after which a blocked read must check the stream again."""
 
     @property
     def results(self) -> RequestResults:
@@ -124,7 +124,7 @@ class StreamGroups:
         for name, last_id, entries_read, consumers, pending, *later in groups:
             group = StreamGroup(last_id, entries_read)
             state.groups[name] = group
-            group.sequence = later[0] if later else 0
+            group.sequence = later[0] if later else 0  # `_encode` leaves out a sequence of 0
             group.consumers = {consumer: StreamConsumer(*times) for consumer, *times in consumers}
             for number, (entry_id, *entry) in enumerate(unpack_rows(pending)):
                 group.pending.put(entry_id, PendingEntry(*entry))
@@ -174,6 +174,7 @@ def lag(stream: StreamState, group: StreamGroup, first_id: int) -> int | None:
 
 
 def _has_deletions_from(stream: StreamState, entry_id: int) -> bool:
+    """Return whether an entry at or after `entry_id` has been deleted."""
     has_deletions = stream.max_deleted_id > 0
     return has_deletions and stream.max_deleted_id >= entry_id
 
