@@ -42,7 +42,8 @@ async def _new_consumer(channel: Channel, method: methods.BasicConsume) -> Consu
 
 async def _consume(channel: Channel, method: methods.BasicConsume) -> None:
     name = channel.queue_name(method.queue)
-    # The creation of a temporary queue may have been deferred. `exclusive_queues` then starts the consumer later.
+    # A temporary queue may so far exist only in this connection, with its creation deferred. A no-ack consumer can
+    # then receive its messages directly, and exclusive_queues.py starts the consumer if the queue is ever created.
     deferred = channel.session.state(ExclusiveOwner).unused(name) if method.no_ack else None
     consumer: Consumer
     if deferred:
@@ -60,7 +61,7 @@ async def _consume(channel: Channel, method: methods.BasicConsume) -> None:
         await consumer.start()
     if not method.no_wait:
         channel.send(methods.BasicConsumeOk(consumer.tag))
-    consumer.active = not channel.closed
+    consumer.active = not channel.closed  # the channel may have closed while the consumer was starting
     consumer.poll()
 
 
@@ -87,7 +88,7 @@ def _qos(channel: Channel, method: methods.BasicQos) -> None:
     else:
         consumers.prefetch = method.prefetch_count
         if channel.session.product != LIVE_PREFETCH_CLIENT:
-            return
+            return  # the limit applies only to later consumers
     for consumer in consumers.by_tag.values():
         if not method.is_global:
             consumer.prefetch = method.prefetch_count
@@ -108,7 +109,7 @@ def _settle(channel: Channel, tag: int, multiple: bool, action: str) -> None:
         unacked.unreserve(taken)
         consumers.settle(taken, action)
 
-    if taken:
+    if taken:  # set the deliveries aside until the transaction commits or rolls back
         unacked.reserve(taken)
         channel.state(Transaction).add_settlement(commit, unacked.roll_back)
 
@@ -127,6 +128,7 @@ def _nack(channel: Channel, method: methods.BasicNack) -> None:
 
 
 def _reject(channel: Channel, method: methods.BasicReject) -> None:
+    # Unlike basic.nack, this has no `multiple`, and its requeue counts as a failed delivery, as in RabbitMQ 4.3.
     _settle(channel, method.delivery_tag, False, "return" if method.requeue else "reject")
 
 

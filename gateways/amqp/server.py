@@ -50,7 +50,7 @@ class AmqpGateway(Listener):
         self._env = env
         self._broker = broker
         self._sessions: dict[int, Session] = {}
-        self._quiet_until_s: dict[str, float] = {}
+        self._quiet_until_s: dict[str, float] = {}  # when each unsupported protocol may be logged again
 
     def new_session(self, connection: Connection) -> Session:
         client = f"amqp/{connection.number}"
@@ -63,6 +63,7 @@ class AmqpGateway(Listener):
         return session.end_input()
 
     def reads_after_failed_write(self, session: Session) -> bool:
+        """Keep processing the input of a client that is gone, if a quota may still hold back its publishes."""
         return session.outlives_client()
 
     def lets_client_close(self, session: Session) -> bool:
@@ -74,6 +75,7 @@ class AmqpGateway(Listener):
         return session.has_confirmed_close
 
     def identify(self, session: Session) -> tuple[str, str, str]:
+        """Return the user, the namespace and the client's name."""
         return session.login.principal.user, session.broker.names.name, session.client_name
 
     def consumers_of(self, session: Session) -> list[ConsumerInfo]:

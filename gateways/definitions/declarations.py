@@ -36,9 +36,12 @@ from plait.wire.queue_arguments import DECLARED_IN, Declaration, given_arguments
 
 PROTOCOLS = {"queue": ("amqp", "sqs"), "topic": ("amqp", "kafka", "redis")}
 _DEFAULTS = {"queue": settings_to_mapping(QueueSettings()), "topic": settings_to_mapping(TopicSettings())}
-_NOT_SETTINGS = {*PROTOCOLS["queue"], *PROTOCOLS["topic"], "exclusive", "subscriptions", "paused"}
+_FORBIDDEN_IN_BODY = {*PROTOCOLS["queue"], *PROTOCOLS["topic"], "exclusive", "subscriptions", "paused"}
+"""Keys that are refused among a body's own settings. This catches the other kind's sections, such as a queue's
+`kafka`.
+"""
 _KEPT = "partitions", "replicas", "paused"
-"""Settings that keep their value if the file leaves them out."""
+"""Settings that keep their current value unless the file gives one. It can never give `paused`."""
 _REQUEST_ATTRIBUTES = DECLARED_IN, sqs.ATTRIBUTE_PREFIX + sqs.MODIFIED, sqs.ATTRIBUTE_PREFIX + REDRIVE_POLICY
 """Attributes that record a client's request. A file neither has nor removes them."""
 
@@ -59,6 +62,7 @@ class Declarations:
         """
         own = self._own_settings(body)
         old_attributes = old.get("attributes") or {}
+        # The sections come from `body`. `own` adds the parsed values of the settings that `_declared` reads.
         declared = self._declared(body | own, queue_type=old_attributes.get("amqp.x-queue-type"))
 
         attributes = declared["attributes"] | convert(own.get("attributes"), Table)
@@ -81,19 +85,22 @@ class Declarations:
         attributes = {
             key: value for key, value in (settings["attributes"] or {}).items() if key not in _REQUEST_ATTRIBUTES
         }
-        if _with_prefix_removed(attributes, kafka_configs.ATTRIBUTE_PREFIX):
-            # Reduce the id of the creating request to True or False, as a file has it.
+        kafka_attributes = _with_prefix_removed(attributes, kafka_configs.ATTRIBUTE_PREFIX)
+        if kafka_attributes:
+            # CREATED holds the id of the Kafka request that created the topic, or False if it was created in
+            # another way. A file has only True or False.
             attributes[kafka_configs.CREATED] = kafka_configs.created_by_kafka(attributes)
 
         body = {}
         implied = _DEFAULTS[self._kind] | {"attributes": {}}  # what the body gives so far
         with suppress(PlaitError, KafkaError, AwsError):  # native clients can store any attribute
             protocols = self._protocols(attributes)
+            # Work out what the sections would give. `settings` only supplies `auto_delete` and `dead_letter`.
             declared = self._declared(settings | protocols, queue_type=None)
             # Use the protocols' sections only if applying them would add no attribute.
             if declared["attributes"].keys() <= attributes.keys():
                 body = protocols
-                # No section implies `auto_delete`: `_declared` has only copied it from the settings.
+                # `declared` has `auto_delete` only because `settings` supplied it. If true, the body must list it.
                 implied |= declared | {"auto_delete": False}
         implied["partitions"] = None  # always list it: an existing item would otherwise keep its own number
 
@@ -129,14 +136,18 @@ class Declarations:
     def _own_settings(self, body: Table) -> Table:
         """Return the settings that a body gives in Plait's own terms."""
         own = with_units({name: value for name, value in body.items() if name not in PROTOCOLS[self._kind]})
-        misplaced = own.keys() & _NOT_SETTINGS
+        misplaced = own.keys() & _FORBIDDEN_IN_BODY
         if misplaced:
             raise BadRequest(f"a {self._kind} in a file cannot have {min(misplaced)}")
         check_applicable(self._kind, own)
         return own
 
     def _declared(self, body: Table, queue_type: str | None) -> Table:
-        """Return the settings that the body's protocol sections give. A later protocol overrides an earlier."""
+        """Return the settings that the body's protocol sections give. A later protocol overrides an earlier.
+
+        Besides the sections, this reads two of the body's own settings: `auto_delete` for AMQP, and `dead_letter`
+        for SQS.
+        """
         layers: list[Table] = []
         if convert(body.get("redis", False), bool):
             layers.append(STREAM_SETTINGS)
@@ -159,11 +170,12 @@ class Declarations:
     def _sqs(self, given: Table, has_dead_letter: bool) -> Table:
         if REDRIVE_POLICY in given:
             raise BadRequest(f"in place of {REDRIVE_POLICY}, give the queue dead_letter and max_deliveries")
+        # Replay what SQS would do: start with a default queue, add the tags, and then set the attributes.
         tagged = with_tags(sqs_queue(self._name, QueueSettings()), as_texts(given.get("tags")))
         queue = sqs_queue(self._name, QueueSettings(**tagged))
         values = checked_values(queue, {name: text for name, text in as_texts(given).items() if name != "tags"})
-        # A non-empty `redrive` makes `Attributes.settings` mark the queue as having a RedrivePolicy. None is only
-        # a placeholder, which the body's own `dead_letter` overrides later.
+        # A non-empty `redrive` makes `Attributes.settings` mark the queue as having a RedrivePolicy. Its value is
+        # only a placeholder: `settings` later overrides it with the body's own `dead_letter`.
         redrive = {"dead_letter": None} if has_dead_letter else {}
         return {"max_age_ms": RETENTION_S_DEFAULT * 1_000} | Attributes(values, redrive).settings(queue)
 
@@ -174,7 +186,7 @@ class Declarations:
         protocols: Table = {}
         arguments = given_arguments(attributes)
         if "durable" in arguments:  # every AMQP declaration records it
-            if arguments["durable"] is True:
+            if arguments["durable"] is True:  # the default in a file
                 del arguments["durable"]
             protocols["amqp"] = arguments
         sqs_attributes = _with_prefix_removed(attributes, sqs.ATTRIBUTE_PREFIX)

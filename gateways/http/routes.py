@@ -70,7 +70,9 @@ class HttpRoutes:
         if self._policy.why_disabled(self._login_required):
             return ""
         host, _, port = address.rpartition(":")
-        return f"{scheme}://{'localhost' if host in ('0.0.0.0', '[::]') else host}:{port}/"
+        if host in ("0.0.0.0", "[::]"):  # all interfaces
+            host = "localhost"
+        return f"{scheme}://{host}:{port}/"
 
     async def keep_history(self) -> None:
         """Sample the figures for the console's charts, until cancelled."""
@@ -111,8 +113,10 @@ class HttpRoutes:
         return await self._handlers[path]()
 
     def _check_console(self, request: HttpRequest) -> None:
+        # If other machines can reach the console, access depends on whether authentication is on. The node knows
+        # that only while it serves clients.
         if self.broker is None and self._policy.mode != "off" and not self._policy.loopback:
-            raise self._not_serving()  # only an open node knows whether authentication is on
+            raise self._not_serving()
         self._policy.check(request.headers, self._login_required)
 
     def _open_api(self) -> Api:
@@ -141,12 +145,12 @@ class HttpRoutes:
         )
 
     async def _healthz(self) -> HttpResponse:
-        reasons, _ = await self._health.of_host()
-        return self._health_response("healthy", reasons)
+        liveness_failures, _ = await self._health.of_host()
+        return self._health_response("healthy", liveness_failures)
 
     async def _readyz(self, *other_reasons: str) -> HttpResponse:
-        _, reasons = await self._health.of_host()
-        return self._health_response("ready", [*reasons, *other_reasons])
+        _, readiness_failures = await self._health.of_host()
+        return self._health_response("ready", [*readiness_failures, *other_reasons])
 
     async def _metrics(self) -> HttpResponse:
         return response(200, METRICS_TYPE, await self._scrape())

@@ -1,4 +1,8 @@
-"""Broker configs. Those with a cluster setting can be changed as defaults for all brokers, and no others can."""
+"""Describes and alters Kafka's broker configs.
+
+Only the configs that map to one of Plait's cluster settings can be changed, and only for all brokers at once. As
+in Kafka, the `broker` "" stands for that cluster-wide default. A setting of None means unlimited.
+"""
 
 from __future__ import annotations
 
@@ -15,6 +19,7 @@ from plait.wire.addresses import join_address
 from plait.wire.errors import SettingInvalid
 from plait.wire.setting_limits import QUANTITY_MAX
 
+# Kafka's config sources DYNAMIC_DEFAULT_BROKER_CONFIG and STATIC_BROKER_CONFIG.
 CLUSTER_SOURCE = 3
 BROKER_SOURCE = 4
 SYNONYMS = {
@@ -32,6 +37,7 @@ MOVE_RATE = "leader.replication.throttled.rate"
 
 
 def _rate(text: str) -> int | None:
+    """Parse the throttle for replica moves. `integer(n)` makes a parser of integers that are at least n."""
     value = integer(MOVE_BYTES_PER_S_MIN)(text)
     return None if value > QUANTITY_MAX else value
 
@@ -67,6 +73,7 @@ DYNAMIC = {
     "transaction.max.timeout.ms": DynamicConfig("max_transaction_timeout_ms", Type.INT, integer(1)),
 }
 """The configs that can be changed."""
+# What to do instead, for the error about a config that cannot be changed.
 _INSTEAD = {
     "auto.create.topics.enable": "start the nodes with --kafka-auto-create-topics",
     "default.replication.factor": "use `plait cluster set default_replicas=N`, which also changes existing topics",
@@ -138,6 +145,7 @@ async def alter(request: Request, admin: AdminRequest, broker: str, changes: Map
     """
     values = {name: _parse(broker, name, text) for name, text in changes.items() if text is not None}
     given = {DYNAMIC[name].setting: value for name, value in values.items()}
+    # Deleting a config resets its setting. For a single broker nothing can be set, so there is nothing to reset.
     reset = [DYNAMIC[name].setting for name in changes if name in DYNAMIC and name not in values and not broker]
     try:
         request.broker.topology.check_cluster_settings(given)

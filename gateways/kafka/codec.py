@@ -1,4 +1,4 @@
-"""Builds the decoder or the encoder of a field table for one version.
+"""Builds the decoder or the encoder of a Kafka message, for one version, from the list of its fields (schema.py).
 
 Every choice that depends on the version is made once, when the closures are built. Adjacent fixed-size fields
 share one `struct` call.
@@ -70,6 +70,7 @@ class EncodedArray:
         other.write_to(self.parts)
 
     def write_to(self, parts: list[Any]) -> None:
+        """Append the items to a list of buffers. Its last buffer is a bytearray, before and after."""
         first, *others = self.parts
         parts[-1] += first
         if others:
@@ -153,6 +154,7 @@ def _layout(fields: list[Field]) -> struct.Struct:
 
 
 def _length_layout(field: Field, of_array: bool) -> struct.Struct:
+    """Return the layout of a length in a version that is not flexible: int16 for a string, and otherwise int32."""
     return struct.Struct(">h" if field.kind == "string" and not of_array else ">i")
 
 
@@ -169,6 +171,7 @@ def _group_fields(fields: list[Field], version: int) -> tuple[list[list[Field]],
 
 
 def _struct_class(fields: list[Field]) -> type[Struct]:
+    """Create a class whose attributes are the fields' defaults, for the fields that a message lacks."""
     defaults = {field.name: field.default for field in fields}
     for field in fields:
         if field.kind == STRUCT and not (field.array or field.nullable):
@@ -177,10 +180,10 @@ def _struct_class(fields: list[Field]) -> type[Struct]:
 
 
 class _Budget:
-    """The elements that the rest of a message may have."""
+    """Limits the array elements and tagged fields in one message. The class attributes are the initial values."""
 
     left = ELEMENTS_MAX
-    left_in_step = LONG_STEP_ITEMS
+    left_in_step = LONG_STEP_ITEMS  # until a decoder in steps yields
 
     def spend(self, count: int) -> None:
         self.left -= count
@@ -246,7 +249,11 @@ class _Readers:
         return read
 
     def struct_in_steps(self, fields: list[Field]) -> _ReadInSteps:
-        """Read each array in steps, and the fields between them as structs of their own."""
+        """Build a reader that yields only inside arrays.
+
+        The struct is cut at its arrays. The fields between two arrays are read at once, as if they were a struct
+        without tags. The last such piece also reads the tagged fields.
+        """
         arrays = []  # for each array: (reader of the fields before it, its name, its reader)
         since_array: list[Field] = []  # the positional fields since the previous array
         for field in fields:
@@ -302,7 +309,7 @@ class _Readers:
         return field.array and field.tag is None and self._version in field.versions
 
     def _field(self, field: Field) -> _Read:
-        nullable = self._version in field.nullable
+        nullable = self._version in field.nullable  # `nullable` has the versions in which the field may be null
         return self._array(field, nullable) if field.array else self._value(field, nullable)
 
     def _array(self, field: Field, nullable: bool) -> _Read:
@@ -465,7 +472,7 @@ class _Writers:
                 buffers = value if type(value) is list else [value]
                 size = sum(map(len, buffers))
                 parts[-1] += encode_length(size)
-                if size:
+                if size:  # records are not copied: they become buffers of their own, followed by a new bytearray
                     parts += (*buffers, bytearray())
             else:
                 data = value.encode() if kind == "string" else value
@@ -497,10 +504,12 @@ _SHORT_VARINTS = [_varint(value) for value in range(0x80)]
 
 
 def _compact_length(length: int) -> bytes:
+    """Encode a length for a flexible version: the varint of length + 1, so that null (-1) becomes 0."""
     return _SHORT_VARINTS[length + 1] if length < 0x7F else _varint(length + 1)
 
 
 def _encode_tags(tags: list[tuple[int, Field, _Write]], message: Mapping[str, Any]) -> bytes:
+    """Encode the tagged fields that differ from their defaults: their count, then each tag, size and value."""
     encoded = []
     for tag, field, write in tags:
         value = message.get(field.name, field.default)

@@ -1,4 +1,8 @@
-"""OffsetCommit, OffsetFetch and OffsetDelete."""
+"""OffsetCommit, OffsetFetch and OffsetDelete.
+
+A `view` is the result of looking up a requested topic: the topic, or an error code. A `row` is one partition in a
+response. `request.pacer` lets other tasks run during a large request.
+"""
 
 from __future__ import annotations
 
@@ -73,7 +77,7 @@ async def offset_fetch(request: Request) -> Response:
 
 async def _fetch_group(request: Request, group: Any) -> Response:
     try:
-        if group.topics is None:
+        if group.topics is None:  # the client asks for all topics
             return {"topics": await _fetch_all(request, group.group_id)}
         views = await _find(request, group.topics)
         topic_ids = [view.topic_id for view in views if isinstance(view, TopicView)]
@@ -182,14 +186,11 @@ async def offset_delete(request: Request) -> Response:
             return _row(partition, _partition_error(view))
         return _row(partition, Code.GROUP_SUBSCRIBED_TO_TOPIC if view.topic_id in kept else Code.NONE)
 
-    return {
-        "topics": [
-            _topic(
-                request, topic, [row(view, partition) async for partition in request.pacer.each(topic.partitions)]
-            )
-            for topic, view in zip(body.topics, views, strict=True)
-        ]
-    }
+    results = []
+    for topic, view in zip(body.topics, views, strict=True):
+        rows = [row(view, partition) async for partition in request.pacer.each(topic.partitions)]
+        results.append(_topic(request, topic, rows))
+    return {"topics": results}
 
 
 async def _find(request: Request, requested: Sequence[Any]) -> list[TopicView | Code]:
@@ -210,6 +211,7 @@ async def _find(request: Request, requested: Sequence[Any]) -> list[TopicView | 
         """Return False if the result may only be due to this node's metadata being behind."""
         if isinstance(view, Code):
             return view == Code.TOPIC_AUTHORIZATION_FAILED
+        # A commit or deletion may name a partition that was only just added.
         return is_fetch or all(partition.partition_index < view.partitions for partition in topic.partitions)
 
     views = [find(topic) async for topic in request.pacer.each(requested)]

@@ -41,8 +41,9 @@ async def share_fetch(request: Request) -> Response:
     listed = _listed(body)
     if body.share_session_epoch == OPEN_EPOCH and any(batches for _, batches in listed):
         raise KafkaError(Code.INVALID_REQUEST, "the request that opens a share session cannot acknowledge")
-    call = _Call(request, listed, "acknowledge_error")
+    call = _Call(request, listed, acknowledge_field="acknowledge_error")
     session = call.session
+    # `wanted` is the ordered set of partitions that the session fetches from. A request sends only its changes.
     session.wanted |= {key: None for key, _ in listed}
     for topic in body.forgotten_topics_data:
         for number in topic.partitions:
@@ -59,12 +60,13 @@ async def share_fetch(request: Request) -> Response:
 async def share_acknowledge(request: Request) -> Response:
     if request.body.share_session_epoch == OPEN_EPOCH:
         raise KafkaError(Code.INVALID_SHARE_SESSION_EPOCH, "only ShareFetch can open a share session")
-    call = _Call(request, _listed(request.body), "error")
+    call = _Call(request, _listed(request.body), acknowledge_field="error")
     call.acknowledge()
     return await call.finish()
 
 
 def _listed(body: Any) -> list[tuple[Key, Sequence[Any]]]:
+    """Return the key, (topic id, partition), of each partition in the request, with its acknowledgements."""
     return [
         ((topic.topic_id, partition.partition_index), partition.acknowledgement_batches)
         for topic in body.topics
@@ -88,7 +90,7 @@ class _Call:
         """The prefix of the response fields for a failed acknowledgement, which differs between the two APIs."""
         self._listed = listed
         self._rows: dict[Key, Response] = {key: {} for key, _ in listed}
-        self._settling: list[tuple[Key, Promise[Any]]] = []
+        self._settling: list[tuple[Key, Promise[Any]]] = []  # the acknowledgements in flight
         self._closing: list[Promise[Any] | None] = []
         self._lock_ms: list[int] = []
         """The lock duration of each partition used. The response has room for one, and reports the shortest."""
@@ -154,7 +156,7 @@ class _Call:
                 reason = f"the lock on the offsets {first} to {last} has ended; acknowledge sooner"
                 self._fail(key, KafkaError(Code.INVALID_RECORD_STATE, reason), self._acknowledge_field)
         session = self.session
-        # Forget the partitions that the client has dropped, once it holds none of their records.
+        # Forget the partitions that the client no longer fetches from, once it holds none of their records.
         if len(session.partitions) > len(session.wanted):
             session.partitions = {
                 key: partition
@@ -199,7 +201,7 @@ class _Call:
         return self._request.broker.share_groups.lease_ms(self._config, partition.topic)
 
     async def _find_available(self, partitions: dict[Key, SharePartition], wait_ms: int) -> list[tuple[Key, int]]:
-        """Return the partitions that have records, and how many, as soon as one has. The order is random."""
+        """Wait until some partition has records. Return those that have, with their counts, in random order."""
         first: Promise[None] = Promise()
         # A receive of 0 records leases nothing, and only reports what is available.
         probes = {
@@ -209,6 +211,7 @@ class _Call:
         try:
             for probe in probes.values():
                 probe.then(lambda _: first.resolve(None))
+            # A long poll ends with the first answer. Without a wait, every partition answers at once.
             answered = first if wait_ms else all_of(probes.values())
             await answered.wait()
             await trio.lowlevel.checkpoint()  # the other partitions answer in the same turn
@@ -319,7 +322,7 @@ class _Call:
         row = self._rows.setdefault(key, {})
         code = row[f"{field}_code"] = request.code(error, Scope.TOPIC)
         row[f"{field}_message"] = request.message(error)
-        if field == "error":  # not a fetch's "acknowledge_error", after which it still waits for records
+        if field == "error":  # a fetch still waits for records after a mere "acknowledge_error"
             self._has_failed = True
         partition = self.session.partitions.get(key)
         if code == Code.NOT_LEADER_OR_FOLLOWER and partition is not None:

@@ -46,6 +46,7 @@ async def hello(request: Request) -> Reply:
         protocol = integer(args[1], "Protocol version is not an integer or out of range")
         if protocol not in (2, 3):
             raise RedisError("unsupported protocol version", "NOPROTO")
+    # The syntax is HELLO [protocol [AUTH user password] [SETNAME name]], and args[0] is the command's name.
     at = 2
     while at < len(args):
         if args[at].upper() == b"AUTH" and at + 2 < len(args):
@@ -93,7 +94,7 @@ def ping(request: Request) -> Reply:
     message = request.args[1:]
     if len(message) > 1:
         raise wrong_arity("PING")
-    if session.subscribed and session.protocol == 2:
+    if session.subscribed and session.protocol == 2:  # as in Redis, a RESP2 subscriber gets an array
         return [b"pong", b"".join(message)]
     return message[0] if message else Status("PONG")
 
@@ -103,7 +104,7 @@ def reset(request: Request) -> Reply:
     session.clear_states()
     session.protocol = 2
     session.database = 0
-    session.replies_to_drop = 0
+    session.replies_to_drop = 0  # undoes CLIENT REPLY OFF or SKIP
     session.transaction = None
     session.subscribed = False
     session.log_out()
@@ -115,6 +116,7 @@ def quit_(request: Request) -> Reply:
     return OK
 
 
+# The numbers are Redis arities, which count the command's name. -2 means at least two.
 HANDLERS: Handlers = {
     "HELLO": Command(hello, -1),
     "AUTH": Command(auth, -2),

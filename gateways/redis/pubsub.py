@@ -43,6 +43,7 @@ class Subscriber:
             pubsub.unsubscribe(kind, name)
             events.append(self._event(kind, b"unsubscribe", name, len(own)))
         self._session.subscribed = any(pubsub.subscriptions.values())
+        # As in Redis, a client that had nothing to unsubscribe from gets one event, with a null name.
         return events or self._event(kind, b"unsubscribe", None, 0)
 
     def close(self) -> None:
@@ -62,6 +63,7 @@ class Subscriber:
     def _deliver(self, kind: SubscriptionKind, name: bytes, channel: bytes, message: bytes) -> bool:
         """Push a message to the client. Return False if its connection is closing."""
         session = self._session
+        # `deferred` has the messages that wait for the reply to a running command.
         if session.write_buffer.size_bytes + len(session.deferred) + len(message) > UNSENT_BYTES_MAX:
             reason = f"the subscriber is more than {UNSENT_BYTES_MAX} bytes behind"
             session.node.access.limits_reached.reached("pubsub_unsent_bytes", reason)
@@ -91,9 +93,10 @@ def publish(kind: SubscriptionKind, request: Request) -> Reply:
 
 
 def _targets(request: Request) -> tuple[()] | None:
-    """Tell `Overlap` whether a PUBLISH may run alongside others: () if it may, and None if it must run alone.
+    """Return what a PUBLISH changes, by which the session decides whether pipelined commands may overlap.
 
-    Only messages up to ORDERED_BYTES_MAX keep their order when several are in flight.
+    It changes nothing, so the result is (). But None makes it run alone, because only messages up to
+    ORDERED_BYTES_MAX keep their order when several are in flight.
     """
     return () if len(request.args[2]) <= ORDERED_BYTES_MAX else None
 

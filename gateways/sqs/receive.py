@@ -61,7 +61,7 @@ def _receive(request: Request, params: ReceiveMessage, queue: SqsQueue) -> Pendi
     wait_s = queue.wait_s if params.wait_time_seconds is None else params.wait_time_seconds
     options = ReceiveOptions(
         request_id=COUNTED_REQUEST + request_id,  # with this prefix, every timeout counts toward maxReceiveCount
-        attempt=request.env.clock.wall_ms() if attempt_id else 0,  # must be higher for each retry
+        attempt=request.env.clock.wall_ms() if attempt_id else 0,  # the time, since each retry needs a higher one
         max_records=params.max_number_of_messages,
         lease_ms=visibility_ms or BRIEF_LEASE_MS,
         wait_ms=wait_s * 1_000,
@@ -72,6 +72,7 @@ def _receive(request: Request, params: ReceiveMessage, queue: SqsQueue) -> Pendi
     receiving = request.broker.receiver.receive(*queue.source, options)
 
     def respond() -> Result | Promise[Result]:
+        # A failure that the client should survive: it is temporary, or the receive was ended (Closed).
         if isinstance(receiving.error, PlaitError) and (
             receiving.error.retriable or isinstance(receiving.error, Closed)
         ):
@@ -206,6 +207,7 @@ def _chosen(attributes: Mapping[str, Attribute], names: Sequence[str]) -> Mappin
     wanted = set(names)
     if not wanted.isdisjoint(("All", "*")):
         return attributes
+    # ".*" gives the empty prefix, which every name has.
     prefixes = tuple(name.removesuffix(".*") for name in wanted if name.endswith(".*"))
     return {
         name: attribute for name, attribute in attributes.items() if name in wanted or name.startswith(prefixes)

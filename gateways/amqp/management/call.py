@@ -1,4 +1,7 @@
-"""What a handler gets for one request, and the errors that it raises."""
+"""What a handler of the RabbitMQ management API gets for one request, and the errors that it raises.
+
+Each virtual host is backed by a Plait *namespace*, which prefixes the names of its queues.
+"""
 
 from __future__ import annotations
 

@@ -34,7 +34,10 @@ from replication.runtime.promise import Promise
 
 H = TypeVar("H", bound=file.InHost)
 Outcome = Literal["created", "updated", "existing"]
-"""What importing an object does. "existing" means that it is left as it is."""
+"""What importing an object does. "existing" means that it is left as it is.
+
+In place of an outcome, None stands for something that is not counted, such as a built-in exchange.
+"""
 KINDS = ("vhost", "policy", "exchange", "queue", "binding", "user", "permission")
 TASKS = 32
 """Queues that an import declares at a time."""
@@ -94,12 +97,12 @@ class Importer:
         """The policy changes that a dry run would make, for the preview in its report."""
 
     async def run(self, definitions: file.Definitions) -> Report:
-        """Import all that can be imported. Raises only a temporary failure, after which it can be repeated."""
+        """Import all that can be imported. Raises only temporary errors, after which the import can be rerun."""
         await self._admin.topology.refresh().wait()
         listed = {host.name: host for host in definitions.vhosts}
         with ExitStack() as sessions:
             names = dict.fromkeys([*listed, *(item.vhost for item in definitions.in_hosts())])
-            # The virtual hosts `a` and `/a` both want the namespace `a`. The one without a slash gets it.
+            # The virtual hosts `a` and `/a` both want the namespace `a`. Import `a` first, so that it wins.
             for vhost in sorted(names, key=lambda name: name.startswith("/")):
                 with self._attempt("vhost", None, vhost):
                     namespace = await self._vhost(vhost, listed.get(vhost))
@@ -167,7 +170,8 @@ class Importer:
         If a policy is invalid, those of lower priority fail too, because they could apply to its queues instead.
         """
         stored = {(policy.name, policy.operator): policy for policy in session.policies.list()}
-        highest_failed: dict[bool, file.Policy] = {}  # by whether it is an operator policy
+        # The invalid policy with the highest priority. The key is True for operator policies, and else False.
+        highest_failed: dict[bool, file.Policy] = {}
         valid = []
         for given, is_operator in self._given_policies(vhost, definitions):
             is_valid = False
@@ -180,7 +184,7 @@ class Importer:
                 check_policy(policy)
                 valid.append((policy, self._outcome(stored.get((given.name, is_operator)), policy)))
                 is_valid = True
-            if not is_valid:
+            if not is_valid:  # `_attempt` has caught and reported an error
                 highest_failed.setdefault(is_operator, given)
         return valid
 
@@ -193,7 +197,7 @@ class Importer:
                 await session.topology.through_election(
                     lambda: session.policies.put(*changed, imported=True).wait()
                 )
-            elif changed and session.names.name != _EMPTY_NAMESPACE:
+            elif changed and session.names.name != _EMPTY_NAMESPACE:  # a dry run, in a host that exists
                 self._changes += await session.policies.changes(*changed, imported=True)
             for _, outcome in valid:
                 self._count("policy", outcome)
@@ -244,9 +248,10 @@ class Importer:
                 settings = given.plait_settings or new.settings(session.names.ambiguous_owner(name))
                 session.topology.check_settings("topic" if new.kind == "topic" else "queue", name, settings)
                 return await self._store(None, new, lambda: session.admin.create(new.kind, name, settings))
+            # The queue exists. This raises SettingInvalid if the file declares it differently.
             new.check_equivalent(old.kind, settings_to_mapping(old.declared or old.settings))
         except SettingInvalid as error:
-            if old is None:
+            if old is None:  # a new queue's declaration is invalid
                 raise
             self._note("queue", given.vhost, name, f"it exists with other settings, and was kept: {error.message}")
         return "existing"
@@ -255,6 +260,7 @@ class Importer:
         new = BindingInfo(
             given.source, given.destination, given.destination_type, given.routing_key, given.arguments
         )
+        # Skip the default exchange's implicit bindings, and those to the queues that `_queue` skips.
         if not new.source or (new.to == "queue" and new.destination.startswith(RESERVED_PREFIX)):
             return None
         old = new if session.exchanges.is_bound(new) else None  # an existing binding has nothing to update
@@ -278,6 +284,7 @@ class Importer:
             # The management API answers with an error for a note of the kind "login", and only logs a "user" note.
             kind = "user" if wants_no_password else "login"
             self._note(kind, None, name, f"{password_problem}; set a password with `plait user passwd`")
+        # A Plait export lists the user's properties that it had to leave out. Report those that the user lacks.
         missing = [detail for detail in user.not_exported if detail not in users.not_exportable(name)]
         if missing:
             self._note("login", None, name, f"an export cannot restore its {', '.join(missing)}; a backup can")
@@ -302,10 +309,12 @@ class Importer:
         if user.password:
             password_hashes = await self._broker.users.hash_for(old.name, user.password)
             return self._broker.access.catalogue.accounts.has_password(old.name, password_hashes)
+        # The file has no hash, which matches any password, or it has one of Plait's own SCRAM hashes.
         if user.password_hash is None or user.hashing_algorithm == accounts.SCRAM:
             exported_hash = accounts.exported_login(old)["password_hash"]
             return user.password_hash is None or user.password_hash == exported_hash
-        stored_hash = import_hash(algorithm="", encoded=user.password_hash)  # its size shows the algorithm
+        # It has one of RabbitMQ's hashes, whose size shows the algorithm.
+        stored_hash = import_hash(algorithm="", encoded=user.password_hash)
         return self._broker.access.catalogue.accounts.has_hash(old.name, stored_hash)
 
     async def _permission(self, session: BrokerSession, given: file.Permission) -> Outcome:
@@ -406,8 +415,8 @@ def _check_password(user: file.User, old: StoredUser | None) -> tuple[file.User,
         if user.hashing_algorithm != accounts.SCRAM and not user.password:
             import_hash(user.hashing_algorithm or "", user.password_hash or "")  # raises if it is unusable
     except BadRequest as error:
-        # A new user is then created without a password. For an existing user it is an error, unless that user has
-        # no password and the same tags, as after an earlier import of this file.
+        # The hash is unusable. A new user is created without a password. For an existing user this is an error,
+        # unless that user has no password and the same tags, as after an earlier import of this file.
         if old is not None and (old.password or [*old.tags] != user.tag_list):
             raise
         return msgspec.structs.replace(user, password_hash=None), error.message

@@ -1,4 +1,7 @@
-"""Commands for exchanges and bindings, which include SNS topics and subscriptions.
+"""Builds the commands that apply a definitions file's exchanges and bindings, including those for SNS.
+
+`body` is an item as the file gives it, `place` is where in the file it stands, and `state` has the cluster's
+definitions. A `host` is a virtual host.
 
 An SNS topic is a fanout exchange. An SNS subscription is a binding to a queue, without a routing key or
 arguments. Both keep their SNS settings as *attributes*.
@@ -58,14 +61,14 @@ def put_exchange(state: State, place: Place, body: Any) -> Iterator[Command]:
 
 def put_binding(state: State, place: Place, body: Any) -> Iterator[Command]:
     host = state.names.host_at(place)
-    source = place.parent.name
+    source = place.parent.name  # a binding is listed under its source exchange
     given = convert(body, schema.Binding)
     if bool(given.queue) == bool(given.exchange):
         raise BadRequest("a binding needs either `queue`, which may name a topic, or `exchange`")
     destination = given.exchange or state.names.resolve(place.namespace, given.queue)
     may_have_attributes = bool(given.queue) and given.routing_key == "" and not given.arguments
 
-    if given.sns is None:
+    if given.sns is None:  # an ordinary binding, which must lose any SNS attributes that it has
         to = "queue" if given.queue else "exchange"
         yield Bind(host, source, to, destination, str(given.routing_key), given.arguments, log_time_ms=0)
         if may_have_attributes:
@@ -81,6 +84,7 @@ def put_binding(state: State, place: Place, body: Any) -> Iterator[Command]:
 
 
 def _subscription_attributes(given: dict[str, str], old: Mapping[str, str]) -> dict[str, str | None]:
+    """Return an SNS subscription's attributes. The file's values override the default and recorded ones."""
     if REDRIVE in given and "dead_letter" not in given:
         raise BadRequest(f"in place of {REDRIVE}, name the queue as dead_letter")
     unchecked = {name: given[name] for name in ("dead_letter", *_SNS_RECORDED) if name in given}

@@ -1,7 +1,9 @@
-"""Finds the logins that would fail, or would select another user or role.
+"""Finds the logins that would fail, or would select another user or role, if a definitions file were applied.
 
-An *issuer* is a trusted source of tokens. Its `users` are *mappings*, ordered pairs of a claim's value and a
-user, of which the first that matches a token applies. Without mappings, the claim itself names the user.
+A `Plan` has the cluster's definitions `before` and `after` the file.
+
+An *issuer* is a trusted source of tokens. Its `users` are an ordered list of *mappings*, each from a claim's value
+to a user. The first mapping that matches a token applies. Without mappings, the claim itself names the user.
 """
 
 from __future__ import annotations
@@ -93,7 +95,8 @@ def _compare_issuer(old: Issuer, new: Issuer | None) -> Iterator[str]:
         yield "would close the connections whose tokens have expired"
     if new.users and not old.users:
         yield "would refuse the tokens that name a user who is not mapped"
-    lost = sorted({old.user_of(value) for value, _ in old.users if new.user_of(value) != old.user_of(value)})
+    remapped_values = [value for value, _ in old.users if new.user_of(value) != old.user_of(value)]
+    lost = sorted({old.user_of(value) for value in remapped_values})
     if lost:
         yield f"would no longer let the same tokens log in as {listing(lost)}"
     gained = fallthrough_users(old, new)

@@ -93,7 +93,10 @@ class TestingApi:
         return {}
 
     async def _published(self, call: Call, name: str) -> Json:
-        """List the messages in the test journal. "forgotten" counts those that it no longer keeps."""
+        """List the messages in the journal, which records publishes for tests.
+
+        "forgotten" counts those that it no longer keeps. A *key* is a queue's or topic's name with its namespace.
+        """
         controls = self._controls
         keys = controls.find(call.broker.names.name, name)
         messages = [

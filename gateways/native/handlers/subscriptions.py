@@ -14,6 +14,7 @@ from plait.wire.native.requests import subscriptions
 def subscribe(session: Session, request: subscriptions.Subscribe, _: memoryview) -> None:
     """Create a shared subscription unless it exists."""
     promise = session.broker.subscriptions.subscribe(request.name, request.subscription, request.settings)
+    # Remember which settings this client relies on, so that `plait apply` does not change them by surprise.
     session.broker.note_declaration(request.name, request.subscription, request.settings, promise)
     session.reply(request.correlation, promise)
 
@@ -61,7 +62,7 @@ def position(session: Session, request: subscriptions.Position, _: memoryview) -
     promise = session.broker.subscriptions.position(
         request.name,
         request.subscription,
-        request.known,
+        request.known,  # the seek that the client knows of; the long poll waits for a newer one
         min(request.wait_ms, session.limits.fetch_wait_ms_max),
     )
     session.reply_with(request.correlation, promise, encode, long_poll=True)

@@ -23,6 +23,7 @@ const SubscriptionEffect = ({ target }) => html`
 
 function Form({ path, target, onDone, onClose }) {
   async function send({ leased }) {
+    // The checkbox gives "on" or undefined. Send true, or leave the field out.
     const { purged } = await actAndAwaitFigures([...path, "purge"], { leased: leased && true });
     onDone(`Purged ${plural(purged, "message")}.`);
   }

@@ -28,6 +28,7 @@ const COLUMNS = [
   },
 ];
 
+// With tiered storage, two more columns go before the last one.
 const TIERED = COLUMNS.toSpliced(
   -1,
   0,
@@ -37,6 +38,7 @@ const TIERED = COLUMNS.toSpliced(
 const columns = (rows) => (rows.some((row) => "archived_bytes" in row) ? TIERED : COLUMNS);
 
 const UNKNOWN = { start: null, end: null, backlog_records: null, backlog_bytes: null };
+// A failed partition that lists no replicas has no figures to show, so they are replaced with null.
 const known = (row) => (row.failure && !row.replicas.length ? { ...row, ...UNKNOWN } : row);
 
 /** Names the partitions that a list of messages or leases leaves out. */

@@ -7,15 +7,16 @@ const DENIED_REFRESH_MS = 5000;
 const RETRIED_CODES = ["unreachable", "unavailable", "timed_out"];
 
 /**
- * GET a URL, again `everyMs` after each response (never if 0), and after the event `refreshOn`.
- * Returns { data, error }. The last data stays after an error, and while another query of the same path loads.
+ * GET a URL, and return { data, error }. Load it again `everyMs` after each response, and after the event
+ * `refreshOn`. If `everyMs` is 0, only a temporary error is retried by a timer.
+ * The last data stays after an error, and while the same path loads with another query string.
  */
 export function useResource(url, { everyMs = REFRESH_MS, refreshOn = DATA_CHANGED } = {}) {
   const [state, setState] = useState({});
   const path = url.split("?")[0];
   useEffect(() => {
     let timer;
-    let latest = 0;
+    let latest = 0; // the number of the newest request; responses to older ones are ignored
     async function load() {
       clearTimeout(timer);
       const number = ++latest;
@@ -24,6 +25,7 @@ export function useResource(url, { everyMs = REFRESH_MS, refreshOn = DATA_CHANGE
         (error) => ({ error }),
       );
       if (number !== latest) return;
+      // `result` has either data or an error. After an error, keep the old data if it is for the same URL.
       setState((old) => ({ url, path, data: old.url === url ? old.data : undefined, ...result }));
       if (everyMs || RETRIED_CODES.includes(result.error?.code))
         timer = setTimeout(loadIfVisible, everyMs || REFRESH_MS);
@@ -35,7 +37,7 @@ export function useResource(url, { everyMs = REFRESH_MS, refreshOn = DATA_CHANGE
     load();
     addEventListener(refreshOn, load);
     return () => {
-      latest++;
+      latest++; // ignore the request in flight
       clearTimeout(timer);
       removeEventListener(refreshOn, load);
     };
@@ -43,7 +45,7 @@ export function useResource(url, { everyMs = REFRESH_MS, refreshOn = DATA_CHANGE
   return state.path === path ? state : {};
 }
 
-/** The broker's reasons why the user may not open a page, or take an action that belongs to no one object. */
+/** Maps each page or general action (such as "create_queue") that the user is denied to the broker's reason. */
 export const useDenied = () => useResource(apiUrl(["denied"]), { everyMs: DENIED_REFRESH_MS }).data?.denied ?? {};
 
 /** Returns { submit, busy, error }. `submit` handles a form's event by passing its fields to `action`. */
