@@ -74,8 +74,8 @@ def compile_rules(pattern: str) -> list[Rule]:
 def sample_name(rule: str) -> str | None:
     """Return a made-up name that only this glob and wider ones match.
 
-    A rule that matches the sample therefore covers the whole glob. Returns None for a regular expression, and for
-    a glob with a character class.
+    For "orders.*", it is "orders." followed by a long run of NULs. A rule that matches the sample therefore covers
+    the whole glob. Returns None for a regular expression, and for a glob with a character class.
     """
     if rule in EVERY_NAME:
         return _ANY_TEXT
@@ -135,7 +135,8 @@ def _regex_of(rule: str) -> str:
 def _compile(rule: str) -> Callable[[str], bool | None]:
     """Return a function that tests a name against a rule.
 
-    Raises BadRequest. Never call this while applying a command: versions accept different expressions.
+    Raises BadRequest. Never call this while applying a replicated command: versions of Plait accept different
+    expressions, so their replicas would diverge.
     """
     if len(rule) > PATTERN_CHARACTERS_MAX and rule.startswith(REGEX_PREFIX):
         raise BadRequest(f"a pattern has at most {PATTERN_CHARACTERS_MAX:,} characters; nothing was changed")
@@ -147,6 +148,7 @@ def _compile(rule: str) -> Callable[[str], bool | None]:
     except ValueError as error:
         problem = f"{_regex_of(rule)!r:.100} is not a valid regular expression: {error}"
         raise BadRequest(f"{problem}; nothing was changed") from None
+    # A RabbitMQ expression is stored as ".*(?:expression).*", which amounts to a search for the expression.
     if expression := _rabbitmq_expression(rule):
         with suppress(ValueError):
             search = compile_pattern(expression, is_python=True)

@@ -1,4 +1,8 @@
-"""Converts the catalogue to backup entries, and an entry to the commands that restore it."""
+"""Converts the catalogue to backup entries, and an entry to the commands that restore it.
+
+The *catalogue* is the cluster's replicated metadata. In it, a `Topic` is either a topic or a queue, and a `host`
+is a virtual host.
+"""
 
 from __future__ import annotations
 
@@ -84,7 +88,7 @@ def entries_of(catalogue: Catalogue, *, with_loading: bool) -> Iterator[Entry]:
     if not with_loading:
         topics = [topic for topic in topics if not topic.is_loading]
     names = {topic.name for topic in topics}
-    paused_deadlines = {}  # of restored Redis keys whose expiry has not resumed yet
+    paused_deadlines = {}  # the expiry times of restored Redis keys whose expiry has not resumed yet
     subscriptions = []
     for topic in topics:
         if topic.restore and topic.restore.deadline_ms:
@@ -140,7 +144,8 @@ def _topic_entry(topic: Topic, owner: str) -> TopicEntry:
     settings = without_newest_defaults(settings_to_mapping(topic.declared))
     entry = kind(topic.name, settings, topic.topic_id, owner or UNSET)
     dead_letter_settings = ("dead_letter", "dead_letter_exchange", "dead_letter_routing_key")
-    # If a policy has set any of these, as `overlay.sources` tells, save their values: `topic.declared` lacks them.
+    # `topic.declared` lacks what policies have set, which `overlay.sources` lists. If a policy has set any of the
+    # dead-letter settings, save the values in effect too.
     if isinstance(entry, QueueEntry) and topic.overlay and topic.overlay.sources.keys() & dead_letter_settings:
         entry.policy_dead_letter = {name: getattr(topic.settings, name) for name in dead_letter_settings}
     return entry
@@ -174,7 +179,8 @@ def _routing_entries(catalogue: Catalogue, queues: set[str]) -> Iterator[Entry]:
     auto_delete = {(exchange.host, exchange.name) for exchange in exchanges.declared() if exchange.auto_delete}
     auto_delete &= _sources_of(exchanges.bindings)  # an exchange that was never bound is not deleted
     dropped: set[tuple[str, str]] = set()
-    # An auto-delete exchange goes with its last binding, and so do the bindings to it.
+    # Drop each auto-delete exchange that has no binding left, along with the bindings to it. That may leave
+    # another exchange without bindings, so repeat until none is dropped.
     while True:
         unbound = auto_delete - dropped - _sources_of(bindings)
         if not unbound:
@@ -198,6 +204,7 @@ def _routing_entries(catalogue: Catalogue, queues: set[str]) -> Iterator[Entry]:
         )
     for binding in bindings:
         attributes_key = binding.host, binding.source, binding.destination
+        # Only a plain binding, one to a queue without a routing key or arguments, can have attributes.
         attributes = dict(exchanges.attributes.get(attributes_key)) if binding.is_plain else {}
         yield BindingEntry(
             binding.host,
@@ -235,9 +242,9 @@ def restore_commands(entry: Entry, catalogue: Catalogue, now_ms: int, avoid: lis
         case SettingEntry(name, value):
             return [ChangeClusterSettings({name: value}, [], now_ms)]
         case NamespaceEntry(name, host, dict(fields)):  # a virtual host with settings
-            # `given_name` is the host's name for AMQP clients, and is optional.
+            # The optional field `given_name` is the name by which AMQP clients know the host.
             put = PutVirtualHost(str(fields.get("given_name", host)), name, fields, now_ms)
-            # If PutVirtualHost created the host, it would set `given_name`. CreateVirtualHost leaves that empty.
+            # PutVirtualHost would set `given_name` if it created the host. So create a host without one first.
             return [put] if "given_name" in fields else [CreateVirtualHost(host, name, now_ms), put]
         case NamespaceEntry(name, host):
             return [CreateVirtualHost(host, name, now_ms)]
@@ -300,7 +307,7 @@ def _permission_commands(entry: PermissionEntry, base: SetPermissions, now_ms: i
     if base.user == EVERYONE:  # Kafka's `User:*`, which has only ACLs
         return [add_acls]
     commands: list[Command] = []
-    if needs_level_8:  # such ACLs may deny, so they must be in place before anything is granted
+    if needs_level_8:  # ACLs of feature level 8 may deny, so they must be in place before anything is granted
         commands.append(add_acls)
     commands.append(base)
     rights = {"view": entry.view, "group": entry.group, "create": entry.create, "acls": entry.acls}

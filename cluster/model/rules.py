@@ -58,8 +58,8 @@ class Rules(Struct, frozen=True, kw_only=True):
     by_amqp: bool = False
     by_kafka: bool = False
     by_redis: bool = False
-    """These three say which protocol's client created the queue or topic. `by_redis` allows FLUSHALL to delete a
-    stream, SET to replace it, and XADD to use up its IDs.
+    """These three say which protocol's client created the queue or topic. Only for a stream that Redis created may
+    FLUSHALL delete it, SET replace it, or XADD use up its IDs.
     """
     declared_in: str | None = None
     """The namespace in which an AMQP client declared it, if its stored name does not show that."""
@@ -71,7 +71,7 @@ class Rules(Struct, frozen=True, kw_only=True):
     message_ttl_ms: int | None = None
     consumer_timeout_ms: int | None = None
     highest_priority: int = PRIORITY_MAX
-    """AMQP's `x-max-priority`, but at least PRIORITY_MAX, which is the limit of the setting `max_priority`."""
+    """AMQP's `x-max-priority`, but at least PRIORITY_MAX (9), the highest value of the setting `max_priority`."""
     has_strict_priorities: bool = False
     delayed_retry: DelayedRetry = NO_DELAYED_RETRY
     dead_letters_rejected: bool = False
@@ -96,7 +96,7 @@ class Rules(Struct, frozen=True, kw_only=True):
             if amqp_priority < QUORUM_HIGH_PRIORITY:
                 return 0
             return min(QUORUM_HIGH_PRIORITY, max_priority)
-        if max_priority == PRIORITY_MAX:  # the setting cannot be higher, but AMQP's `x-max-priority` can
+        if max_priority == PRIORITY_MAX:  # the setting stops at 9, so the queue's `x-max-priority` may be higher
             return min(amqp_priority, self.highest_priority)
         return min(amqp_priority, max_priority)
 
@@ -156,8 +156,8 @@ def _delayed_retry(attributes: Attributes) -> DelayedRetry:
 
     As in RabbitMQ, a declaration never fails because of these arguments. Invalid ones turn the delay off.
     """
-    # The client's retry arguments have no attributes of their own: they are in the JSON of OTHER_ARGUMENTS. So
-    # `given` has the client's values, and `_argument` finds only a policy's.
+    # The client's retry arguments have no attributes of their own: they are stored as JSON in the one attribute
+    # OTHER_ARGUMENTS. So here `_argument` finds only a policy's values, and `given` has the client's.
     given = given_arguments(attributes) if OTHER_ARGUMENTS in attributes else {}
     retry_type = _argument(attributes, "x-delayed-retry-type") or given.get("x-delayed-retry-type")
     if retry_type not in RETRY_TYPES:

@@ -54,7 +54,7 @@ class Backtracking:
         if part.text in LOOKAROUNDS:
             return self._lookaround(part, start)
         ends = self._repeat(part, start, forward) if part.kind == "repeat" else self._choice(part, start, forward)
-        is_atomic = part.mode == "+" or part.text == "(?>"
+        is_atomic = part.mode == "+" or part.text == "(?>"  # a possessive repeat, or an atomic group
         return islice(ends, 1) if is_atomic else ends  # an atomic part keeps its first match
 
     def _count_step(self) -> None:
@@ -107,12 +107,13 @@ class Backtracking:
                 branches = [Part("sequence")]  # matches the empty text
         for branch in branches:
             for end in self._ends(branch, start, forward):
-                if choice.captures:
+                if choice.captures:  # the number of a capturing group, or 0
                     yield _State(end.at, end.captured | {choice.captures: self._between(start.at, end.at)})
                 else:
                     yield end
 
     def _lookaround(self, choice: Part, start: _State) -> Iterator[_State]:
+        # `choice.text` is how the group opens: "(?=", "(?!", "(?<=" or "(?<!".
         is_lookahead = "<" not in choice.text
         is_negative = "!" in choice.text
         end = next(self._choice(choice, start, forward=is_lookahead), None)
@@ -125,7 +126,8 @@ class Backtracking:
     def _repeat(self, repeat: Part, start: _State, forward: bool) -> Iterator[_State]:
         """Yield the states after each allowed number of rounds, by a depth-first search.
 
-        A lazy repetition yields a state before it tries another round from there, and a greedy one after.
+        A round is one match of the repeated part, and `repeat.low` to `repeat.high` rounds are allowed. A lazy
+        repetition yields a state before it tries another round from there, and a greedy one after.
         """
         is_lazy = repeat.mode == "?"
         path: list[_State] = []  # path[n] is the state after n rounds that is being explored
@@ -143,7 +145,7 @@ class Backtracking:
             elif rounds == repeat.high:
                 yield state
             elif rounds > repeat.low and state.at == path[-1].at:
-                yield state  # an optional round that took no character is the last, or they would never end
+                yield state  # stop after an optional round that matched the empty text, which could repeat forever
             else:
                 if is_lazy and rounds >= repeat.low:
                     yield state
@@ -152,7 +154,8 @@ class Backtracking:
 
     def _referred_text(self, part: Part, state: _State) -> str | None:
         """Return the text of the group that a part refers to, or None if that group has not matched."""
-        return state.captured.get(self._structure.groups.get(part.reference, 0))
+        group_number = self._structure.groups.get(part.reference, 0)  # no group has the number 0
+        return state.captured.get(group_number)
 
     def _between(self, one: int, other: int) -> str:
         return self._name[min(one, other) : max(one, other)]

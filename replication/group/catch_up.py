@@ -112,6 +112,7 @@ class CatchUp:
             # A limit of one byte reads one entry. A probe stays small, because it is resent until it is answered.
             return 1
         size_bytes = min(self._throttle.window(progress.node).size_bytes, self._reads.read_bytes)
+        # A boost up to BOOSTED_STEPS only allows more steps in flight. What exceeds it makes each step larger.
         size_factor = max(self._gain(progress).boost // BOOSTED_STEPS, 1)
         return size_bytes * size_factor
 
@@ -124,6 +125,7 @@ class CatchUp:
         previous = self._gains.setdefault(progress.replica, sample)
         if now_ns - previous.at_ns < NS_PER_S:
             return previous
+        # A sample from before the follower fell behind this time is ignored, so the boost starts again at 1.
         is_same_catch_up = previous.at_ns >= progress.behind_since_ns
         if is_same_catch_up:
             copied = sample.match - previous.match
@@ -157,7 +159,8 @@ class CatchUp:
         self.steps.append(step)
         try:
             with step.waiting:
-                charged_bytes = payload_bytes_of(entries) // gain.boost  # so that the boost lets more be in flight
+                # The follower's node has a window of bytes in flight. A boosted step is charged less, so more fit.
+                charged_bytes = payload_bytes_of(entries) // gain.boost
                 async with self._throttle.window(progress.node).turn(charged_bytes):
                     is_sent = True
                     send(entries)

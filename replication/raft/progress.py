@@ -61,7 +61,7 @@ class Progress:
         self.sequence = 0
         """Sequence number of the last append sent."""
         self.sent_commit = 0
-        """The commit index that was last sent in an append, or in a heartbeat sent for that purpose."""
+        """The commit index that was last sent in an append, or in a heartbeat sent only to announce it."""
         self.readers_until_ns = 0
         """Until then the follower serves readers, so it gets entries and the commit index at once."""
         self.confirmed_sequence = 0
@@ -75,7 +75,7 @@ class Progress:
         self.window_bytes = 0
         self.probed_ns: int | None = None
         """When the outstanding probe or snapshot offer was sent. None allows the next one."""
-        self.probe_bytes = 0
+        self.probe_bytes = 0  # the payload size of the outstanding probe
         self.needs_probe = False
         """Whether to send an Append even without new entries, to check where the follower's log matches."""
         self.loading = False

@@ -100,8 +100,8 @@ class SnapshotTransfers:
         self.counters = TransferCounters()
         self._sender = SnapshotSender(environment, log_of, settings, self.counters, throttle, is_throttled)
         self._throttle = throttle
-        self._hurried_ns: dict[int, int] = {}  # by node
-        self._rounds: dict[int, _Round] = {}  # by log, oldest first
+        self._hurried_ns: dict[int, int] = {}  # when each node was last sent a Hurry
+        self._rounds: dict[int, _Round] = {}  # each log's last transfer, oldest first
         self._peers = peers
         self._clock = environment.clock
         self._group_of = group_of
@@ -113,7 +113,7 @@ class SnapshotTransfers:
         peers.serve(CHANNEL, self._sender.serve)
 
     def hurry(self, node_id: int) -> None:
-        """Exempt the transfers of this node and another from the disk budget for a while."""
+        """Exempt transfers from the disk budget for a while, both on this node and on `node_id`."""
         self._throttle.hurry()
         now_ns = self._clock.monotonic_ns()
         last_ns = self._hurried_ns.get(node_id)
@@ -154,7 +154,7 @@ class SnapshotTransfers:
                 self.counters.failed += 1
                 raise
             self.counters.received += 1
-            self._rounds.pop(log.group, None)
+            self._rounds.pop(log.group, None)  # so that the new entry goes to the end
             self._rounds[log.group] = _Round(missing_entries, boost, self._clock.monotonic_ns())
             return result
 
@@ -208,7 +208,7 @@ class _Download:
             moved_to = await self._fetch_entries(install)
             if moved_to is None:
                 return await self._commit(install, state)
-            index = max(index, moved_to)
+            index = max(index, moved_to)  # the sender has taken a newer snapshot, so start again with that one
         raise Unavailable(f"the snapshot of group {self._group} kept changing during the transfer; try again")
 
     async def _commit(self, install: SnapshotInstall, state: PartialState) -> tuple[int, bytes]:
@@ -228,9 +228,10 @@ class _Download:
         if state is None or not state.same_as(offered):
             state = offered
             self._remember(state)
+        # A resumed download has the same data, but `same_as` does not compare these two fields.
         state.term = offered.term
         state.last_offset = offered.last_offset
-        if not state.data:
+        if not state.data:  # a resumed download already has the first chunk
             self._add_chunk(state, chunk)
         in_flight: deque[Promise[ReceivedResponse]] = deque()
         requested_bytes = len(state.data)
@@ -240,6 +241,7 @@ class _Download:
                     in_flight.append(self._send(self._state_request(state.index, requested_bytes)))
                     requested_bytes += self._settings.chunk_bytes
                 pending = in_flight.popleft()
+                # The request is built again only so that it can be resent if `pending` fails.
                 head, chunk = await self._await_response(
                     pending, self._state_request(state.index, len(state.data))
                 )
@@ -287,6 +289,7 @@ class _Download:
 
     async def _fetch_entries(self, install: SnapshotInstall) -> int | None:
         """Download the missing entries. Return the sender's new snapshot index if it changed, otherwise None."""
+        # Ask the sender to skip the longest ranges of log indexes that this replica already has.
         longest_present = sorted(install.present, key=_range_length, reverse=True)[:SKIPS_MAX]
         skip = [[first, last] for first, last in sorted(longest_present)]
         offset: int | None = FIRST_OFFSET if install.next_offset is None else install.next_offset
@@ -300,7 +303,7 @@ class _Download:
                 case SnapshotMoved(index):
                     return index
                 case EntriesChunk(index, next_offset) if index == install.index:
-                    pass
+                    pass  # the expected response; its `next_offset` is None after the last chunk
                 case _:
                     raise Unavailable("malformed response to a snapshot entries request")
             entries = decode_entries(payload)

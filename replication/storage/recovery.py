@@ -5,7 +5,9 @@ itself crash and be repeated. `storage.rebuild` builds the group logs from the r
 
 The write-ahead log (WAL) consists of *blocks*, each with a sequence number (`seq`). A file's header links back to
 the end of the previous file. A *flush* moves WAL files' contents to segments, and commits with a snapshot file,
-which then *covers* them. The *manifest* lists the files that must exist.
+which then *covers* them. A segment has one *part* per Raft group. The *manifest* lists the files that must exist.
+
+The headers built here have `salt=0`. The WAL's writer draws the real salt when it creates the file.
 """
 
 from __future__ import annotations
@@ -130,7 +132,7 @@ def read_disk(
     numbers = file_numbers(disk, SNAPSHOT_FOLDER, ".snap")
     for number in numbers:
         snapshot_files.load(number)
-    if numbers:
+    if numbers:  # the newest snapshot file must be durable before `_read_log` removes the WAL files that it covers
         _relink(disk, SNAPSHOT_FOLDER, [snapshots.file_name(numbers[-1])])
     result = _read_log(disk, snapshot_files)
     if manifest is not None:
@@ -204,6 +206,7 @@ def _read_log(disk: Disk, snapshot_files: SnapshotFiles) -> RecoveredFiles:
     numbers = file_numbers(disk, wal.FOLDER, ".wal")
     for number in numbers:
         if number <= flushed_through:
+            # If a snapshot file is unreadable, keep the covered files for inspection.
             remove_wal_file(disk, number, keep=bool(snapshot_files.unreadable))
     numbers = [number for number in numbers if number > flushed_through]
     result = RecoveredFiles(
@@ -226,12 +229,14 @@ def _chain(contents: list[_LogContent], flushed_through: int, result: RecoveredF
     A file that the links skip was empty when its successor was created and has not been deleted yet.
     """
     chain: list[_LogContent] = []
-    expected: int | None = None  # the number that the last chained file links back to, if known
+    # Walk from the newest file to the oldest. `expected` is the file that the last chained one links back to.
+    # It is None at the start, and after a file whose header is unreadable.
+    expected: int | None = None
     for content in reversed(contents):
-        if expected is not None and content.number > expected:
+        if expected is not None and content.number > expected:  # the links skip this file
             result.empty.append(content.number)
             continue
-        if expected is not None and content.number < expected:
+        if expected is not None and content.number < expected:  # the expected file does not exist
             _report_missing(chain[-1], result)
         chain.append(content)
         expected = content.header.previous_number if content.header is not None else None
@@ -242,6 +247,7 @@ def _chain(contents: list[_LogContent], flushed_through: int, result: RecoveredF
 
 
 def _report_missing(content: _LogContent, result: RecoveredFiles) -> None:
+    """Record that the file to which `content` links back is missing."""
     assert content.header is not None, "the header names the missing file"
     damage = Damage(wal.file_name(content.header.previous_number), 0, "a write-ahead log file is missing")
     result.lost.append((content.number - 1, damage))
@@ -353,8 +359,8 @@ def _mark_missing_segments(disk: Disk, manifest: Manifest) -> None:
 def _read_segments(disk: Disk, segment_files: SegmentFiles, flushed_through: int, result: RecoveredFiles) -> None:
     """Load the segment files, and delete those of a flush that never committed.
 
-    `flushed_through` is the last WAL file of a committed flush.
-    A part's `origin` is the last WAL file of its flush.
+    A flush is identified by the number of the last WAL file that it moved. `flushed_through` is that number for
+    the last committed flush, and a part's `origin` is that number for the flush that wrote the part.
     """
     unflushed = {file.number for file in result.files}
     segment_files.last_number = max(file_numbers(disk, SEGMENT_FOLDER, ".seg" + DAMAGED_SUFFIX), default=0)
@@ -373,6 +379,7 @@ def _read_segments(disk: Disk, segment_files: SegmentFiles, flushed_through: int
             orphans.append(number)
         else:
             result.lost.append((0, Damage(segment_name(number), 0, UNDESCRIBED_SEGMENT)))
+    # A compaction's output supersedes its input files, so it must be durable before they can be deleted.
     _relink(disk, SEGMENT_FOLDER, [segment_name(number) for number in _rewritten(segment_files)])
     for number in orphans:
         del segment_files.files[number]

@@ -49,8 +49,8 @@ class PartReader:
         self._seed = seed
         self._part = part
         self._points = points
-        self._window = memoryview(b"")
-        self._window_start = 0
+        self._window = memoryview(b"")  # the read-ahead buffer
+        self._window_start = 0  # its position in the file
         self._read_ahead_bytes = READ_BYTES_MIN
 
     def from_index(self, first_index: int, max_bytes: int) -> list[Entry]:
@@ -91,8 +91,8 @@ class PartReader:
                     break  # in a read by offset, only the first entry may exceed the limit
                 body = self._bytes(row_position + RECORD_BYTES, body_bytes, index - 1)
                 if record_type == POINTER:
-                    # A pointer has no checksum of its own. `min` keeps a corrupt one within the file, where it
-                    # then fails the payload's checksum.
+                    # A pointer has no checksum of its own. A valid one points before this part, so `min` changes
+                    # only a corrupt one. That keeps the read within the file, and the payload's checksum fails.
                     (pointer,) = UINT64.unpack(body)
                     payload_position = min(pointer, self._part.position)
                     cached = self._cached_payload(payload_position, length)
@@ -100,7 +100,7 @@ class PartReader:
                         self._prefetch_payloads(row_position, min(max_bytes, READ_BYTES_MAX))
                     payload = cached or self._wal_payload(payload_position, length, index)
                 else:
-                    payload_position = row_position
+                    payload_position = row_position  # used only to report corruption
                     payload = body
                 if crc32c(payload) != payload_crc:
                     raise CorruptEntries(
@@ -123,6 +123,7 @@ class PartReader:
         raise self._corruption(position, "an entry is damaged", previous_index)
 
     def _cached_payload(self, position: int, size_bytes: int) -> memoryview | None:
+        """Return a small payload if it can be read without waiting for the disk, and otherwise None."""
         if self._pread_cached is not None and size_bytes < READ_BYTES_MIN:
             with suppress(OSError):
                 return memoryview(self._pread_cached(size_bytes, position))
@@ -131,8 +132,8 @@ class PartReader:
     def _prefetch_payloads(self, position: int, max_bytes: int) -> None:
         """Make the disk fetch the payloads of the entries from `position` in parallel.
 
-        They lie between those of other groups, so each would otherwise cost a round trip to the disk. On Linux, a
-        read that must not wait still starts to fill the page cache.
+        In the WAL blocks, these payloads lie between those of other groups, so each would otherwise cost a round
+        trip to the disk. On Linux, a non-blocking read that misses the page cache still starts to fill it.
         """
         if self._pread_cached is None or position < self._prefetched_end:
             return
@@ -162,7 +163,7 @@ class PartReader:
         If they are unreadable, raises CorruptEntries for the entries after `previous_index`.
         """
         at = position - self._window_start
-        if not 0 <= at <= len(self._window) - size_bytes:
+        if not 0 <= at <= len(self._window) - size_bytes:  # the buffer does not have all of these bytes
             self._fill(position, size_bytes, previous_index)
             at = 0
         return self._window[at : at + size_bytes]

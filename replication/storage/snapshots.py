@@ -9,11 +9,10 @@ A group's newest row is the current one. A file with few current rows is deleted
 file. A deleted group keeps a tombstone row while any file has its data. Group ids are never reused, and data is
 never deleted just because its metadata is missing.
 
-A flush may leave a large snapshot and its row in an older file (`storage.snapshot_schedule`), although the log
-has grown. Every later directory then ends with a copy of that row, updated with the log's last index, term and
-offset. The header's row count leaves out these copies.
-Older versions of Plait ignore the copies and find the log's end in the segments. If a segment is lost, they cannot
-tell how far the log reached.
+A flush may leave a large snapshot and its row in an older file (`storage.snapshot_schedule`), although the group's
+log has grown. Every later directory then ends with a copy of that row, updated with the log's last index, term and
+offset. The header's row count leaves out these copies, so older versions of Plait ignore them. Those versions find
+the log's end in the segments, and cannot tell how far the log reached if a segment is lost.
 """
 
 from __future__ import annotations
@@ -42,9 +41,9 @@ CARRY_BELOW_BYTES = 64 * 1024
 CARRY_BELOW_PERCENT = 25
 """An old snapshot file is merged into the next one if less than this share of it is still current."""
 AHEAD_STATE_BYTES_MAX = 16 << 10
-"""Largest state that is read together with the others in its file."""
+"""Largest state that is read ahead, together with the other small states in its file."""
 AHEAD_BYTES_MAX = 64 << 20
-"""Total size of such states."""
+"""Maximum total size of the states that are read ahead."""
 AHEAD_CHUNK_BYTES = 256 << 10
 READ_TRIES = 2
 """Attempts to read a snapshot state before its group is marked as damaged."""
@@ -65,7 +64,10 @@ _DAMAGE = Struct("<QQQQQIII")
 
 
 class TruncatedRange(msgspec.Struct, frozen=True):
-    """Log indexes (index, last] that were removed but may remain in segments from WAL files up to `through`."""
+    """The log entries after `index`, up to and including `last`, which were truncated.
+
+    Stale copies of them may remain in the segments that were made from the WAL files up to number `through`.
+    """
 
     through: int
     index: int
@@ -121,15 +123,15 @@ class SnapshotFiles:
         self._tasks = environment.tasks
         self.files: dict[int, dict[int, SnapshotRow]] = {}
         """Each Raft group's snapshot metadata, by file number and group id."""
-        self.newest: dict[int, SnapshotRow] = {}
-        self.sizes: dict[int, int] = {}
+        self.newest: dict[int, SnapshotRow] = {}  # each group's current row
+        self.sizes: dict[int, int] = {}  # each file's size in bytes
         self.unreadable: dict[int, None] = {}
         """Numbers of the snapshot files whose table of contents is damaged. They are not deleted."""
         self.retired: Sequence[int] = ()
         """Files that the last flush made obsolete. They may still be on disk."""
         self._unread: set[int] = set()  # files from before the start, whose small states were not read ahead yet
-        self._ahead: dict[int, tuple[SnapshotRow, bytes]] = {}  # by group, until it is read
-        self._ahead_bytes = 0  # all that was ever read ahead
+        self._ahead: dict[int, tuple[SnapshotRow, bytes]] = {}  # each group's read-ahead state, until it is used
+        self._ahead_bytes = 0  # the total that was ever read ahead
 
     @property
     def flushed_through(self) -> int:
@@ -167,7 +169,7 @@ class SnapshotFiles:
         ahead = self._ahead.pop(row.group, None)
         if ahead is not None:
             ahead_row, state = ahead
-            if ahead_row is row:
+            if ahead_row is row:  # otherwise the state belongs to another snapshot of the group
                 return state
         return await self._tasks.offload("segments", partial(self.read_state, row))
 
@@ -200,7 +202,8 @@ class SnapshotFiles:
     def plan_carry_over(self, in_segments: Callable[[], set[int]]) -> tuple[list[SnapshotRow], list[int]]:
         """Return the group snapshots to copy into the next file, and the old files that can then be deleted.
 
-        Leaves out the tombstones of groups that have neither an older row nor entries `in_segments`.
+        `in_segments` returns the groups that have entries in segment files. A deleted group's tombstone is copied
+        only if the group may still have data: such entries, or an older row.
         """
         rows: list[SnapshotRow] = []
         files: list[int] = []
@@ -218,6 +221,7 @@ class SnapshotFiles:
                 continue
             current = [row for row in file_rows.values() if self.newest[row.group] is row]
             carry_below_bytes = max(CARRY_BELOW_BYTES, self.sizes[number] * CARRY_BELOW_PERCENT / 100)
+            # A first check without the tombstones, which often avoids the slow `must_keep`.
             if sum(row.size_bytes for row in current if not row.deleted) >= carry_below_bytes:
                 continue
             current = [row for row in current if must_keep(row)]
@@ -309,7 +313,7 @@ class SnapshotFiles:
 
     def _read_state(self, row: SnapshotRow, position: int, size_bytes: int) -> bytes:
         if not size_bytes:
-            return b""  # the position belongs to other data, which may be unreadable
+            return b""  # without a read: an empty state's position belongs to other data, which may be unreadable
         with closing(self._disk.open(file_name(row.number))) as file:
             return file.pread(size_bytes, row.state_position + position)
 
@@ -399,6 +403,7 @@ def _decode_row(directory: memoryview, at: int, number: int) -> tuple[SnapshotRo
         number=number,
     )
     at += _ROW.size
+    # In the old format, the truncations and one damage text follow. The current format has an extension instead.
     row.truncated_ranges = tuple(
         TruncatedRange(*_OLD_CUT.unpack_from(directory, at + n * _OLD_CUT.size)) for n in range(old_cuts)
     )
