@@ -61,7 +61,8 @@ async def checkpoint_at(archive: Checkpoints, last: int, time_ms: int) -> Checkp
     newest = await last_readable(archive, last)
     rewinds = [number for number in newest.rewinds if number > first] if newest else []
     candidates = []
-    for start, end in pairwise([first, *rewinds, last + 1]):  # the times rise within each range
+    # Split the checkpoints at the rewinds. Within each range the times rise, so it can be bisected.
+    for start, end in pairwise([first, *rewinds, last + 1]):
         candidate = await last_matching(archive, start, end - 1, lambda checkpoint: checkpoint.time_ms <= time_ms)
         if candidate is not None:
             candidates.append(candidate)
@@ -73,7 +74,7 @@ async def checkpoint_at(archive: Checkpoints, last: int, time_ms: int) -> Checkp
         )
 
     closest = max(candidates, key=lambda checkpoint: (checkpoint.time_ms, checkpoint.number))
-    if closest.time_ms < time_ms:
+    if closest.time_ms < time_ms:  # an exact match needs no further checks
         _check_unambiguous(candidates, time_ms)
         if closest.number < last:
             await archive.checkpoint(closest.number + 1)  # raises if the search has skipped it as damaged

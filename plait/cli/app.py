@@ -148,7 +148,7 @@ def move_global_flags(arguments: Sequence[str]) -> list[str]:
     """Move global flags from before the command to after it, where the parser expects them."""
     rest = list(arguments)
     if rest[:1] == [COMPLETE] and len(rest) > 1:
-        # The word being completed must stay last. If a flag precedes it, both stay.
+        # The word being completed must stay last. It may be the value of a flag before it, so that stays too.
         tail_words = 2 if rest[-2].startswith("-") else 1
         return [COMPLETE, *move_global_flags(rest[1:-tail_words]), *rest[-tail_words:]]
     front: list[str] = []

@@ -151,7 +151,8 @@ class Destination:
         batch, insertion_index = accumulator.add(data, key, pairs, timestamp_ms, partition)
         batch.awaited = True
         accumulator.send_soon(batch)
-        await batch.future.wait_done()  # does not raise, so the record's own error comes before the batch's
+        # Wait without raising first, so that this record's own error takes precedence over the batch's.
+        await batch.future.wait_done()
         if insertion_index in batch.rejected:
             raise batch.rejected[insertion_index]
         try:
@@ -187,9 +188,8 @@ class Destination:
             for value, key, headers, timestamp_ms in records:
                 if accumulator.is_full:
                     await accumulator.wait_for_space()
-                batch, insertion_index = accumulator.add(
-                    value, key, headers, timestamp_ms, None
-                )  # no fixed partition
+                # None lets the accumulator choose the partition.
+                batch, insertion_index = accumulator.add(value, key, headers, timestamp_ms, None)
                 count += 1
                 if batch in batches:
                     batches[batch].append(insertion_index)

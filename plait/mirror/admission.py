@@ -40,7 +40,7 @@ def check(context: Context, task: Task) -> None:
     check_resource_name(kind, task.key)
     if item.partitions > PARTITIONS_MAX:
         raise MirrorError(f"it has {item.partitions:,} partitions, and Plait's limit is {PARTITIONS_MAX:,}")
-    local = context.local.get(item.name)
+    local = context.local.get(item.name)  # Plait's queue or topic of that name
     if local is None:
         return
     if local.is_queue != item.is_queue:

@@ -2,8 +2,9 @@
 
 It keeps no state that matters. After a transient error it connects again, and continues from what the target has.
 
-A name is a queue, topic or stream. The mirror claims it by writing its run (the ID of this connection) to the
-catalogue, Plait's replicated metadata, which fences other mirrors. Finishing is the cutover that ends the copy.
+A *name* is a queue, topic or stream, and a *run* is the ID of one connection of the mirror. To *claim* a name, the
+mirror writes its run to the catalogue, Plait's replicated metadata. That fences other mirrors. *Finishing* is the
+cutover that ends the copy.
 
 A `Link` does the work of one protocol, and a `Task` is the work on one name. `task.run` is empty until the name is
 claimed. `link.guard(task)` catches a permanent error and stores it in `task.problem`, which stops only that task.
@@ -183,7 +184,7 @@ class _Run:
 
     def _claim(self, task: Task) -> list[PartitionStatus]:
         context = self._context
-        if task.name not in context.local:
+        if task.name not in context.local:  # `local` lists Plait's queues and topics
             raise MirrorError(
                 "Plait lacks it; if it was not deleted, check that --gateway reaches the same namespace"
             )
@@ -200,19 +201,24 @@ class _Run:
     def _measure(self) -> None:
         """Update each task's lag. With --once, finish the tasks that have caught up.
 
-        A `level` has, by partition, where the source `ends` and the `positions` up to which it is copied. A task's
-        goal is the `ends` of its first measurement, so that --once finishes even if the source keeps growing.
+        For each partition, a measurement (`level`) has the source's end in `ends`, and how far it is copied in
+        `positions`. A task's goal is its first `ends`, so that --once finishes even if the source keeps growing.
         """
         complete = []
         for task, level in self._link.measure(self._active(), with_readers=False).items():
             task.lag = level.lag
             task.copied_when_measured = task.copied
-            # A `lag_cause` says why the remaining messages cannot be copied yet, as when they are delayed.
-            # Report it from the second measurement on, and only if the source has not grown since the first.
-            if level.lag_cause and self._job.once and self._goals.get(task) == level.ends:
-                self._context.notice(f"{task.name}: waiting for messages {level.lag_cause}")
+            # A `lag_cause` says why the remaining messages cannot be copied yet. Only SQS gives one, when they are
+            # all delayed or in flight.
+            if level.lag_cause and self._job.once:
+                first_ends = self._goals.get(task)  # None during the first measurement
+                is_source_unchanged = first_ends == level.ends
+                if is_source_unchanged:
+                    self._context.notice(f"{task.name}: waiting for messages {level.lag_cause}")
             goal = self._goals.setdefault(task, level.ends)
             has_reached_goal = all(position >= end for position, end in zip(level.positions, goal, strict=False))
+            # An SQS position only counts copied messages. Newer ones can bring it to the goal while older ones are
+            # still delayed, so the goal does not count while there is a `lag_cause`.
             has_caught_up = not level.lag or (has_reached_goal and not level.lag_cause)
             if self._job.once and has_caught_up:
                 complete.append(task)

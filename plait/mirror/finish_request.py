@@ -62,7 +62,7 @@ def finish(
     if len(wildcards) > PATTERNS_MAX:
         raise BadRequest(f"give at most {PATTERNS_MAX} patterns at a time")
     request = FinishRequest(secrets.token_hex(8), len(names), quiet_ms, force, wildcards)
-    # Ctrl-C withdraws the request. The hook gets a new connection as its first argument.
+    # Ctrl-C withdraws the request. The hook is called with a new connection, which becomes `plait` in `_ask`.
     plait.on_interrupt = partial(_ask, names=names, request=None)
     _ask(plait, names, request)
     unanswered, reason = _wait(plait, patterns, request)
@@ -70,7 +70,7 @@ def finish(
         warn(f"{reason}, so the last messages and consumers' positions may be missing")
         _open(plait, unanswered)
     elif unanswered:
-        _ask(plait, names, None)
+        _ask(plait, names, request=None)  # withdraw it
         if finished := _finished_since(plait, patterns, before):
             warn(f"finished only {plural(len(finished), 'name')}; `plait mirror status` shows which")
         others = f" and {len(unanswered) - 1:,} more" if len(unanswered) > 1 else ""
@@ -79,6 +79,7 @@ def finish(
 
 
 def _finished_since(plait: PlaitCluster, patterns: list[str], before: dict[str, Mirrored]) -> list[str]:
+    """Return the matching names that are finished now, except those that already were in `before`."""
     chosen = select(plait, list(plait.mirrored().values()), patterns)
     return [now.name for now in chosen if now.stage == "finished" and now != before.get(now.name)]
 
@@ -109,7 +110,7 @@ def _wait(plait: PlaitCluster, patterns: list[str], request: FinishRequest) -> t
         refusals = {mirrored.run: mirrored.refusal for mirrored in chosen if mirrored.request == request}
         left = [mirrored for mirrored in chosen if mirrored.stage != "finished"]
         reasons = [_why_not(mirrored, listing, refusals, waited_s) for mirrored in left]
-        if all(reasons):  # also if no name is left
+        if all(reasons):  # none of the remaining names can still be finished, or none remains
             return left, "; ".join(dict.fromkeys(reasons))
         if waited_s > patience_s:
             return left, f"The mirror did not answer within {patience_s:g} s"

@@ -36,7 +36,7 @@ class Reporter:
         self._reported: dict[Task, Progress] = {}
         self._reported_problem = ""
         self._heartbeat_due_s = 0.0
-        self._line = ""
+        self._line = ""  # the last progress line, if the output is not a terminal
         self._line_due_s = 0.0
         self._erase = _ERASE_LINE if sys.stderr.isatty() else ""
         """The code that erases the progress line on a terminal. Empty for any other output."""
@@ -54,6 +54,7 @@ class Reporter:
             self._write(self._erase)
 
     def notice(self, text: str) -> None:
+        """Print a line, unless it has been printed before."""
         if text not in self._noticed:
             self._noticed.add(text)
             self._write(f"{self._erase}{escape(text)}\n")
@@ -102,8 +103,8 @@ class Reporter:
     def _report(self, tasks: list[Task]) -> None:
         """Send the cluster what has changed, or a heartbeat if one is due.
 
-        A report is for one run: the connection that has claimed the tasks. A task without a run has no record in
-        the cluster, so its problem is reported as that of the whole mirror.
+        Each connection of the mirror is a *run*. It registers (claims) its tasks in the cluster, and each report
+        is for one run. An unclaimed task has no record there, so its problem is reported for the whole mirror.
         """
         current = {
             task: Progress(task.key, task.lag, task.problem[:TEXT_CHARACTERS_MAX]) for task in tasks if task.run

@@ -2,6 +2,8 @@
 
 When Plait (the source) is copied back to another broker (the target), the plan lists anchors: (source offset,
 target offset) of the same record. Both offsets count up together until the next anchor.
+
+For example, if Plait has the offsets 0, 1, 5 and 6, the target stores them at 0 to 3, and the anchor is (5, 2).
 """
 
 from __future__ import annotations
@@ -40,8 +42,8 @@ def to_target(plan: ReturnPlan, offset: int) -> int:
 
     If that record's anchor is forgotten, the result is lower, so a consumer repeats records but skips none.
     """
-    following = bisect_right(plan.anchors, offset, key=_SOURCE)
-    if not following:  # it is before the first anchor; up to `same_until`, both brokers have the same offsets
+    following = bisect_right(plan.anchors, offset, key=_SOURCE)  # the index of the first anchor after `offset`
+    if not following:  # `offset` is before all anchors; up to `same_until`, both brokers have the same offsets
         return min(offset, plan.same_until)
     source, target = plan.anchors[following - 1]
     if following < len(plan.anchors):

@@ -1,9 +1,10 @@
 """The definitions that come back with a queue or topic that is restored by name.
 
-One that keeps its name gets its bindings back, and its namespace if that was deleted. A renamed copy gets neither,
-because it must not receive the original's traffic. `names` maps the old names to the new ones.
+A queue or topic that keeps its name gets its bindings back, and its namespace if that was deleted. A renamed copy
+gets neither, because it must not receive the original's traffic.
 
-`saved` has the backup's definitions, and `existing` the cluster's. A host is a virtual host.
+`names` maps the old names to the new ones. `saved` has the backup's definitions, and `existing` the cluster's. A
+*host* is a virtual host, which belongs to one namespace.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ ROOT_HOST = "/"
 
 def definitions_for(saved: list[Entry], existing: list[Entry], names: Mapping[str, str]) -> list[Entry]:
     """Return the entries to restore before the messages."""
-    hosts = _deleted_hosts(saved, existing, names)
+    deleted_hosts = _deleted_hosts(saved, existing, names)
     users = {entry.name for entry in existing if isinstance(entry, UserEntry)} | {EVERY_USER}
 
     def is_needed(entry: Entry) -> bool:
@@ -40,9 +41,9 @@ def definitions_for(saved: list[Entry], existing: list[Entry], names: Mapping[st
             case SubscriptionEntry():
                 return entry.topic in names
             case NamespaceEntry() | PolicyEntry():
-                return entry.host in hosts
+                return entry.host in deleted_hosts
             case PermissionEntry():
-                return entry.host in hosts and entry.user in users
+                return entry.host in deleted_hosts and entry.user in users
         return False
 
     return [entry for entry in saved if is_needed(entry)]
@@ -50,19 +51,19 @@ def definitions_for(saved: list[Entry], existing: list[Entry], names: Mapping[st
 
 def routing_for(saved: list[Entry], existing: list[Entry], names: Mapping[str, str]) -> list[Entry]:
     """Return the exchanges and bindings to restore after the messages."""
-    hosts = _deleted_hosts(saved, existing, names)
+    deleted_hosts = _deleted_hosts(saved, existing, names)
     unrenamed = _unrenamed(names)
     host_of = {entry.name: entry.host for entry in saved if isinstance(entry, NamespaceEntry)}
     bindings: list[Entry] = []
     needed = set()  # exchanges, as (host, name)
     for entry in saved:
         if isinstance(entry, BindingEntry):
-            # A binding to a queue returns with that queue, and one to an exchange with its deleted host.
-            is_needed = entry.destination in unrenamed if entry.to == "queue" else entry.host in hosts
+            # A binding to a queue is restored with that queue. One to an exchange is restored with its host.
+            is_needed = entry.destination in unrenamed if entry.to == "queue" else entry.host in deleted_hosts
             if is_needed:
                 bindings.append(entry)
                 needed.add((entry.host, entry.source))
-        elif isinstance(entry, ExchangeEntry) and entry.host in hosts:
+        elif isinstance(entry, ExchangeEntry) and entry.host in deleted_hosts:
             needed.add((entry.host, entry.name))
         elif isinstance(entry, QueueEntry) and entry.name in unrenamed:
             host = host_of.get(namespace_of(entry.name), ROOT_HOST)
@@ -99,7 +100,7 @@ def _namespaces(saved: list[Entry], names: Mapping[str, str]) -> list[NamespaceE
 
 
 def _deleted_hosts(saved: list[Entry], existing: list[Entry], names: Mapping[str, str]) -> set[str]:
-    """Return the virtual hosts that the cluster no longer has, of the queues and topics that keep their names."""
+    """Find the virtual hosts of the queues and topics that keep their names. Return those that were deleted."""
     usable = {
         (entry.host, entry.name)
         for entry in existing

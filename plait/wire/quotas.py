@@ -21,7 +21,10 @@ def quota_reason(kind: str, quota: str) -> str:
 
 def quota_of(error: Exception | None) -> str:
     """Return the quota that refused a request, or an empty string."""
-    return error.reason.partition("_quota_")[2] if isinstance(error, LimitReached) else ""
+    if not isinstance(error, LimitReached):
+        return ""
+    _, _, quota = error.reason.partition("_quota_")
+    return quota
 
 
 _LASTING_LIMITS = frozenset(

@@ -81,7 +81,7 @@ class Bucket:
                     raise
         with _plain_errors():
             self._client.put(name, data, mode="create", use_multipart=False)
-        self._sends_checksums = False
+        self._sends_checksums = False  # only now, since this success shows that the checksum was the problem
 
     def read(self, name: str, start: int, size_bytes: int | None) -> memoryview:
         try:
@@ -177,7 +177,7 @@ def _plain_errors() -> Iterator[None]:
         raise RequestFailed(str(_parse(error)), HTTPStatus.NOT_IMPLEMENTED) from None
     except Exception as error:  # obstore raises its own classes and several built-in ones
         raise _parse(error) from None
-    except BaseException as panic:  # obstore's panic at a malformed variable is no Exception
+    except BaseException as panic:  # a malformed environment variable causes a Rust panic, which is no Exception
         raise RequestFailed(f"check the store's variables ({panic})") from None
 
 

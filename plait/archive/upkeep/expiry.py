@@ -18,8 +18,8 @@ from plait.archive.upkeep.deletion import Expiry, is_old_enough, may_delete
 async def find_expiry(archive: Archive, first: int, latest: Checkpoint, keep_ms: int) -> Expiry | None:
     """Find the oldest checkpoint to keep, from number `first` on. Return None if nothing may be deleted.
 
-    Deleting needs that checkpoint's successor as proof of its ancestry, so the result is also None if the
-    successor is damaged. As more checkpoints age, a later call gets past the damage.
+    `may_delete` also needs the checkpoint after that one, to prove that it is an ancestor of `latest`. So the
+    result is None if that successor is damaged. As more checkpoints age, a later call gets past the damage.
     """
 
     def is_old(checkpoint: Checkpoint) -> bool:

@@ -1,9 +1,10 @@
 """Reads the archive's objects in turn, so that a corrupt one is found before a reader needs it.
 
-The objects are *checkpoints* (numbered, incremental backups) and the *packs* with their data.
+The objects are *checkpoints* (numbered, incremental backups) and *packs*, which hold their data as many *blobs*.
+An object's name begins with a checkpoint's number. For a pack, that is the checkpoint that uploaded it.
 
-Each name begins with a checkpoint's number; a pack has that of the checkpoint that uploaded it. A *step* runs
-after each new checkpoint, and a *cycle* is one pass over all objects. `References` says which packs are needed.
+A *step* (`advance`) runs after each new checkpoint, and a *cycle* is one pass over all objects. `References` says
+which packs and blobs are still needed.
 """
 
 from __future__ import annotations
@@ -31,8 +32,8 @@ RECHECKS_PER_STEP = 1
 class Scrub:
     """Checks a few objects in each step.
 
-    A pack is compared with the checksum in the checkpoint that uploaded it. If that is not at hand, the pack's
-    blobs that `References` names are verified one by one.
+    A pack is compared with the checksum in the checkpoint that uploaded it. If that checkpoint has not been read,
+    the pack's needed blobs are verified one by one instead.
     """
 
     def __init__(self, archive: Archive, findings: Findings, interval_ms: int) -> None:
@@ -42,7 +43,10 @@ class Scrub:
         self._uploads: dict[str, UploadedPack] = {}
         """The size and checksum of each pack whose checkpoint has been read, by name."""
         self._unread_checkpoint: int | None = None
-        """The next to read of the checkpoints from before this process started. It counts down."""
+        """The number of the newest unread checkpoint from before this process started. It counts down.
+
+        It is None until the first `add_checkpoint`.
+        """
         self._queue: deque[str] = deque()
         self._step_bytes = OBJECT_BYTES
         self._credit_bytes = 0
@@ -67,7 +71,7 @@ class Scrub:
         return references.needed_bytes | {name: pack.size_bytes for name, pack in self._uploads.items()}
 
     async def advance(self, references: References, until_s: float) -> None:
-        """Check a damaged object again, in case it was put back, and then the next objects of the cycle."""
+        """Recheck one damaged object, in case an operator has restored it. Then check the cycle's next objects."""
         await self._read_earlier_checkpoints()
         for name in list(islice(self._findings.damage, RECHECKS_PER_STEP)):
             await self._check(name, references)
@@ -111,6 +115,7 @@ class Scrub:
         remaining = [name for name in names if name > self._findings.scrubbed]
         self._queue = deque(remaining or names)
         total_bytes = sum(self._cost_bytes(name, references) for name in names)
+        # One step runs per interval. Give each the share of the bytes that completes the cycle in CYCLE_MS.
         self._step_bytes = max(OBJECT_BYTES, total_bytes * self._interval_ms // CYCLE_MS)
 
     async def _read_earlier_checkpoints(self) -> None:

@@ -47,8 +47,10 @@ class Comparison:
         """Describe the first difference between two ranges of offsets, or return "" if there is none.
 
         `translate` maps a source offset to the target's. `tolerates_missing` is for compacted logs: each broker
-        compacts at its own time, so either may lack a record. But if the range `reaches_end` of the source, a key
-        that only the copy has is a difference, because the mirror must have missed its tombstone.
+        compacts at its own time, so either may lack a record.
+
+        `reaches_end` says that the range extends to the source's end. A key that only the copy has is then a
+        difference even in a compacted log, because the mirror must have missed its tombstone.
         """
         # The keys whose latest record so far exists only in the copy, with that record's offset.
         only_in_copy: dict[bytes | None, int] = {}
@@ -62,14 +64,14 @@ class Comparison:
                 if original is not None and copy is not None:
                     if self._source.content(original) != self._target.content(copy):
                         return f"the record at offset {original.offset} differs"
-                elif original is not None:
+                elif original is not None:  # only the source has this offset
                     if not tolerates_missing:
                         return f"the copy lacks the record at offset {original.offset}"
                     only_in_copy.pop(original.key, None)
-                elif copy is not None:
+                elif copy is not None:  # only the copy has it
                     if not tolerates_missing:
                         return f"only the copy has its record at offset {copy.offset}"
-                    if reaches_end and copy.value is not None:
+                    if reaches_end and copy.value is not None:  # a value of None is a tombstone
                         only_in_copy[copy.key] = copy.offset
         if only_in_copy:
             return f"the source has deleted the key of offset {min(only_in_copy.values())}, and the copy has not"

@@ -85,7 +85,7 @@ class SupervisorLink:
         members = self.shard.siblings
         while True:
             self.report_removed(metadata, members)
-            # A removed shard vanishes from this list, so remember it until after the next change.
+            # A removed shard vanishes from `shards_of`. So list the shards before waiting for the next change.
             members = tuple(node.node_id for node in catalogue.shards_of(metadata.node_id))
             with suppress(OutcomeUnknown):  # the wait has timed out
                 await metadata.wait_for_version(catalogue.version + 1)

@@ -42,6 +42,7 @@ class ShardProcess:
         self.start_failure = 0
         """The exit code of a first start that failed."""
         self.start_at_s = 0.0
+        """The monotonic time at which the supervisor is to start it next."""
         self._started_s = 0.0
         self._backoff_s = 0.0
 
@@ -90,9 +91,11 @@ class ShardProcess:
         """Schedule a restart, and return its delay."""
         now_s = time.monotonic()
         is_stable = now_s - self._started_s >= STABLE_S
-        self._backoff_s = (
-            BACKOFF_MIN_S if is_stable else min(max(2 * self._backoff_s, BACKOFF_MIN_S), BACKOFF_MAX_S)
-        )
+        if is_stable:
+            self._backoff_s = BACKOFF_MIN_S
+        else:
+            doubled_s = max(2 * self._backoff_s, BACKOFF_MIN_S)
+            self._backoff_s = min(doubled_s, BACKOFF_MAX_S)
         self.start_at_s = now_s + self._backoff_s
         return self._backoff_s
 

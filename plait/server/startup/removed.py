@@ -16,8 +16,12 @@ MARKER = "removed"
 
 
 def mark_removed(data: Path) -> None:
-    """Write one hash per line: of all identity files, and of those that an interrupted deletion can leave."""
-    with suppress(OSError):  # the operator must then empty the directory
+    """Write the marker, with one hash per line.
+
+    `empty_if_removed` deletes the identity files in order, and may be interrupted. So for the files a, b and c,
+    the marker has the hashes of [a, b, c], [b, c] and [c].
+    """
+    with suppress(OSError):  # without a marker, the operator must empty the directory
         files = _identity_files(data)
         hashes = [_hash(files[deleted:]) for deleted in range(len(files))]
         (data / MARKER).write_text("\n".join(hashes))

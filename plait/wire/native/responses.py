@@ -170,6 +170,7 @@ def ok(correlation: int, *fields: Any, payload: Sequence[Buffer] = ()) -> list[B
 
 def ok_list(correlation: int, items: Sequence[bytes]) -> list[Buffer]:
     """Like `ok` with a list as its one field, for items that `encode_plain` has already encoded."""
+    # This is the CBOR of [[item, ...]]: a list of fields, whose only field is the list of items.
     fields = _array_header(1) + _array_header(len(items)) + b"".join(items)
     if len(fields) <= HEAD_BYTES_MAX:
         # A short list is cheap to decode again, and `ok` then chooses the kind of frame.
@@ -178,7 +179,7 @@ def ok_list(correlation: int, items: Sequence[bytes]) -> list[Buffer]:
 
 
 def _array_header(length: int) -> bytes:
-    """CBOR encodes the length of an array like a number, with another major type."""
+    """Encode the start of a CBOR array: its length as a number, with the major type changed to "array" (0x80)."""
     first, *rest = encode_plain(length)
     return bytes([0x80 | first, *rest])
 
@@ -228,6 +229,7 @@ def _sendable(message: str) -> str:
 
 _ID = integer(0, U32_MAX)
 
+# A layout has a name for errors, a class, and one checking reader for each field of that class, in order.
 _WELCOME = layout(
     "WELCOME", Welcome, _ID, integer(0, U8_MAX), NAME, integer(0, I63_MAX), integer(0, I63_MAX), mapping()
 )
@@ -391,6 +393,7 @@ class Assigned:
     """The member's assigned partitions, by topic."""
 
 
+# Maps each result class to its layout. `optional` is the number of final fields that a response may leave out.
 _RESULTS: dict[type[Any], Layout[Any]] = {
     result_layout.kind: result_layout
     for result_layout in (
