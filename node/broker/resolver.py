@@ -57,7 +57,7 @@ class NameResolver:
         count = len(topic.groups)
         if not 0 <= partition < count:
             # A reader with a pinned name may have learned of the partition from a node that is ahead of this one.
-            # TopicMissing makes `retry_if_stale` catch up and try again.
+            # So it gets TopicMissing, which makes `retry_if_stale` catch up and try again. NotFound is final.
             is_pinned = name != topic.name
             error = TopicMissing if is_pinned else NotFound
             raise error(f"{topic.name} has the partitions 0 to {count - 1}, not {partition}; nothing was done")

@@ -20,8 +20,9 @@ class Reading(NamedTuple):
     is_agreed: bool
     """Whether `cluster_ms` was chosen by a majority of the nodes."""
     jump_ms: int = 0
+    """By how much `cluster_ms` last jumped."""
     jumped_to_ms: int = 0
-    """With `jump_ms`: to what time, and by how much, `cluster_ms` last jumped."""
+    """The value of `cluster_ms` after that jump."""
     grace_ms: int = 0
     """What remains of the grace period after a jump forward, during which older data is not deleted by age."""
 
@@ -48,12 +49,13 @@ def _safest_time(votes: dict[int, int], last_ms: int) -> int:
 
 
 def choose_time(readings: Sequence[Reading], nodes: int, is_guess: bool = False) -> tuple[int, bool]:
-    """Return the time, and whether a majority of the cluster's `nodes` stands behind it, now or earlier.
+    """Return the time, and whether a majority of the cluster's `nodes` agrees on it, or did so earlier.
 
-    The first reading is this node's own. `is_guess` says that its time was neither stored nor ever agreed.
+    The first reading is this node's own. `is_guess` is true if this node's `cluster_ms` is only a guess, because
+    it was neither restored from disk nor ever agreed.
     """
     clocks = [reading.system_ms for reading in readings if reading.system_ms >= EARLIEST_MS]
-    votes: dict[int, int] = {}  # by system time: how many clocks agree with it
+    votes: dict[int, int] = {}  # maps each system time to the number of clocks that agree with it
     for time_ms in clocks:
         votes[time_ms] = sum(1 for other_ms in clocks if agree(time_ms, other_ms))
     for time_ms, count in votes.items():
@@ -68,6 +70,7 @@ def choose_time(readings: Sequence[Reading], nodes: int, is_guess: bool = False)
     if agreed:
         return agreed[0].cluster_ms, True
 
+    # No reading has an agreed time. If the safest one agrees with this node's system clock, use that clock.
     own = readings[0]
     last_ms = min(reading.cluster_ms for reading in readings) if is_guess else own.cluster_ms
     chosen_ms = _safest_time(votes, last_ms)

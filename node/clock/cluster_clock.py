@@ -34,7 +34,8 @@ class ClockStatus(Struct):
     def keeps_until_ns(self, time_ms: int) -> int:
         """Return the monotonic time until which data that expired at `time_ms` must be kept, or 0.
 
-        Only data that a jump forward may have expired is kept, until the grace period ends.
+        Data that expired before the time to which the clock last jumped may have expired only because of that
+        jump. It is kept until the grace period ends.
         """
         return self.grace_until_ns if time_ms < self.jumped_to_ms else 0
 
@@ -59,7 +60,8 @@ class ClusterClock:
 
     def wall_ms(self) -> int:
         monotonic_ms = self.monotonic_ns() // NS_PER_MS
-        # The base is the wall time at monotonic time 0. It follows the system clock's drift, but not its steps.
+        # The base is the wall time at monotonic time 0. A small change of the system clock's base is drift, and is
+        # adopted. A large one is a step, and is ignored.
         base_ms = self.system.wall_ms() - monotonic_ms
         if abs(base_ms - self._base_ms) <= TOLERANCE_MS:
             self._base_ms = base_ms

@@ -68,9 +68,9 @@ ANY_SEEK = -1
 """Value of `seek_epoch` that skips the check for a seek that the committing reader has missed."""
 
 NO_SEEK_BASE = 1 << 62
-"""Clients get this plus the topic id as the seek epoch, where the store has 0 because there was no seek.
+"""If there was no seek, the store's seek epoch is 0, but clients are given NO_SEEK_BASE + topic id instead.
 
-Readers send it back with each commit, so their commits cannot apply to a recreated topic with the same name.
+Readers send that back with each commit, so their commits cannot apply to a recreated topic with the same name.
 """
 
 _COMMIT, _FORGET_TOPIC, _FORGET_SUBSCRIPTION, _SEEK, _FENCED_COMMIT, _RESOLVE = range(1, 7)
@@ -327,7 +327,7 @@ class OffsetStore:
             if command.annotations or command.subscription in self._kafka:
                 self._annotate(command)
             target = self._topics.setdefault(command.subscription, {}).setdefault(command.topic_id, {})
-            self._count -= len(target)
+            self._count -= len(target)  # the new size is added after the loop
             for partition, offset in command.positions:
                 if offset >= 0:
                     target[partition] = (offset, self.last_log_time_ms)
@@ -355,6 +355,7 @@ class OffsetStore:
             return
         for partition in partitions:
             names = self._pending.get((topic_id, partition))
+            # `_offset` is negative only for a pending start. A removed offset gives 0.
             if names is not None and self._offset(subscription, topic_id, partition) >= 0:
                 names.pop(subscription, None)
                 if not names:
@@ -366,7 +367,7 @@ class OffsetStore:
         # If the name already has offsets at its first Kafka commit, they are a native client's.
         kafka = self._kafka.setdefault(name, _KafkaState(expires=name not in self._topics))
         kafka.idle_since_ms = 0
-        if not command.annotations and not command.is_seek:
+        if not command.annotations and not command.is_seek:  # a native client's commit
             kafka.expires = False
         annotations = command.annotations or (NO_ANNOTATION,) * len(command.positions)
         for (partition, offset), annotation in zip(command.positions, annotations, strict=True):
@@ -394,7 +395,7 @@ class OffsetStore:
             return
         self._last_expiry_ms = log_time_ms
         for name, kafka in list(self._kafka.items()):
-            since_ms = 0
+            since_ms = 0  # stays 0 for a group that is in use or never expires
             if kafka.expires and not in_use(name):
                 since_ms = kafka.idle_since_ms or log_time_ms
             if since_ms != kafka.idle_since_ms:
@@ -436,7 +437,7 @@ class OffsetStore:
     # Queries
 
     def positions(self, subscription: str, topic_id: int, *, pending: bool = False) -> list[tuple[int, int]]:
-        """Return a subscription's committed (partition, offset) pairs in order, with `pending` starts or not."""
+        """Return a subscription's (partition, offset) pairs in order. With `pending`, include pending starts."""
         stored = self._topics.get(subscription, {}).get(topic_id, {})
         return [(number, offset) for number, (offset, _) in sorted(stored.items()) if pending or offset >= 0]
 
@@ -507,7 +508,7 @@ class OffsetStore:
             for name, by_topic in sorted(self._seek_epochs.items())
         ]
         view = self._snapshot_views.begin(partial(_row, self._topics, self._kafka))
-        # Without this last field, the snapshot has format 3, which older nodes can read.
+        # `expiry` holds the snapshot's optional last field. Without it, older nodes can read the snapshot.
         expiry = [self._last_expiry_ms] if self._kafka or self._last_expiry_ms else []
         return _snapshot(self.last_log_time_ms, list(self._topics), view, seek_epochs, expiry)
 
@@ -525,7 +526,7 @@ class OffsetStore:
             )
         store = cls()
         store.last_log_time_ms, subscriptions, *newer_fields = rest
-        if newer_fields:
+        if newer_fields:  # the oldest snapshots have no seek epochs
             seek_epochs = newer_fields.pop(0)
             store._seek_epochs = {name: dict(by_topic) for name, by_topic in seek_epochs}
         if format_version >= 4:

@@ -2,6 +2,9 @@
 
 A subscription's name hashes to one partition of the internal coordinator topic. Requests reach that partition's
 leader through the RPCs in node/rpc/consumer_groups.py.
+
+The catalogue is the cluster's replicated metadata. Here a `group` is a Raft group, and a topic has one for each
+partition.
 """
 
 from __future__ import annotations
@@ -65,6 +68,7 @@ class CoordinatorRegistry:
             assignment = self._catalogue.assignment(group_id)
             replica = assignment.replica_on(self._groups.node_id) if assignment is not None else None
             previous = self._open.get(group_id)
+            # Close the open replica if this node no longer has one, or now has one with another replica id.
             if previous is not None and (replica is None or replica.replica != previous.replica):
                 del self._open[group_id]
                 previous.coordinator.close()
@@ -75,7 +79,7 @@ class CoordinatorRegistry:
             coordinator = self._create(number)
             self._open[group_id] = _OpenCoordinator(replica.replica, coordinator)
             members = initial_membership(assignment, replica)
-            eager = assignment.preferred == self._groups.node_id
+            eager = assignment.preferred == self._groups.node_id  # the preferred leader campaigns first
             await self._groups.open(group_id, replica.replica, coordinator.replica, members, eager=eager)
 
     async def wait_ready(self) -> None:

@@ -1,4 +1,8 @@
-"""Claim idle leases from other consumers, like XCLAIM in Redis Streams."""
+"""Claim idle leases from other consumers, like XCLAIM in Redis Streams.
+
+A *lease* is a consumer's hold on delivered records. The subscription's *window* stores the state of each unsettled
+record, in *runs* of consecutive offsets with the same state.
+"""
 
 from __future__ import annotations
 
@@ -50,7 +54,7 @@ def claim(
             leasable = window.attributes.leasable(expired_by_ms, first, last)
         else:
             leasable = [(first, last)]
-        for low, high in subtract([(first, last)], leasable):
+        for low, high in subtract([(first, last)], leasable):  # the records that were left out
             shared.requeue(low, high, state, log_time_ms)
         for low, high in leasable:  # move these from the old lease to the new one
             window.leave(low, high, state)

@@ -1,6 +1,8 @@
 """The states of in-flight records in a shared subscription, and the rules for dead-lettering them.
 
-A subscription's *window* is the range of offsets for which it tracks these states.
+A subscription's *window* is the range of offsets for which it tracks these states. A delivered record is *leased*
+to its consumer until it is *settled*: acked, requeued or rejected. A *redrive* moves records out of a dead-letter
+queue. *Log time* is the leader's wall time as written into the Raft log.
 """
 
 from __future__ import annotations
@@ -92,8 +94,8 @@ class Blame(IntEnum):
     SOLE = 2
     """The consumer crashed or timed out: a record counts if the consumer held no other."""
     SOLE_SUSPECT = 3
-    """Like SOLE, but the record must also be a suspect already, since the consumer may have held records of other
-    partitions.
+    """Like SOLE, but the consumer may also have held records of other partitions. So a record counts only if its
+    `suspicion` was already above 0, because such a record is delivered alone.
     """
     KEEP = 4
     """The consumer was cancelled. It keeps the records that it has seen, and the others are requeued uncounted."""
@@ -107,8 +109,8 @@ class Loss(NamedTuple):
     blame: int = Blame.ALL
     seen_lease_id: int = 1 << 62
     seen_offset: int = 0
-    """With `seen_lease_id`, the last record that the application may have seen. Later deliveries do not count. The
-    default lease id is above all real ones, so that every record counts as seen.
+    """This and `seen_lease_id` identify the last record that the application may have seen. Later deliveries do
+    not count. The default lease id is above all real ones, so that every record counts as seen.
     """
 
 
@@ -234,7 +236,7 @@ def returned(state: RecordState, log_time_ms: int, delay_ms: int = 0, count_deli
 
 
 def moving_state(state: RecordState, until_ms: int = NEVER_MS) -> RecordState:
-    """Return the state of a record being moved to another queue, saving the end of its delay, `until_ms`."""
+    """Return the state of a record being moved to another queue. `until_ms` is the end of its delay, if any."""
     delay_end_ms = until_ms if until_ms < NEVER_MS else 0  # 0 means no delay
     return state.with_kind(DEAD_LETTER_PENDING, leased_ms=delay_end_ms)
 

@@ -22,9 +22,14 @@ SNAPSHOT_FORMAT = 3
 def snapshot_subscription(shared: SharedSubscription) -> Steps[list[Any]]:
     """Capture the current state and encode it in steps. Later changes do not affect the result.
 
-    The layout is [format, end, [state, ...], [gap, length, state number, ...]]. States are numbered in order of
-    first use, and a gap is the number of offsets between two runs. The runs are packed as bytes. The attributes
-    and the rules follow, if there are any. Equal states give equal snapshots.
+    The layout is [format, end, states, runs], followed by the attributes and the rules if there are any:
+
+    - `end` is the offset from which no record has been delivered.
+    - `states` lists each distinct `RecordState` once, in order of first use.
+    - `runs` has three integers for each run, packed as bytes: the number of offsets since the previous run, the
+      run's length, and the index of its state.
+
+    Equal subscriptions give equal snapshots.
     """
     window = shared.window
     attributes = None

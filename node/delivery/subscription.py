@@ -10,19 +10,22 @@
 
 The window stores only unsettled records, as runs of equal state, so memory grows with the records in flight and
 not with the backlog. The lowest available offset is leased first, so a returned record keeps its place. Records
-with a delay, TTL, priority or message group enter the window as soon as they are stored. A record
-below `end` that has no state is done, so moving `end` past records without giving them a state settles them.
-`window.fill_to` prevents that by marking them undelivered. To change a record's state, call `window.leave` with
-the old state, and then `window.enter` with the new one, or `window.finish` if the record is done.
+with a delay, TTL, priority or message group enter the window as soon as they are stored.
+
+A record below `end` that has no state is done. So before `end` jumps ahead, `window.fill_to(offset)` marks the
+records from `end` to below `offset` as undelivered. To change a record's state, call `window.leave` with the old
+state, and then `window.enter` with the new one, or `window.finish` if the record is done.
 
 The state changes only through commands, each carrying the log time (milliseconds, never decreasing). Equal states
 have equal snapshots. The design follows rabbit_fifo's checkout and the share-partition state of KIP-932 (SPSO,
 SPEO, state batches).
 
-A "soft" lease exists only in the leader's memory, which saves a log write. It is "made durable" by writing it to
-the log. A record is "reserved" once the leader has picked it for a lease or an eviction that the replicated state
-does not show yet. A record is HELD while an open transaction locks it. A "suspect" may be a poison message: its
-last lease was lost to a crash or timeout. An "excused" delivery does not count toward `max_deliveries`.
+- A "soft" lease exists only in the leader's memory, which saves a log write. Logging it "makes it durable".
+- A record is "reserved" once the leader has picked it for a lease or an eviction that is not replicated yet.
+- A record is HELD while an open transaction locks it.
+- A "suspect" may be a poison message: its last lease was lost to a crash or timeout.
+- An "excused" delivery does not count toward `max_deliveries`.
+- A "budget" limits the work of one call, in offset ranges. `window.chunk` shortens a range to fit it.
 
 Rule: `drop` never discards a HELD record or a pending dead letter, and a leased one only on request. A TTL ends
 only records that are not leased or locked. `trim` and `seek` forget records in any state.
@@ -147,8 +150,8 @@ class SharedSubscription:
         self.evicting = 0
         """How many of the leader's reserved records it is evicting instead of leasing. Not replicated."""
         self.selected: int | None = None
-        """For an AMQP quorum queue, the number of records selected so far, by which the leader gives low
-        priorities a turn. None for any other subscription. Not replicated.
+        """For an AMQP quorum queue, the number of records selected so far. The leader uses it to give low
+        priorities a turn at intervals. None for any other subscription. Not replicated.
         """
         self.fair: FairOrder | None = None
         """The leader's order of tenants, if `rules.fair_by` is set. Not replicated."""
@@ -171,7 +174,8 @@ class SharedSubscription:
             window.own_attributes().add(attrs)
             if delayed:
                 window.attributes.schedule.add(first, last, attrs.deliver_at_ms)
-            # A record is ready at once, unless it waits for a delay, its group or the subscription's filter.
+            # `enter_ready` is a shortcut for records that can be delivered at once. It does not apply if they wait
+            # for a delay or their message group, or if the subscription's filter has not checked them yet.
             if delayed or attrs.group or last >= window.filtered_until:
                 window.enter(first, last, SCHEDULED if delayed else UNDELIVERED)
             else:
@@ -333,7 +337,7 @@ class SharedSubscription:
             elif state.kind in (LEASED, RETURNED):
                 window.leave(low, high, state)
             else:
-                continue
+                continue  # delayed, HELD and dead-letter-pending records keep their state
             if is_open:
                 window.enter(low, high, PUBLISHING)
             else:
@@ -412,7 +416,7 @@ class SharedSubscription:
                 wait_ms = delay_ms or self._retry_delay_ms(state, has_failed)
             self.history.record(REQUEUED, first, last, state, log_time_ms + wait_ms if wait_ms else 0)
             if state.suspicion and count_delivery:  # the record did not crash its consumer
-                # `requeue` sees only the new state, so the count of suspects is corrected here.
+                # `requeue` gets the changed state, so its `window.leave` will not subtract these suspects.
                 self.window.suspects -= last - first + 1
                 state = state._replace(suspicion=0)
             self.requeue(first, last, state, log_time_ms, wait_ms, count_delivery)
@@ -465,7 +469,7 @@ class SharedSubscription:
                 self._requeue_lost(low, high, state, log_time_ms, loss)
                 spent += cost
                 if spent >= budget:
-                    lease.trim(high + 1)
+                    lease.trim(high + 1)  # so that the next call does not scan the requeued offsets again
                     return spent
         return spent
 
@@ -479,7 +483,7 @@ class SharedSubscription:
                 spent += cost
         is_finished = spent < budget
         if loss.blame == Blame.CANCELLED and is_finished and self.leased_by(consumer):
-            self.window.cancelled[consumer] = None
+            self.window.cancelled[consumer] = None  # the set of cancelled consumers that still hold records
         return spent
 
     def set_rules(self, rules: Rules) -> None:
@@ -565,7 +569,7 @@ class SharedSubscription:
         schedule = window.attributes.schedule
         for first, last in schedule.pop_due(log_time_ms):
             if spent >= budget:
-                schedule.resume(first, last)
+                schedule.resume(first, last)  # `pop_due` has dequeued this run, so put it back
                 break
             last, cost = window.chunk(first, last, budget - spent)
             window.leave(first, last, SCHEDULED)
@@ -660,6 +664,7 @@ class SharedSubscription:
 
         # Any of the consumer's records may have crashed it, so all become suspects. The delivery counts only for
         # a record that was held alone, or has been a suspect too often.
+        # Records are requeued one run at a time. Without `lost_several`, the last would seem to be held alone.
         if self.leased_by(state.consumer) > 1:
             window.lost_several[state.consumer] = None
         # The consumer must also have held no records of other partitions. Blame.SOLE says so, and a record that
@@ -668,7 +673,7 @@ class SharedSubscription:
         alone = held_none_elsewhere and state.consumer not in window.lost_several
         is_at_fault = consumer_failed and (alone or state.suspicion >= SUSPICION_MAX)
         if consumer_failed and not state.suspicion:
-            # `requeue` sees only the new state, so the count of suspects is corrected here.
+            # `requeue` gets the changed state, so its `window.leave` will subtract these new suspects.
             window.suspects += last - first + 1
         excused = state.excused if is_at_fault else state.excused + 1
         suspicion = state.suspicion + 1 if consumer_failed else state.suspicion
@@ -866,7 +871,10 @@ class SharedSubscription:
         return until
 
     def split_item(self, lease_id: int, first: int, last: int, budget: int) -> list[tuple[int, int, int]]:
-        """Split first..last into (lease id, first, last) chunks that each span about `budget` stored ranges."""
+        """Split first..last into (lease id, first, last) chunks that each span about `budget` stored ranges.
+
+        The chunks cover all of first..last, but are cut only at offsets that belong to the lease.
+        """
         lease = self.window.leases.by_id.get(lease_id)
         if lease is None:
             return [(lease_id, first, last)]

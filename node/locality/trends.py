@@ -27,6 +27,8 @@ MEMORY_WINDOWS = 720
 
 
 class _Trend(Struct):
+    """For one partition, the latest series of consecutive windows that the same other rack has dominated."""
+
     rack: str = ""
     first_window: int = 0
     last_window: int = 0
@@ -55,7 +57,7 @@ class Trends:
     def observe(self, group: int, rack: str) -> bool:
         """Record that another rack dominated this window. Return whether the partition should move there."""
         trend = self._by_group.setdefault(group, _Trend())
-        if trend.rack != rack or trend.last_window != self._window - 1:
+        if trend.rack != rack or trend.last_window != self._window - 1:  # the series is broken, so start a new one
             trend.rack = rack
             trend.first_window = self._window
         trend.last_window = self._window

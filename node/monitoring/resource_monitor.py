@@ -27,7 +27,7 @@ RELEASE_PERCENT = 50
 RELEASE_SAMPLES = 10
 """Above RELEASE_PERCENT of the memory limit, freed memory is returned to the system once in this many samples.
 
-Until then it still counts as used.
+Freed memory counts as used until it is returned.
 """
 COLLECT_SAMPLES = 50
 """At the memory limit, the garbage collector runs once in this many samples.
@@ -67,9 +67,11 @@ class ResourceMonitor:
         shards: int = 1,
         on_delays: Callable[[int, int | None], None] = lambda late_ms, write_ms: None,
     ) -> None:
-        """The cluster settings supply the memory limit if `memory_bytes_max` is None, and the free-space threshold
-        if `shares_space` is set. `on_storage` receives each disk sample before admission control does.
-        The host's `shards` share its memory and its disk.
+        """Create the monitor of one node. The host's `shards` share its memory and its disk.
+
+        - `memory_bytes_max`: the host's memory limit, or None to take it from the cluster settings.
+        - `shares_space`: whether the free-space threshold comes from the cluster settings, and not the node's own.
+        - `on_storage` receives each disk sample before admission control does.
         """
         self._cluster_settings = cluster_settings
         self._shares_space = shares_space
@@ -125,8 +127,8 @@ class ResourceMonitor:
         limit = (self._memory_bytes_max or default_limit) // self._shards
         pressure.input.memory_bytes_max = limit
         pressure.memory_percent = memory.used_bytes * 100 // limit if limit else 0
-        # Publishes stop at 100%. If only unanswered requests take the node that far, stay below it. Otherwise
-        # they would wait for memory that is freed only when they are answered.
+        # Publishes stop at 100%. Report at most 99% if the node would be below its limit without the unanswered
+        # requests. Otherwise those requests would wait for memory that is freed only when they are answered.
         if memory.used_bytes - pressure.request_memory_bytes < limit:
             pressure.memory_percent = min(pressure.memory_percent, 99)
         if pressure.memory_percent >= RELEASE_PERCENT and self._samples % RELEASE_SAMPLES == 0:
@@ -139,7 +141,7 @@ class ResourceMonitor:
         low_bytes = cluster_settings.min_free_bytes if self._shares_space else own.low_space_bytes
         if self._shards > 1:
             low_bytes = max(low_bytes, self._shards * SHARD_WAL_FILES * own.wal_file_bytes)
-        if self._shares_space or self._shards > 1:
+        if self._shares_space or self._shards > 1:  # otherwise the store's own thresholds stay
             self._store.set_space_thresholds(*space_thresholds(low_bytes))
 
     def _report_refusals(self, now_ns: int) -> None:

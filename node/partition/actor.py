@@ -4,9 +4,10 @@ Every replica applies committed entries, takes snapshots and serves follower rea
 mailbox to a `PartitionLeader`; otherwise it redirects clients to the leader. A "turn" is one call of `handle`,
 which processes every message in the mailbox.
 
-A replica is "fenced" when it has been taken out of service after an error. `retention.release_pending` says that
-some log entries may no longer be needed, so storage should be told which ones it can free. "Log time" is the
-clock of replicated deadlines, which follows wall time without jumping (log_clock.py).
+- A replica is "fenced" when it has been taken out of service after an error.
+- "Log time" is the clock of replicated deadlines, which follows wall time without jumping (log_clock.py).
+- `retention.release_pending` is set when some log entries may no longer be needed. Storage is then told which ones
+  it can free.
 """
 
 from __future__ import annotations
@@ -88,6 +89,7 @@ class Partition(Actor):
         # The index of a pending entry that corrects the log time. The leader role resumes once it is applied.
         self._correction_index = 0
         self.state = PartitionState(topic.kind == "queue")
+        # A topic's old records may be only in the archive, from which a TieredLog reads them.
         records = log if self.state.is_queue else TieredLog(log, self.state, context.archive)
         self._records = records
         self.limits = LimitLog(context.pressure.limits_reached, context.clock.monotonic_ns)
@@ -243,8 +245,9 @@ class Partition(Actor):
         if self.leader is not None and self.failure is None:
             wall_ms = self._context.clock.wall_ms()
             log_time_ms = self.log_clock.log_time_ms(now_ns, wall_ms, self.state.log_time_ms)
-            # After a clock error, the log time must be corrected, or an earlier correction undone. That suspends
-            # the leader role, so `self.leader` is checked again below.
+            # If the log time is far from the wall time, it may need a correction. If it was set back earlier
+            # (`rewound`), that may have to be undone. Either suspends the leader role until the correcting entry
+            # is applied, so `self.leader` is checked again below.
             may_need_correction = self.state.rewound is not None or abs(log_time_ms - wall_ms) > STEP_MS
             if may_need_correction:
                 self._correction_index = correct_time(self, self._context, now_ns)
@@ -359,7 +362,7 @@ class Partition(Actor):
             self._read_gate = FollowerReadGate(
                 self.state, partial(self._context.leader_end_offset, self.group.group)
             )
-        is_compacted = self.publishes.needs_keys
+        is_compacted = self.publishes.needs_keys  # only a compacted topic requires keys
         return self._read_gate.is_open(is_compacted)
 
     @property
@@ -406,6 +409,7 @@ class Partition(Actor):
             if self.failure is None and self.leader is leader:  # a finished import replaces the leader
                 leader.after_apply(has_new_records)
                 length = self.publishes.length
+                # If the queue is now over its length limit, the next turn evicts its oldest messages.
                 if length.limit is not None and length.must_evict(self.publishes.leasable_next):
                     self.schedule_turn()
                 return
@@ -511,7 +515,8 @@ class Partition(Actor):
 
     def schedule_turn(self) -> None:
         """Make sure that `handle` runs soon and reviews every deadline, even if no request arrives."""
-        # A turn with only PROPOSING_MESSAGES takes a fast path, which skips that review.
+        # A turn with only PROPOSING_MESSAGES takes a fast path, which skips that review. So add a Poll, unless the
+        # mailbox already ends with a message of another type.
         if not self._mailbox or type(self._mailbox[-1]) in PROPOSING_MESSAGES:
             self._poll()
 

@@ -28,7 +28,7 @@ async def is_empty(log: GroupLog) -> bool:
     """
     try:
         entries = await log.read(log.first_index, LOG_BYTES_MAX)
-        is_whole = log.snapshot_index + len(entries) == log.last_index
+        is_whole = log.snapshot_index + len(entries) == log.last_index  # false if the log exceeds LOG_BYTES_MAX
         has_large_snapshot = log.snapshot_row and log.snapshot_row.state_bytes > LOG_BYTES_MAX
         if log.damages or not is_whole or has_large_snapshot:
             return False
@@ -43,4 +43,5 @@ async def is_empty(log: GroupLog) -> bool:
                 state.apply(entry)
     except Exception:  # the node then opens the queue normally, which meets the error and reports it
         return False
+    # A queue that is being restored, or has expired and awaits its deletion, has work to do even if it is empty.
     return state.start_offset == state.next_offset and not (state.imported.is_active or state.usage.expired)

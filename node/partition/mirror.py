@@ -68,7 +68,9 @@ class MirroredPartition:
 
     async def plan_return(self, step: PlanStep) -> None:
         """Store the next step of a mirror that copies this partition back to the other broker."""
-        if len(step.plan.anchors) > RECORDS_MAX + 1:  # an offset gap may precede each record, and follow the last
+        # An anchor pairs a record's offset here with its offset in the other broker, and follows each gap in the
+        # offsets. A gap may precede each record, and follow the last.
+        if len(step.plan.anchors) > RECORDS_MAX + 1:
             raise BadRequest(f"a step has at most {RECORDS_MAX} records; nothing was stored")
         async with self._exclusive() as leader:
             self._check_epoch(step.epoch)
@@ -85,7 +87,7 @@ class MirroredPartition:
             self._check_page(page, batches)
             end = max(page.end, self._state.next_offset)
             applied = leader.proposals.propose_now(partition.group, self._proposals(page, batches, end))
-            partition.publishes.proposed_next = end
+            partition.publishes.proposed_next = end  # the end of the log, including uncommitted entries
             await applied.wait()
         traffic = partition.publishes.traffic
         traffic.batches += len(batches)
@@ -95,7 +97,9 @@ class MirroredPartition:
     @asynccontextmanager
     async def _exclusive(self) -> AsyncIterator[PartitionLeader]:
         async with self._lock:
-            await self._partition.read_index().wait()  # a refusal is final, so a deposed leader must not give it
+            # Confirm the leadership first. A mirror takes a failed check as final, so a deposed leader must not
+            # make one on its stale state.
+            await self._partition.read_index().wait()
             if (leader := self._partition.leader) is None:
                 raise self._partition.refusal()
             if self._state.is_queue or self._partition.publishes.is_importing:
@@ -103,7 +107,7 @@ class MirroredPartition:
             yield leader
 
     def _check_epoch(self, epoch: int) -> None:
-        # Epoch 0 is never valid: it is that of a partition that no mirror has claimed.
+        # Epoch 0 is refused explicitly, because it would match a partition that no mirror has claimed.
         if not epoch or epoch != self._state.mirror.epoch or self._state.mirror.is_finished:
             raise InUse(f"{self._partition.name} was finished or taken over by another mirror")
 
@@ -117,7 +121,7 @@ class MirroredPartition:
         state = self._state
         self._check_epoch(page.epoch)
         self._check_no_client_records()
-        if not state.mirror.is_locked:
+        if not state.mirror.is_locked:  # only a mirror that copies into Plait locks out clients
             raise InUse(f"{partition.name} is mirrored in the other direction; nothing was stored")
         leaves_gap = page.first > state.next_offset
         overlaps = bool(batches) and batches[0].first < state.next_offset

@@ -40,7 +40,7 @@ class LeaderHints:
         """Build the error for a replica that cannot serve: NotLeader, unless the group's only replica failed."""
         if group is None or not group.failure:
             return self.not_leader(name, group)
-        if len(self.nodes_of(group.group)) <= 1:
+        if len(self.nodes_of(group.group)) <= 1:  # no other replica could serve
             if group.disk_failed:
                 return Unavailable(
                     f"{name} is unavailable until this node restarts: {group.failure}; nothing was done"

@@ -62,7 +62,10 @@ class Outages(Actor):
         self._peers = peers
         self._catalogue = catalogue
         self._answers: dict[int, dict[int, int]] = {}
-        """By peer: the unreachable nodes that it reaches, each with its number of answers in a row."""
+        """`_answers[peer][node]` counts how often in a row `peer` has said that it reaches `node`.
+
+        It has only nodes that this node cannot reach, and only peers that reach at least one of them.
+        """
         self.bridges: set[int] = set()
         """The nodes of the hosts that are bridges. Empty unless a peer reaches a node that this one cannot."""
         self.on_bridges: Callable[[], None] = lambda: None
@@ -132,7 +135,10 @@ class Outages(Actor):
         self._schedule()
 
     def _peers_to_ask(self) -> list[int]:
-        """On each host, ask the shard with this one's number, since the two have the same Raft groups."""
+        """Choose a node on each host to ask.
+
+        The shard with the same number as this one is preferred, since the two have the same Raft groups.
+        """
         own = self._catalogue.node(self._peers.identity.node_id)
         own_shard = own.shard if own is not None else 0
         host_of = self._catalogue.hosts_by_node()
@@ -165,7 +171,7 @@ class Outages(Actor):
             self._update_bridges()
 
     def _update_bridges(self) -> None:
-        reached_by: dict[int, set[int]] = {}  # by peer: the nodes that it reaches and this node does not
+        reached_by: dict[int, set[int]] = {}  # maps a peer to the nodes that it reaches and this node does not
         reached_by_any: set[int] = set()  # the union of those; a bridge must reach them all
         if self._catalogue.features >= LEVEL_8:  # an older node would hand the leaderships back
             for peer, counts in self._answers.items():

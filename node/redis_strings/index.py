@@ -32,13 +32,13 @@ class StringIndex(Struct):
 
     buckets: dict[int, bytes] = {}
     earliest_ms: dict[int, int] = {}
-    """By bucket, a lower bound of its deadlines. It is outdated while the bucket is in `unshifted`."""
+    """Maps a bucket's number to a lower bound of its deadlines. Outdated while the bucket is in `unshifted`."""
     counts: dict[int, int] = {}
     """The number of strings by Redis database."""
     size_bytes: int = 0
     """The size of all values."""
     unshifted: dict[int, tuple[TimeShift, ...]] = {}
-    """By bucket, the shifts that its deadlines get before it is next used."""
+    """Maps a bucket's number to the shifts that must be applied to its deadlines before it is next used."""
 
     def copy(self) -> StringIndex:
         return StringIndex(
@@ -55,6 +55,7 @@ class StringIndex(Struct):
     def put(self, name: str, value: Value | None) -> Value | None:
         """Store or remove a value, and return the previous one."""
         number = bucket_of(name)
+        # The bucket's other values stay encoded (`Raw`), and `_store` writes them back as they are.
         values: dict[str, Any] = _split(self._encoded(number)) if number in self.buckets else {}
         previous = _decode_value(values.pop(name)) if name in values else None
         if value is not None:
@@ -80,7 +81,7 @@ class StringIndex(Struct):
         return list(expired.values())
 
     def shift_deadlines(self, shift: TimeShift) -> None:
-        """Move the deadlines, without reading any bucket yet."""
+        """Note the shift for each bucket that has deadlines. No bucket is read or rewritten yet."""
         self.unshifted = {number: (*self.unshifted.get(number, ()), shift) for number in self.earliest_ms}
 
     def finish_shifts(self) -> Steps[None]:

@@ -52,7 +52,7 @@ PUBLISH_HEAD_LENGTH_MIN = PUBLISH_HEAD_LENGTH_MAX - len(ForwardPublish.__struct_
 
 
 class PublishStored(Message, gc=False):
-    """The result of a publish. The receiver builds a `Published` from it, so both must begin with these fields."""
+    """The result of a publish. The receiver calls `Published(*head)`, so that class starts with these fields."""
 
     partition: int
     base_offset: int
@@ -104,7 +104,7 @@ class AttachConsumer(Message):
     paused: bool
     delivered_lease_id: int
     delivered_offset: int
-    """With `delivered_lease_id`, the last record that the consumer has received."""
+    """This and `delivered_lease_id` identify the last record that the consumer has received."""
     options: list[Any] = field(default_factory=list)
     """The fields of `DispatchOptions`, or empty for the default options."""
 

@@ -4,9 +4,9 @@ This is for clients that pipeline batches and would not keep their order when th
 batch names the one before it, and the leader refuses it unless it has accepted that one. So all batches after a
 refused one are refused too, and the sender resends them together.
 
-A batch is *unacknowledged* if its client expects no response, as with Kafka's acks=0. Such batches wait without a
-time limit while their client is connected. After it leaves, their promises are *abandoned*. They then fail at
-their deadline, unless the partition is still storing some of them and the node has free memory.
+A batch's promise is *abandoned* when its client disconnects. A batch is *unacknowledged* if its client expects no
+response, as with Kafka's acks=0. Such batches wait without a time limit while their client is connected. Once
+abandoned, they fail at their deadline, unless the partition is still storing some and the node has free memory.
 """
 
 from __future__ import annotations
@@ -49,6 +49,12 @@ class _Entry(Struct, eq=False):
 
 
 class _Sender(Actor):
+    """Sends one client's batches to one partition.
+
+    A batch moves from `_unsent` to `_sent`. If it is refused, it waits in `_refused` until `_sent` is empty, and
+    then returns to the front of `_unsent`.
+    """
+
     def __init__(self, publisher: OrderedPublisher, group: int, name: str, client: str) -> None:
         super().__init__(publisher.forwarder.host, f"ordered/{name}")
         self._publisher = publisher
@@ -90,6 +96,7 @@ class _Sender(Actor):
             if time_left_ns > 0 or may_pass_deadline:
                 return False
             return entry.promise.abandoned  # the deadline applies only once the client has left
+        # From here on, the client expects a response.
         if entry.promise.abandoned:
             return True
         if isinstance(refusal, NotLeader):
@@ -102,7 +109,7 @@ class _Sender(Actor):
         return True
 
     def _send(self) -> None:
-        if self._is_sending:  # a result that is known at once must not recurse
+        if self._is_sending:  # `_attempt` can get its result at once, and `_on_result` then calls this again
             return
         self._is_sending = True
         while self._unsent and self._refusal is None and self._has_room(self._unsent[0]):

@@ -64,7 +64,7 @@ RESEND_MS_MAX = 1_000
 
 
 class FlowControl(NamedTuple):
-    """A gateway's request to hold back its client's publishes in order under overload, and not refuse them."""
+    """Passed by a gateway whose client's publishes must wait in order under overload, instead of being refused."""
 
     on_wait: Callable[[PlaitError, Promise[Any]], None]
     """Called with the reason why a publish waits, so that the gateway can slow the client until it is done."""
@@ -96,7 +96,7 @@ class PendingPublish(Struct, eq=False):
     producers: bytes = b""
     """If the batch merges several publishes, the producer id, epoch and sequence number of each record."""
     entry_node: int = 0
-    """The node of the client's main connection, if it has connected here only to reach the leader."""
+    """If the client has connected here only to reach the leader, the node of its main connection. Otherwise 0."""
     on_stall: Callable[[PlaitError], None] | None = None
     """If set, a `maybe_stored` publish does not fail when a search finds no leader.
 
@@ -112,7 +112,8 @@ class PendingPublish(Struct, eq=False):
         error = self.after.promise.error if self.after is not None else None
         if not isinstance(error, PlaitError):
             return False
-        if self.kind == BatchKind.DIVISIBLE:  # the valid messages of an invalid batch are sent again too
+        # A batch of collected messages is split up after any definite refusal, and its valid messages are resent.
+        if self.kind == BatchKind.DIVISIBLE:
             return not error.unknown
         return can_resend(error)
 
@@ -309,7 +310,7 @@ class PublishQueue(Actor):
         if self._in_flight_bytes and self._in_flight_bytes + pending.size_bytes > QUEUE_BYTES_IN_FLIGHT:
             return False
         window = self._forwarder.window(self._target)
-        if self._blocked_on not in (None, window):
+        if self._blocked_on not in (None, window):  # the queue was waiting for the window of an earlier target
             self._blocked_on.leave(self)
         self._blocked_on = None if window.has_capacity(self, pending.size_bytes) else window
         return self._blocked_on is None
@@ -353,7 +354,7 @@ class PublishQueue(Actor):
             )
             forwarder.replicas.store(self._group, publish)
             return
-        if self._in_flight == 1:  # start a new stream whenever nothing else is in flight
+        if self._in_flight == 1:  # only this publish is in flight, so start a new stream
             self._stream += 1
             self._sequence = 0
         sequence = self._sequence
@@ -386,7 +387,7 @@ class PublishQueue(Actor):
         response.then(partial(_complete_attempt, window, pending.size_bytes, attempt))
 
     def _on_result(self, pending: PendingPublish, attempt: Promise[Published]) -> None:
-        if pending.attempt is not attempt:
+        if pending.attempt is not attempt:  # `close` has already rejected the publish
             return
         pending.attempt = None
         self._in_flight_bytes -= pending.size_bytes
@@ -467,8 +468,8 @@ class PublishQueue(Actor):
         self._draining = False
         self.host.cancel_alarm(self)
         known = self._forwarder.leaders.leader(self._group)
-        # A remote leader that refused only because of a stale term may be tried again at once.
-        # A local rejection, as during a leadership transfer, is never caused by a stale term.
+        # A remote leader may have refused only because the publishes named an outdated term. It may then be tried
+        # again at once. That cannot be why the local leader refused, since it is not told a term.
         is_remote = self._target != self._forwarder.node_id
         has_newer_term = known is not None and known.node_id == self._target and known.term > self._term
         if is_remote and has_newer_term and self._search is not None:

@@ -1,8 +1,8 @@
 """RPCs to transaction coordinators and to the partitions that take part in a transaction.
 
-A *serial* identifies one transaction of a producer: it packs the producer's epoch and a transaction number. A
-marker's `epoch` holds the serial. `name` is the transactional id. Participants are named by their Raft groups, and
-refuse to open the transaction after `until_ms`.
+A *serial* identifies one transaction of a producer: it packs the producer's epoch and a transaction number.
+`name` is the transactional id. A transaction's *participants* are the partitions and group coordinators that it
+writes to. They are named by their Raft groups, and refuse to open the transaction after `until_ms`.
 
 In Kafka's transaction protocol 1, the producer adds each partition itself. In protocol 2 (KIP-890), the broker
 adds it with the first write.
@@ -196,8 +196,9 @@ class VerifyParticipantRpc(CoordinatorRpc[tuple[int, int] | None]):
         if ongoing is not None:
             serial, _ = ongoing
             if serial > self.newest_serial:
-                # The partition has not seen this transaction's marker. So even an outdated answer is safe: the
-                # marker is still to come, and will end the transaction there. Skip the leadership check.
+                # Answer without `when_current`, which confirms this coordinator's leadership. A stale answer is
+                # safe here: the partition has not seen this transaction's commit or abort marker, so that marker
+                # is still to come, and will end the transaction there.
                 return resolved(ongoing)
         return coordinator.replica.when_current(lambda: self._find(coordinator))
 
@@ -218,7 +219,7 @@ class TransactionMarkerRpc(Rpc[None]):
 
     producer_id: int
     epoch: int
-    """The transaction's serial."""
+    """The transaction's serial, in spite of the field's name."""
     committed: bool
     until_ms: int
 

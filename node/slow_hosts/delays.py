@@ -38,7 +38,8 @@ class DelayMeter:
         used_ns = self._cpu_ns()
         worked_ms = (used_ns - self._used_ns) // NS_PER_MS
         self._used_ns = used_ns
-        self._delays["cpu"] = self._delays.get("cpu", 0) + max(0, late_ms - worked_ms)
+        waited_for_cpu_ms = max(0, late_ms - worked_ms)  # lateness that the process's own work does not explain
+        self._delays["cpu"] = self._delays.get("cpu", 0) + waited_for_cpu_ms
         keep_worst(self._delays, {"loop": late_ms})
         if write_ms is not None:
             keep_worst(self._delays, {"disk": write_ms})
@@ -60,7 +61,10 @@ class RecentDelays:
         self._seconds.append(delays)
 
     def reached_in(self, seconds: int) -> Delays:
-        """Return for each measure the delay that was reached or exceeded in this many of the recent seconds."""
+        """Return for each measure the delay that was reached or exceeded in this many of the recent seconds.
+
+        For example, with the delays 90, 40, 10 and 5 ms, `reached_in(2)` gives 40 ms.
+        """
         ranked = self._worst_first()
         return {measure: values[seconds - 1] for measure, values in ranked.items() if len(values) >= seconds}
 

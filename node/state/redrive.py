@@ -1,19 +1,24 @@
 """Replicated state of a redrive, which moves messages out of a dead-letter queue.
 
-A partition runs one redrive at a time. REDRIVE starts it. The leader scans the records, and each REDRIVE_STEP puts
-some into their targets' outboxes. REDRIVEN confirms a move. Records stay if they have no target, if the target is
-deleted (REDRIVE_BACK), or if they are unsent at REDRIVE_STOP. With a limit across partitions, the unused part then
-goes to the next partition (REDRIVE_PASSED).
+A partition runs one redrive at a time, through these log commands:
+
+1. REDRIVE starts it, and the leader begins to scan the records.
+2. Each REDRIVE_STEP puts some records into their target's *outbox*, the list of records to send there.
+3. REDRIVEN confirms that a target has stored a batch.
+4. If the redrive's limit covers all partitions, REDRIVE_PASSED records that the next one has the unused part.
+
+Records stay if they have no target, if the target is deleted (REDRIVE_BACK), or if REDRIVE_STOP finds them unsent.
 
 Each redrive has its own producer id, and one outbox per target partition. As with dead letters, a new leader
 resends the same batches and the targets deduplicate them.
 
-A target's name includes its Raft group ("orders/3/17"), so a recreated queue is a different target. Records that
-may have reached the deleted queue are never sent to the new one, and can stay without being duplicated.
+The target "orders/3/17" is partition 3 of the queue "orders", in Raft group 17. A recreated queue has another Raft
+group, and so is a different target. Records that may have reached the deleted queue are therefore never sent to
+the new one, and can stay without being duplicated.
 
-A target can also be a shared subscription in one partition of a topic ("sales/#12/17", with its id). Nothing is
-published then: the topic's partition delivers the original records again (REDELIVER), and REDELIVERED confirms it.
-Queue and topic names may contain slashes, so targets are parsed from the right.
+The target "sales/#12/17" is the shared subscription with id 12, in the partition of the topic "sales" that has
+Raft group 17. Nothing is published to such a target: that partition delivers the original records again
+(REDELIVER), and REDELIVERED confirms it. Names may contain slashes, so targets are parsed from the right.
 
 A move task is a redrive that publishes new messages, as SQS does: each gets a new id and timestamp, and loses its
 dead-letter history. A partition keeps the results of its latest move tasks.
@@ -204,7 +209,7 @@ class Redrive(Struct):
         self.stayed[reason] = self.stayed.get(reason, 0) + 1
 
     def cancel_target(self, target: str) -> list[Range]:
-        """Remove and return up to CANCEL_RECORDS_MAX records bound for a deleted target."""
+        """Remove and return up to CANCEL_RECORDS_MAX records bound for a deleted target, even if already sent."""
         outbox = self.outboxes.get(target)
         cancelled = outbox.cancel(CANCEL_RECORDS_MAX, head=True) if outbox is not None else []
         if cancelled:
@@ -218,6 +223,7 @@ class Redrive(Struct):
             self.stopped = True
         cancelled: list[Range] = []
         for _, outbox in sorted(self.outboxes.items()):
+            # An outbox's head, its first batch, may already have been sent, so it is not taken back.
             cancelled += outbox.cancel(CANCEL_RECORDS_MAX - count(cancelled), head=False)
         self.waiting -= count(cancelled)
         return cancelled
@@ -253,7 +259,7 @@ class Redrive(Struct):
         if not self.number:
             return []
         # Unused trailing fields are omitted, so that older nodes can read the snapshot.
-        optional: list[Any] = [True] if self.passed_on else []
+        optional: list[Any] = [True] if self.passed_on else []  # the first optional field is `passed_on`
         has_move_tasks = bool(self.spec.id_header or self.earlier_tasks)
         if has_move_tasks:
             optional = [self.passed_on, self.started_ms, self.total, [list(task) for task in self.earlier_tasks]]

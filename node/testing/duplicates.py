@@ -62,7 +62,10 @@ class Duplicates:
         return [kind, subscription, acked], leases.release(subscription, requeued)
 
     def install(self, broker: Broker) -> None:
-        """Wrap the operations with which consumers store their positions. A wrapper gets the original first."""
+        """Wrap the operations with which consumers store their positions.
+
+        Each wrapper gets the original method as its first argument.
+        """
         self._broker = broker
         wrappers: list[tuple[object, str, Callable[..., Any]]] = [
             (broker.offsets, "commit", self._commit_stream),
@@ -136,7 +139,9 @@ class Duplicates:
             partition = f"{committed.topic_id}/{committed.partition}"
             offset = committed.offset
             if topic is not None:
-                if partition in caps:  # already hit, so the member will also get these later messages again
+                if partition in caps:
+                    # The fault has already hit, so the member will get these later messages again too. Note that,
+                    # so that they are not duplicated a second time.
                     self._faults.note(("repeated", topic.name, group, partition), offset)
                 elif member and self._strike(topic.name, (group, partition), offset):
                     caps[partition] = offset - 1
@@ -185,13 +190,13 @@ class Duplicates:
         self, ack: Any, handle: StreamGroupHandle, stream: Callable[[bool], str], group: bytes, ids: Sequence[int]
     ) -> Any:
         """Acknowledge entries. If the fault hits one, first move the group back, so it never looks drained."""
-        # `stream(is_read_only)` checks the permissions and returns the stream's key.
-        key = unpinned(stream(False))
+        is_read_only = False
+        key = unpinned(stream(is_read_only))  # `stream` checks the permissions and returns the stream's key
         groups = (await self._broker.stream_groups.describe(key)).groups
         last_id = next((described.last_id for described in groups if described.name == group), 0)
         for entry_id in sorted(ids):
             if entry_id <= last_id and self._strike(key, (group,), entry_id):
-                self._faults.note(("repeated", key, group), last_id)
+                self._faults.note(("repeated", key, group), last_id)  # all entries up to there will come again
                 await handle.set_id(entry_id - 1, None)
                 break
         return await ack(ids)

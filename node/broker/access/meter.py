@@ -1,7 +1,7 @@
 """Applies quotas to one session: counts its connection and traffic, and slows or refuses it.
 
-Traffic is counted after the fact, so a rate can fall into debt. A gateway that owns a connection then holds
-back its publishes. Without one, as over HTTP, the next publishes wait here in order. Reads always wait here.
+Traffic is counted after the fact, so a rate can fall into debt. If the session has a connection, its gateway then
+pauses the publishes. If it has none, as over HTTP, the next publishes wait here in order. Reads always wait here.
 
 A *debt* is measured as the time until the rate is within its quota again. A quota's *holder* is a user or a
 namespace. A *key* is the name of a queue or topic with its namespace; "" stands for the session's namespace.
@@ -37,7 +37,10 @@ WAIT_NS_MAX = 5_000 * NS_PER_MS
 RECHECK_NS = 1_000 * NS_PER_MS
 """How soon a waiting read or a paused connection notices that its quota was raised."""
 PAUSE_MS_MAX = 3_000
-"""The longest pause of a new connection, or of a client that resends a request after 5 s of silence."""
+"""The longest pause with which a new connection begins.
+
+The Redis gateway also limits all its pauses to this, because a Redis client may resend after 5 s of silence.
+"""
 KEYS_CACHED = 1_024
 NO_DEADLINE_NS = 1 << 63
 
@@ -133,7 +136,7 @@ class Meter:
         error = next(filter(None, refusals), None)  # the first refusal, if any
         if error is not None:
             kept = [target for target, refusal in zip(plan.targets, refusals, strict=True) if refusal is None]
-            # `only` is the plan's shortcut that stores every copy, so it must go too.
+            # `plan.only` is a fast path that would store the refused copies too, so it is removed.
             plan = plan._replace(targets=kept, only=None, limit_bytes=lowest_limit_bytes(kept))
         stored = self._pace(keys or [""], size_bytes + MESSAGE_BYTES, partial(store, plan))
         # Report a refusal only after the other copies are stored.
@@ -179,9 +182,11 @@ class Meter:
         wait_ns = self._count(PUBLISH_RATE, keys, size_bytes)
         if wait_ns < NS_PER_MS or self._slow_down is None:
             return
-        # A long pause is made in steps. But a gateway with `slow_reads` gets all of it at once, because a Kafka
-        # client must be told its whole throttle time.
-        if wait_ns > RECHECK_NS and self._slow_reads is None:
+        # A long pause is made in steps, so that it can end early if the quota is raised. The Kafka and Redis
+        # gateways get the whole pause at once: Kafka must tell its client the full throttle time, and Redis
+        # shortens the pause to PAUSE_MS_MAX anyway.
+        pauses_in_steps = self._slow_reads is None  # only Kafka and Redis pass `slow_reads`
+        if wait_ns > RECHECK_NS and pauses_in_steps:
             if self._paused is None:
                 self._broker.tasks.spawn("quota pause", self._keep_paused, self._slow_down)
             self._paused = (self._clock.monotonic_ns() + wait_ns, keys[0])
@@ -213,7 +218,7 @@ class Meter:
             retry_ms = (wait_ns - WAIT_NS_MAX) // NS_PER_MS
             return rejected(Overloaded(cause.message, reason=cause.reason, retry_after_ms=retry_ms, counted=True))
         self._count(PUBLISH_RATE, keys, size_bytes)
-        if not wait_ns and self._waiting is None:
+        if not wait_ns and self._waiting is None:  # no debt, and no earlier publish to overtake
             return store()
         if self._waiting is None:
             self._waiting = deque()

@@ -2,7 +2,8 @@
 
 Lookups read this node's copy of the *catalogue*, the cluster's replicated metadata. A `TopicView` is returned only
 after a check of the user's rights, so the methods that take one do not check them again. A *host* is a server,
-which runs one node per shard.
+which may run several nodes. A *key* is a client's name for a topic or queue, with the namespace added. `_guard`
+checks the user's rights, and the user is `unrestricted` if it has all of them.
 """
 
 from __future__ import annotations
@@ -52,9 +53,9 @@ class TopicView(Struct, frozen=True):
     """The Raft group of each partition."""
     created_ms: int = 0
     declared: Settings | None = None
-    """The settings without policies and cluster defaults, if any applies."""
+    """The topic's own settings, before policies and cluster defaults. None if neither of those applies."""
     inherited: tuple[str, ...] = ()
-    """The settings that have the cluster's default for Kafka topics."""
+    """The names of the settings whose values come from the cluster's defaults for Kafka topics."""
 
     @property
     def partitions(self) -> int:
@@ -247,7 +248,7 @@ class SessionTopology(GuardedService):
         return self._broker.topology.nearer_address(rack, client)
 
     def replicas(self, topic: TopicView, partition: int) -> dict[int, bool]:
-        """Return whether each node with a replica is up, by node id, with the preferred leader first."""
+        """Map the id of each node that has a replica to whether it is up. The preferred leader comes first."""
         topology = self._broker.topology
         return {node: topology.is_up(node) for node in topology.replicas(topic.groups[partition])}
 
@@ -263,7 +264,7 @@ class SessionTopology(GuardedService):
         assignment = self._guard.catalogue.assignment(topic.groups[partition])
         if assignment is None:
             return 0
-        requested = assignment.requested or topic.settings.replicas
+        requested = assignment.requested or topic.settings.replicas  # 0 or None if no number was requested
         shown_max = requested or REPLICAS_MAX
         return min(shown_max, len(assignment.voters))
 

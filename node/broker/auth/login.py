@@ -77,7 +77,7 @@ class Authenticator(BrokerService):
         self._arrivals = 0
         """Numbers the calls of `catch_up`: 1, 2, 3 and so on."""
         self._answered_arrivals = 0
-        """The calls up to this number share the result of the latest attempt to catch up."""
+        """The calls of `catch_up` up to this number share the result of the latest attempt to catch up."""
         self._is_current = False
         """Whether that attempt succeeded."""
 
@@ -339,7 +339,7 @@ class Login:
             return
         why_refused = await self._try_token(password)
         if why_refused:
-            with suppress(LimitReached):
+            with suppress(LimitReached):  # if passwords are throttled, report why the token was refused
                 if await self._try_password(user, password, why=why_refused):  # a password can look like a token
                     return
             raise self._refusal(why_refused)
@@ -428,7 +428,8 @@ class Login:
         credential = self._credential
         if not user:
             return "authentication was turned on" if self.required else ""
-        # A cluster with older nodes has no epochs, so there a changed hash must end the login.
+        # A new password normally ends a login by changing the user's epoch. A cluster with older nodes has no
+        # epochs, so there the password's hash is checked instead.
         ends_with_hash = self.ends_with_password or not self._auth.has_epochs
         is_hash_replaced = (
             ends_with_hash and isinstance(credential, UsedPassword) and not self._is_valid(user, credential)
@@ -480,6 +481,7 @@ class Login:
             return f"the token is for user {user!r}, but this connection is logged in as {self.principal.user!r}"
         before = self.principal
         self._admit(user, UsedToken(token, expires_ms))
+        # `before.issuer` is set only if this token renews an earlier one.
         if before.issuer and (before.issuer, before.subject) != (self.principal.issuer, self.principal.subject):
             self._auth.log_new_holder(before, self.principal)
         return ""

@@ -20,13 +20,13 @@ def excluded_readers(catalogue: Catalogue, namespace: str, group: str) -> Iterat
     """Yield the users who may join a group only while it is not reserved."""
     users = catalogue.definitions.users
     host = catalogue.definitions.hosts.name_of(namespace)
-    shared = users.permissions(EVERYONE, host) or NO_PERMISSIONS
+    granted_to_everyone = users.permissions(EVERYONE, host) or NO_PERMISSIONS
     for user in users.all():
         held = [users.permissions(user.name, host) or NO_PERMISSIONS]
-        if user.namespace == namespace:
-            held.append(shared)
+        if user.namespace == namespace:  # a grant to everyone applies only in the user's default namespace
+            held.append(granted_to_everyone)
         if ADMINISTRATOR in user.tags or not any(map(_may_read, held)):
-            continue
+            continue  # a reservation makes no difference: this user may always join, or never
         if not any(_matches(rule, group) for granted in held for rule in _group_rules(granted)):
             yield user.name
 
@@ -50,7 +50,7 @@ def effects_on_others(
     for text in rules:
         group = sample_name(text) or text  # one name that stands for all that the pattern matches
         if any(rule == text or _matches(rule, group) for rule in remaining):
-            continue
+            continue  # the group is reserved both before and after the change
         readers = [reader for reader in excluded_readers(catalogue, namespace, group) if reader != user]
         if readers:
             verb = "can now" if remove else "can no longer"
@@ -69,8 +69,8 @@ def _group_rules(granted: Permissions) -> list[str]:
 def _matches(rule: str, group: str) -> bool:
     """Return whether a pattern matches a group.
 
-    Plain names and prefixes are compared without compiling them. That keeps an import of ACLs fast, which checks
-    every user's patterns for each new one.
+    Plain names and prefixes are compared without compiling them, for speed: an import of ACLs checks every user's
+    patterns for each ACL that it adds.
     """
     resource = resource_of(rule)
     if resource is None or rule == "*":

@@ -142,8 +142,8 @@ class Cuts(BrokerService):
             except PlaitError:
                 self.keep(cut_id, keeps=False)
                 raise
-            # Retry only for an omitted partition that can still elect a leader. One that has lost its majority
-            # cannot, and has the nodes that are down in `omitted.nodes`.
+            # A retry helps only if an omitted partition can still elect a leader. `omitted.nodes` is empty for
+            # such a partition. For one that has lost its majority, it lists the nodes that are down.
             is_final = all(omitted.nodes for omitted in cut.omitted)
             if is_final or self._clock.monotonic_ns() > until_ns:
                 return cut
@@ -216,7 +216,7 @@ class Cuts(BrokerService):
 
     def _check_restored(self) -> None:
         """Raise InUse if any restore into this cluster is incomplete."""
-        for marker in self._catalogue.restore_markers:
+        for marker in self._catalogue.restore_markers:  # topics that exist only during a restore
             backup = marker.removeprefix(MARKER_PREFIX)
             raise InUse(f"the restore of backup {backup} into this cluster is incomplete; finish it first")
 
@@ -233,6 +233,7 @@ class Cuts(BrokerService):
         committed = sorted(transactions)
         self._local.begin(cut_id, committed, after_pause=False)
         calls = self._ask(list(paused), BeginCut(cut_id), committed)
+        # The nodes that are left out may have paused all the same, so let them resume.
         self._ask([node for node in others if node not in paused], KeepCut(cut_id, keeps=False))
         if catalogue.version != known_version:  # otherwise the caller already has these definitions
             self._local.add_definitions(cut_id)
@@ -296,6 +297,7 @@ class Cuts(BrokerService):
         assignment = self._catalogue.assignment(group)
         if assignment is None or not assignment.settled or not all(map(assignment.is_initial, assignment.voters)):
             return False
+        # None stands for a node that has reported, but has no data of this group.
         replicas = [reports[node].replicas.get(group) for node in assignment.voters.values() if node in reports]
         has_majority = 2 * len(replicas) > len(assignment.voters)
         return has_majority and not any(replica.is_used for replica in replicas if replica is not None)

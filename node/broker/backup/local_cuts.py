@@ -5,7 +5,7 @@ cut (`cuts.py`) calls `pause`, `begin` and `report`. The backup then calls `read
 
 This is copy-on-write: a state is saved only when it is read or is about to change, so an idle partition costs next
 to nothing. The log entries that a saved state refers to are *pinned*, and stay on disk until the cut is released.
-The state's `live` ranges are their offsets.
+A saved state's `live` ranges are the offsets of those entries.
 """
 
 from __future__ import annotations
@@ -140,8 +140,8 @@ class LocalCuts(BrokerService):
             self._release(longest_idle)
         share = _Share(unreported=dict(self._groups.opened), committed=set(committed))
         self._shares[cut] = share
-        # `_record_replica` fills in the open replicas. One that is only on disk may hold anything, so it
-        # counts as used.
+        # Every stored replica starts as used, because one that is only on disk may hold anything.
+        # `_record_replica` replaces the entries of the open replicas later.
         share.replicas = dict.fromkeys(self._groups.stored_groups(), Replica(term=0, is_used=True))
         self._gate.observer = self
         self._renew(cut)
@@ -284,10 +284,11 @@ class LocalCuts(BrokerService):
         if group is None or group is not replicas.group(group_id):
             return  # it is already recorded, was replaced, or is the metadata's group
         partition = replicas.partition_of(group_id)
+        # Only a healthy partition can count as unused. For a coordinator or Redis strings, `partition` is None.
         is_used = partition is None or partition.log.last_index > UNUSED_LOG_ENTRIES or bool(group.failure)
         replica = Replica(group.term, is_used)
         share.replicas[group_id] = replica
-        if not group.ready:
+        if not group.ready:  # only a leader saves its state
             return
         replica.voters = [list(voter_set.values()) for voter_set in group.membership.voter_sets()]
         # Committed transactions are added to the saved state, which the applied index then no longer identifies.

@@ -68,8 +68,9 @@ class ConsumerGroups(BrokerService):
     ) -> Promise[GroupAssignment]:
         """Renew a member's session and return its assignment.
 
-        Waits up to `wait_ms` while the generation is `known`. `acknowledged` is the last generation whose
-        assignment the member has applied. Rejects with StaleGeneration for a non-member, or with NotLeader.
+        `known` is the latest generation that the member has heard of, and the call waits up to `wait_ms` for
+        another. `acknowledged` is the last generation whose assignment the member has applied.
+        Rejects with StaleGeneration for a non-member, or with NotLeader.
         """
         return self._call(group, HeartbeatRpc(group, member, acknowledged, known, wait_ms)).map(self._with_names)
 
@@ -95,10 +96,10 @@ class ConsumerGroups(BrokerService):
             check_subscription_name(group)
             topic = self._resolver.find(name, "topic")
             check_positions(topic, positions, self._catalogue.features)
-            known = resolve_seek_epoch(seek_epoch, topic.topic_id)
+            seen_seek = resolve_seek_epoch(seek_epoch, topic.topic_id)  # in the form that the coordinator stores
         except PlaitError as error:
             return rejected(error)
-        return self._call(group, MemberCommitRpc(group, member, generation, topic.topic_id, positions, known))
+        return self._call(group, MemberCommitRpc(group, member, generation, topic.topic_id, positions, seen_seek))
 
     @spawned("groups")
     async def names(self) -> list[GroupSummary]:
@@ -106,7 +107,7 @@ class ConsumerGroups(BrokerService):
         summaries = []
         # Ask one coordinator at a time, because each builds its whole answer without letting other tasks run.
         for coordinator in coordinator_groups(self._catalogue):
-            rows = await self._rpc.call(coordinator, DescribeGroupsRpc("")).wait()
+            rows = await self._rpc.call(coordinator, DescribeGroupsRpc("")).wait()  # "" asks for all groups
             async for row in paced(self._clock, rows):
                 names = [self._name_of(topic_id) for topic_id in row["topics"]]
                 topics = sorted(name for name in names if name)

@@ -15,7 +15,7 @@ from node.monitoring.collector import OTHER
 from node.monitoring.prometheus import Metric, Page
 
 ROWS_MAX = 500
-"""Maximum queues with their own labels, largest backlog first. The same for subscriptions and for groups."""
+"""How many queues get their own labels, largest backlog first. Subscriptions and groups have the same limit."""
 OVERVIEW_WAIT_MS = 4_000
 """How long a scrape waits for new figures. It is well below Prometheus' default scrape timeout of 10 s."""
 
@@ -40,7 +40,8 @@ async def put_backlogs(page: Page, overviews: ClusterOverview) -> None:
             queues.append(Row(labels=(destination.name,), figures=destination))
         for subscription in destination.subscriptions:
             if subscription.complete:
-                # A group counts as "stream" with or without members, so that its series outlives them.
+                # A subscription's `kind` changes from "group" to "stream" when its last member leaves.
+                # `stable_kind` gives "stream" for both, so that the label stays the same and the series continues.
                 labels = (destination.name, subscription.name, stable_kind(subscription.kind))
                 subscriptions.append(Row(labels, subscription))
     page.put(metrics.UNAVAILABLE, sum(destination.unavailable_partitions for destination in overview.destinations))

@@ -79,7 +79,7 @@ class QuotaAdmin(BrokerService):
         await self._usage.measure()
         used = await self._collect_use()
         holders = set(table.limits)
-        if DEFAULT_USER in holders:
+        if DEFAULT_USER in holders:  # default limits are set, so every user has limits
             holders.update(Holder(USER, user.name) for user in self._catalogue.definitions.users.all())
         infos = []
         async for holder in paced(self._clock, sorted(holders)):
@@ -105,10 +105,13 @@ class QuotaAdmin(BrokerService):
         return used
 
     async def reached(self, key: str) -> list[str]:
-        """Return the quotas that a queue or topic has reached, as codes of node/broker/overview/stuck.py."""
+        """Return the quotas that a queue or topic has reached.
+
+        Each is the code "quota", a space and the cause, as node/broker/overview/stuck.py expects.
+        """
         if not self._table.limits:
             return []
-        reached_limits = self._usage.full  # of stored bytes, by holder
+        reached_limits = self._usage.full  # maps each holder that has used up its stored bytes to its limit
         causes = [
             holder.exceeded(STORED_BYTES, reached_limits[holder], "publishes are refused").message
             for holder in self._table.holders_of(key)

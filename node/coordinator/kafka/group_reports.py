@@ -25,7 +25,7 @@ class MemberReport(Struct, frozen=True):
     client_id: str
     client_host: str
     metadata: bytes
-    """Empty unless the group is stable, like `assignment`."""
+    """This and `assignment` are empty unless the group is stable."""
     assignment: bytes
 
 
@@ -83,7 +83,7 @@ def report_group(
             topic_ids=topic_ids,
             members=[],
         )
-    group = classic.group(name) or ClassicGroup()
+    group = classic.group(name) or ClassicGroup()  # a name with only offsets counts as an empty classic group
     if group.state == EMPTY and not topic_ids and now_ms >= group.emptied_ms + EMPTY_GROUP_MS:
         return None
     members = _report_members(group) if with_members else []
@@ -139,7 +139,8 @@ def describe_for_sdk(
         partitions = []
         for number in range(len(topic.groups)):  # a topic has one Raft group for each partition
             owner = owners.get((topic.name, number), "")
-            position = stored.get(number, -1)
+            position = stored.get(number, -1)  # the committed offset, or -1 if there is none
+            # `meant_for` is the target owner. A classic group has no target apart from its current assignment.
             partitions.append({"partition": number, "member": owner, "meant_for": owner, "position": position})
         topics.append([topic.topic_id, partitions])
     return {"name": name, "members": members, "topics": topics}

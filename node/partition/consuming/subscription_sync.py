@@ -1,13 +1,14 @@
 """Keeps a topic partition's shared subscriptions in sync with the catalogue.
 
-The leader creates, configures and removes subscriptions: when its term starts, when the catalogue
-changes, and on request. Its catalogue may be stale, so it leaves newer subscriptions alone.
+A shared subscription delivers a topic's records like a queue. The catalogue is the cluster's replicated metadata.
+The partition's leader creates, configures and removes subscriptions: when its term starts, when the catalogue
+changes, and on request. Its copy of the catalogue may be stale, so it leaves newer subscriptions alone.
 
-A subscription's id is comparable with catalogue versions: a catalogue whose version is at least the id has seen
-its creation. Rule: a subscription is deleted only if such a catalogue no longer has it.
+A subscription's id is the catalogue version that created it. So a catalogue whose version is at least the id has
+seen its creation. Rule: a subscription is deleted only if such a catalogue no longer has it.
 
 In names, `subscription` is the catalogue's entry, and `subscribed` is this partition's replicated state for it.
-Its `outbox` lists the dead letters that have yet to reach the dead-letter queue.
+`subscribed.outbox` lists the dead letters that a *mover* has yet to send to the dead-letter queue.
 """
 
 from __future__ import annotations
@@ -106,6 +107,7 @@ class SubscriptionSync:
         for name, subscribed in self._state.topic_subscriptions.items():
             in_catalogue = existing.get(name)
             has_seen_creation = subscribed.subscription_id <= version
+            # A higher id means that the subscription was deleted, and another was created with the same name.
             is_gone = in_catalogue is None or in_catalogue.subscription_id > subscribed.subscription_id
             if has_seen_creation and is_gone:
                 self._delete(name, subscribed.subscription_id)
@@ -148,6 +150,7 @@ class SubscriptionSync:
         if subscribed is None or subscribed.subscription_id != subscription.subscription_id:
             return False
         outbox = subscribed.outbox
+        # `configure` stores the version of the settings together with the dead-letter target.
         if outbox.target.version < subscription.settings_version:
             return True
         return bool(outbox) and not outbox.target.queue
@@ -295,7 +298,8 @@ class SubscriptionSync:
                 epoch = read_header(batch).producer_epoch
                 return context.send_dead_letters(queue, source, batch)
 
-            # Once the settings have changed, the replicated state names the target.
+            # If the settings were never changed, the mover takes the target from the catalogue. Otherwise it gets
+            # "" here, and uses the target that `configure` has stored in the replicated state.
             default_target = target if target and not subscription.settings_version else ""
             source_id = (subscription_id << SUBSCRIPTION_ID_SHIFT) + topic.groups[self._number]
             mover = DeadLetterMover(

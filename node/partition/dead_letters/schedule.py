@@ -27,7 +27,7 @@ def is_dead_letter(headers: Headers, producer_id: int, *, is_restored: bool) -> 
         return False
     if is_outbox_of_queue(producer_id) or SUBSCRIPTION in names:
         return True  # a queue or a shared subscription dead-lettered it into this queue
-    # The message was once dead-lettered, and an earlier redrive moved it here. The reason has to be guessed:
+    # The message was once dead-lettered, and an earlier redrive moved it here. That redrive's purpose is unknown:
     # - In a restored queue, assume that the redrive returned it for another attempt. It is an ordinary message.
     # - In any other queue, assume that the redrive moved it between dead-letter queues. It is still a dead letter.
     return not is_restored

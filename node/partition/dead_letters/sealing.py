@@ -1,7 +1,8 @@
 """Ends a queue's activity before its automatic deletion, so that no dead letter appears after the last check.
 
-Rule: a partition's messages are discarded only after it has committed that it is expired, which it refuses while
-consumers are registered. Leased messages and pending dead letters are not discarded.
+Rule: a partition's messages are discarded only after the partition has committed that it is expired. It refuses to
+expire while consumers are registered. Leased (delivered but unacknowledged) messages and pending dead letters are
+not discarded.
 """
 
 from __future__ import annotations
@@ -25,16 +26,17 @@ async def seal(queue: Topic, submit: Callable[[int, list[Any]], Promise[Any]]) -
     cluster must be at LEVEL_8: in older releases, any partition that expires deletes the whole queue at once.
     Raises PlaitError.
     """
+    # `usage.unused` adds `served_ms` to a partition's idle time, and expires it at the limit: here, at once.
     served_ms = 0
-    idle_limit_ms = 0  # expires a partition at once
+    idle_limit_ms = 0
     for group in queue.groups:  # one Raft group per partition
         is_expired = await submit(group, usage.unused(served_ms, idle_limit_ms)).wait()
         if not is_expired:
             raise Unavailable(f"{queue.name} still has consumers; try again")
         await submit(group, lease_expiry.due()).wait()  # processes the TTLs that have ended
         includes_leased = False
-        first = 0
+        resume_at = 0
         is_done = False
-        while not is_done:
-            step = queues.purge_step(QUEUE_SUBSCRIPTION, first, HIGHEST_OFFSET, includes_leased, DELETED)
-            _, first, is_done = await submit(group, step).wait()
+        while not is_done:  # each step discards some messages, and returns the offset at which to go on
+            step = queues.purge_step(QUEUE_SUBSCRIPTION, resume_at, HIGHEST_OFFSET, includes_leased, DELETED)
+            _, resume_at, is_done = await submit(group, step).wait()

@@ -49,7 +49,10 @@ class Fetched(Struct, frozen=True):
     """One past the last stored record, including open transactions. FetchRpc does not carry it."""
 
     def within(self, max_bytes: int, offset: int, keep_first: bool) -> Fetched:
-        """Return this result of a fetch from `offset` without the batches that exceed `max_bytes`."""
+        """Return this result, cut before the first batch that exceeds a total of `max_bytes`.
+
+        `offset` is where the fetch began. With `keep_first`, the first batch stays even if it is too large.
+        """
         if sum(map(len, self.batches)) > max_bytes:
             for count, batch in enumerate(self.batches):
                 max_bytes -= len(batch)
@@ -88,7 +91,7 @@ class Locate(Struct):
     """An offset lookup.
 
     `at` is "start", "end", "max_timestamp", or a timestamp (ms) for the first record at or after it. A search that
-    finds no record gives the end. "local" gives the first offset that is still on the nodes.
+    finds no record gives the end. "local" gives the first offset that is not only in the archive.
     """
 
     at: str | int
@@ -96,7 +99,7 @@ class Locate(Struct):
     uncommitted: bool = False
     """Whether the end is the high watermark instead of the last stable offset."""
     by_log_time: bool = False
-    """Whether a timestamp is compared with the time of storing instead of the records' own."""
+    """Whether `at` is compared with the time at which each record was stored, instead of its own timestamp."""
     lowest: int = 0
     """With "start": a lower bound for the result, which is still clamped to the partition's end."""
 
@@ -133,7 +136,8 @@ class FetchHandler:
     def can_skip_read_index(self, request: Fetch) -> bool:
         """Return whether a fetch is safe without a leadership check.
 
-        Even a deposed leader may return committed records or wait. Reporting that there are none needs ReadIndex.
+        Even a deposed leader may return committed records, or wait for more. But to answer that there are no more
+        records, it must first confirm its leadership with Raft's ReadIndex.
         """
         end = self.end_offset(request.uncommitted)
         if request.offset == end:
@@ -243,6 +247,7 @@ class FetchHandler:
             return
         max_bytes = min(request.max_bytes, FETCH_BYTES_MAX)
         compacted = request.offset < self._state.compaction.end
+        # With None, `_read` takes over in a task: it can wait for the disk, and strip compacted records.
         entries = None if compacted else self._log.read_nowait(request.offset, max_bytes)
         end = self.end_offset(request.uncommitted)
         if entries is None:
@@ -301,7 +306,8 @@ class FetchHandler:
             if entry.payload and not (may_be_removed and self._is_removed(entry, request.uncommitted)):
                 batches.append(batch_of(entry.payload))
             next_offset = entry.base_offset + entry.record_count
-        if next_offset == request.offset:  # the log may end in a gap whose batches are no longer on disk
+        # If nothing was read, the offset may be in a compacted gap whose batches are no longer on disk. Skip it.
+        if next_offset == request.offset:
             next_offset = max(next_offset, min(state.compaction.next_kept(next_offset), readable_end))
         return Fetched(state.start_offset, state.last_stable_offset, next_offset, batches, state.next_offset)
 

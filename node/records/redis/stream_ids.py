@@ -82,7 +82,7 @@ class Stamp(NamedTuple):
     request: Sequence[int] = ()
     """(incarnation, number) of the node's request that carried the appends, to recognize a retry.
 
-    A pipelined request adds the number of the one before it.
+    A pipelined request has a third item: the number of the request before it.
     """
     skipped: Sequence[Sequence[int]] = ()
     """(position in the request, outcome) of each append that stored no record."""
@@ -120,7 +120,8 @@ class BatchIds:
     """The IDs of one batch entry's offsets, including those of removed records.
 
     For each run of consecutive IDs, `_first_ids` has its first ID and `_starts` its position in the batch.
-    `_starts` has one more item: the position at which the last run ends.
+    `_starts` has one more item: the position at which the last run ends. For example, the IDs 10, 11, 12, 50 and
+    51 give `_first_ids` [10, 50] and `_starts` [0, 3, 5].
     """
 
     __slots__ = ("_base_offset", "_first_ids", "_starts")

@@ -37,12 +37,12 @@ _logger = structlog.get_logger("plait.node")
 OnAdded = Callable[[int | Exception], None]
 """Takes the new entry's ID or an error. The special IDs NOT_ABOVE_TOP and EXHAUSTED mean that it was refused."""
 _Waiting = tuple[Append, int, OnAdded]
-"""An append with its size in bytes."""
+"""(append, its size in bytes, the callback for its result)."""
 
 
 class _Sent(Struct):
     request: AppendRpc
-    """The request without its link to the previous one, as it is sent in a retry."""
+    """The request as a retry sends it. Unlike a PipelinedAppendRpc, it does not name the previous request."""
     taken: list[_Waiting]
     size_bytes: int
     sent_ns: int
@@ -75,7 +75,7 @@ class StreamAppenders:
                 cause = "too many entries are waiting for the stream; the entry was not stored; try again"
                 raise Overloaded(cause, reason="producer_queue", retry_after_ms=RETRY_MS)
         if not appender.waiting:
-            appender.post(None, always=True)
+            appender.post(None, always=True)  # any message makes the appender run `handle`
         appender.waiting.append((append, size_bytes, on_added))
         appender.waiting_bytes += size_bytes
 

@@ -93,7 +93,8 @@ class SessionKafkaGroups(GuardedService):
                 return None
             topics = {topic_id for member in description.members for topic_id in member.topic_ids}
             if not self._guard.unrestricted and not all(map(self._may_view, topics)):
-                # If an ACL allows the group, Kafka's error must blame the topics.
+                # `resource` selects Kafka's error code. If an ACL lets the user describe the group, the error must
+                # be the one for topics.
                 resource = "topic" if self._guard.acl("group", "describe", key) else "group"
                 self._guard.refuse(f"read permission on every topic of group {group!r}", resource=resource)
             return description
@@ -119,9 +120,10 @@ class SessionKafkaGroups(GuardedService):
             raise PermissionDenied(error.message, reason="topic") from None
         if regex:
             topics += await self._readable_topics_matching(regex)
-        streams = (topic for topic in topics if topic and topic.kind == "topic" and not topic.internal)
+        # Leave out unknown names (None), queues and internal topics.
+        subscribed = (topic for topic in topics if topic and topic.kind == "topic" and not topic.internal)
         # `topic.groups` has one Raft group for each partition.
-        self._matched_topics = sorted({(topic.topic_id, len(topic.groups)) for topic in streams})
+        self._matched_topics = sorted({(topic.topic_id, len(topic.groups)) for topic in subscribed})
         self._matched_arguments = arguments
         return self._matched_topics
 

@@ -1,9 +1,10 @@
 """The STREAM_GROUP command, which changes a stream's consumer groups.
 
 The state machine does not know the IDs of stored entries, so the leader looks them up and passes (ID, offset)
-pairs. A result is [Status, value]. An operation that fails has changed no cursor and no pending entry.
+pairs. A result is [Status, value]. An operation that fails has changed no cursor and no pending entry. A group's
+*cursor* is its `last_id`, the ID of the last entry that it has delivered. A *live* entry has not been deleted.
 
-Each handler takes (state, lease id, log time, *arguments), and `since` is its feature level; see declaration.py.
+`apply` takes (state, lease id, log time, *arguments), and `since` is its feature level; see declaration.py.
 """
 
 from __future__ import annotations
@@ -224,12 +225,13 @@ def read(
         _, offset = pair
         if state.stream.is_live(offset):
             live.append(pair)
+    # The leader chose `new` earlier. Since then, the cursor may have moved, or all of them been deleted.
     if new and (group.last_id != after_id or not live):
         raise _Refused(Status.STALE)
     idle = []
     if min_idle_ms is not None:
         idle = list(islice(claimable(state, group, now_ms - min_idle_ms), count))
-    new = live[: count - len(idle)]
+    new = live[: count - len(idle)]  # the idle entries come first, and count toward `count`
     if not no_ack:
         call.require_room(new)
     reader = call.consumer(consumer)
@@ -250,7 +252,7 @@ def read(
         if not no_ack:
             group.pending.put(entry_id, PendingEntry(offset, consumer, now_ms, 1, sequence))  # first delivery
         rows.append([entry_id, offset, 0, 0])  # no idle time and no earlier deliveries
-    if idle or (new and not no_ack):
+    if idle or (new and not no_ack):  # the consumer has gained pending entries
         reader.active_ms = now_ms
     return rows
 
@@ -311,7 +313,7 @@ def claim(
         if entry is None and entry_id in offsets:
             entry = PendingEntry(offsets[entry_id], consumer=None, delivered_ms=0, deliveries=1)
         if entry is None or not call.state.stream.is_live(entry.offset):
-            group.pending.remove(entry_id)
+            group.pending.remove(entry_id)  # the entry is not pending, or was deleted from the stream
         elif is_idle(entry, now_ms, min_idle_ms):
             counted = _one_more(entry.deliveries) if counts_delivery else entry.deliveries
             if deliveries is not None:
@@ -346,7 +348,7 @@ def auto_claim(
             dropped.append(entry_id)
         elif is_idle(entry, now_ms, min_idle_ms):
             claimed.append([entry_id, entry.offset])
-    ack(call, dropped)
+    ack(call, dropped)  # removes them from the pending list, which must not change during the scan
     for entry_id, offset in claimed:
         deliveries = pending[entry_id].deliveries
         call.put(entry_id, offset, consumer, now_ms, _one_more(deliveries) if counts_delivery else deliveries)

@@ -2,6 +2,8 @@
 
 A group references the entries that it has not read yet, and those that it has pending.
 
+Redis's options KEEPREF, DELREF and ACKED (`References`) say what a delete or trim does about those references.
+
 Rule: with ACKED, no referenced entry is removed. A trim skips the pending entries. To protect the unread ones, the
 leader chooses an `end` up to which all groups have read. If a group is behind that point when the command is
 applied, because it is new or was moved back, the trim stops.
@@ -75,7 +77,8 @@ def delete(
         return remembered
     outcomes = [int(_delete_one(state, ref, group, *entry)) for entry in entries]
     results.record(request_id, outcomes, now_ms)
-    if Outcome.DELETED in outcomes:  # frees the disk space of a stream that is consumed like a queue
+    # Move the start offset over the deleted entries. That frees the disk space of a stream used like a queue.
+    if Outcome.DELETED in outcomes:
         end = min(state.last_stable_offset, state.start_offset + START_ADVANCE_MAX)
         live = state.stream.live(state.start_offset, end)
         if live:
@@ -122,7 +125,7 @@ def plan_trim(state: State, trim: Trim, position: TrimPosition, end: int) -> Tri
 
     # If there may be more pending entries before `end`, this step ends after the last one that it has seen.
     following = None
-    if len(ids) == STEP_ENTRIES and max(pending) + 1 < end:
+    if len(ids) == STEP_ENTRIES and max(pending) + 1 < end:  # `max(pending)` is the highest offset
         end = max(position.offset, max(pending) + 1)
         following = TrimPosition(ids[-1] + 1, end)
 
@@ -151,7 +154,7 @@ def trim(
     groups = state.stream_groups
     stream = state.stream
     if any(group.last_id < read_id for group in groups.groups.values()):
-        return 0, None
+        return 0, None  # a group is new or was moved back, so unread entries may lie below `end`
     ranges, pending, following = plan_trim(state, rule, TrimPosition(*position), end)
     if not ranges:
         return 0, following
