@@ -54,7 +54,10 @@ ACL_RIGHTS: dict[tuple[str, str], tuple[str, ...]] = {
     ("transactional_id", "all"): (),
     ("cluster", "idempotent_write"): (),
 }
-"""The allow rules that feature level 7 knows, and the rights of `plait user grant` that they also give."""
+"""Maps an allow rule's (resource, operation) to the rights of `plait user grant` that it also gives.
+
+The keys are also the only rules that older nodes, at feature level 7, can enforce.
+"""
 
 _ESCAPED_CHARACTER = r"\[[*?\[r]\]"  # [*], [?], [[] or [r]
 _ORDINARY_CHARACTER = r"[^*?\[]"
@@ -97,7 +100,7 @@ def resource_of(rule: str) -> tuple[str, bool] | None:
     parsed = None if rule.startswith(REGEX_PREFIX) else _PLAIN_GLOB.fullmatch(rule)
     if parsed is None:
         return None
-    if not parsed["name"]:
+    if not parsed["name"]:  # the rule "*" is Kafka's literal name "*", and not an empty prefix
         return "*", False
     unescaped = re.sub(r"\[(.)\]", r"\1", parsed["name"])
     return unescaped, bool(parsed["star"])

@@ -42,7 +42,9 @@ def fallthrough_users(old: Issuer, new: Issuer) -> list[str]:
     old_mappings = old.mappings()
     old_ranks = {value: rank for rank, value in enumerate(old_mappings)}
     old_rules = set(old.users)
-    unmatched = dict(old_mappings)  # the old mappings that `new` has removed, or puts after the current one
+    # The loop visits the new mappings in order. `unmatched` has the old mappings that it has not visited yet:
+    # those that were removed, and those that now come later.
+    unmatched = dict(old_mappings)
     reached = set()
     for value, user in new.mappings().items():
         unmatched.pop(value, None)
@@ -51,8 +53,9 @@ def fallthrough_users(old: Issuer, new: Issuer) -> list[str]:
         if old_mappings[value] != user:  # an earlier mapping of the same value used to hide this one
             reached.add(user)
         elif new.user_claim not in SINGLE_VALUED and user not in reached:
-            # A token with several values changes its user if a mapping to another user used to come first.
-            # `unmatched` is in the old order, so `rival` is the earliest of its values that selects another user.
+            # The claim may be a list, so a token can have both `value` and a `rival` value of another user. That
+            # token changes its user if the rival used to come first, and no longer does. `unmatched` is in the
+            # old order, so it is enough to test the first rival.
             rival = next((other for other, selected in unmatched.items() if selected != user), None)
             if rival is not None and old_ranks[rival] < old_ranks[value]:
                 reached.add(user)
@@ -106,6 +109,7 @@ def reach_warnings(issuer: Issuer, issuers: Iterable[Issuer], users: Users) -> l
             continue
         if other.users:
             reached.append(f"a user of issuer {other.name!r} ({_listed(other.mappings().values())})")
+        # Two issuers with the same provider and claim mean the same person by a name, so that needs no warning.
         elif not (other.issues(issuer.url) and other.user_claim == issuer.user_claim):
             reached.append(f"any user of issuer {other.name!r}")
     return [

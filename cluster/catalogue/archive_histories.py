@@ -5,8 +5,9 @@ checkpoint's parent is the one before it. The *nodes' archive* is the one that t
 
 An archiver claims a random id, stores the checkpoint with that id, and confirms it. The rules are:
 
-1. A claim is accepted only if its parent is the archive's last checkpoint. The catalogue on a copied disk does not
-   know the ids that were claimed after the copy. An old copy of an archive does not end with the last id.
+1. A claim is accepted only if its parent is the last checkpoint that this table has for the archive. That stops a
+   cluster started from a copied disk, whose table lacks the later ids. It also stops an outdated copy of the
+   archive, which does not end with the last id.
 2. Of the claims with one parent, only one is confirmed. So two copies of an archive cannot both continue.
 3. The nodes' URL keeps leading to the same archive, unless the operator takes it over.
 
@@ -36,7 +37,7 @@ class ArchiveHistory(Struct, array_like=True):
     last_number: int
     last_id: str
     node_url: str
-    """The `--archive` under which the nodes have used it, or ""."""
+    """The URL at which the nodes have used this archive as their `--archive`, or ""."""
     damaged_objects: int
 
 

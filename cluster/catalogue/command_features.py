@@ -26,7 +26,10 @@ _CHANGED_AT_LEVEL_5 = (
     "dead_letter_routing_key",
     "dead_letter_namespace",
 )
-"""Level 6 settings that version 0.1 let a level 5 cluster change. Its logs may hold such changes."""
+"""Settings that need level 6, but that Plait 0.1 allowed to be changed at level 5.
+
+Old logs may hold such changes, so `feature_to_apply` ignores these settings.
+"""
 
 
 def feature_to_propose(command: Command) -> int:
@@ -42,7 +45,7 @@ def feature_to_propose(command: Command) -> int:
         return LEVEL_9
     if has_two_spellings(sha256):  # it has keys for the password both with and without SASLprep
         return LEVEL_8
-    if isinstance(command, PutUser) and is_imported(command.password):
+    if isinstance(command, PutUser) and is_imported(command.password):  # a hash from RabbitMQ
         return LEVEL_7
     if isinstance(command, DeclareExchange) and is_consistent_hash(command):
         return LEVEL_7

@@ -58,7 +58,6 @@ class Definitions:
         self.hosts = topics.hosts
         policies = topics.policies
         self.policies = policies
-        """The catalogue stores this, `group_configs`, `quotas` and `owners` in separate snapshot sections."""
         self._has_dropped_policies = False
         """Whether topics may still have settings from a deleted host's policies. If so, the next change of any
         policy recomputes all topics.
@@ -108,7 +107,7 @@ class Definitions:
             case ConfigureFanout():
                 creates_binding = command.queue != "" and command.create
                 if creates_binding:
-                    # An SNS subscription, which is a binding with attributes, may come before its queue.
+                    # An SNS subscription is a binding with attributes, and may be created before its queue exists.
                     may_be_missing = features >= LEVEL_7 and any(command.attributes.values())
                     self._check_destination(command.host, command.queue, may_be_missing)
                 return self.exchanges.configure_fanout(command)
@@ -212,6 +211,7 @@ class Definitions:
             )
 
     def to_snapshot(self) -> list[list[Any]]:
+        # The catalogue stores `policies`, `group_configs`, `quotas` and `owners` in separate snapshot sections.
         return [self.hosts.to_snapshot(), self.exchanges.to_snapshot(), self.users.to_snapshot()]
 
 

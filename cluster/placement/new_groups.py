@@ -1,7 +1,7 @@
 """Places the Raft groups of a new or enlarged topic.
 
-Every replica of the catalogue computes this itself, also when it replays an old log. So the result for a released
-command must never change.
+Every replica of the catalogue (the cluster's replicated metadata) computes this itself, also when it replays an
+old log. So the result must never change for a command that a released version may have logged.
 
 A host is a server, and its shards are the nodes that it runs.
 """
@@ -46,7 +46,7 @@ def place_new_groups(new: NewGroups) -> Steps[list[Assignment]]:
         return []
     candidates = _candidates(new)
     host_of = {node.node_id: node.host_id for node in new.nodes}
-    host_count = len(candidates[new.groups[0]])
+    host_count = len(candidates[new.groups[0]])  # every group has one candidate on each host
     voters, learners = replica_counts(new.replicas, host_count, new.default_replicas)
     has_spare_hosts = host_count > voters + learners
     if new.is_spread and has_spare_hosts:
@@ -57,7 +57,7 @@ def place_new_groups(new: NewGroups) -> Steps[list[Assignment]]:
             new.loads[node].lot = draw_lot(new.groups[0], node)  # breaks ties between equally loaded nodes
     is_partitioned = len(new.existing) + len(new.groups) > 1
     can_be_uneven = has_spare_hosts or is_partitioned
-    if new.is_spread and not new.home and can_be_uneven:
+    if new.is_spread and not new.home and can_be_uneven:  # only `_place_in_turn` takes `home` into account
         placed = yield from spread_topic(candidates, new.loads, host_of, new.existing, voters, learners)
     else:
         placed = yield from _place_in_turn(new, candidates, host_of)

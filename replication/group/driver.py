@@ -2,13 +2,15 @@
 
 A single-replica group uses the same code and commits each entry as soon as the local disk has synced it.
 
-To *fence* a replica is to take it out of service. A *quiesced* (asleep) replica has stopped its heartbeats because
-its group is idle. The *disk budget* limits how much background work may delay a write. A log that `defers` does
-not wait for its syncs, which is allowed only while the group has no other replica. A node limits its
-concurrent elections, so a replica may have to wait for a *slot* before it campaigns.
+- To *fence* a replica is to take it out of service.
+- A *quiesced* (asleep) replica has stopped its heartbeats because its group is idle.
+- The *disk budget* limits how much background work may delay a write.
+- A log that `defers` does not wait for its syncs, which is allowed only while the group has no other replica.
+- A node limits its concurrent elections, so a replica may have to wait for a *slot* before it campaigns.
+- A node's groups share a *gate*. While a backup keeps it closed, they commit entries but apply none. The gate's
+  `observer` lets the backup act before a group's state changes.
 
-A node's groups share a *gate*. While a backup keeps it closed, they commit entries but apply none. The gate's
-`observer` lets the backup act before a group's state changes.
+`self.post(message)` puts a message in the actor's mailbox. With `always`, it does so even if the mailbox is full.
 """
 
 from __future__ import annotations
@@ -211,7 +213,7 @@ class Group(Actor):
         self._transport.update_members(self.core.membership)
         if not self._is_alone():
             self._log.defers = False  # other replicas rely on this one's syncs
-        # A damaged snapshot may leave no stored membership. The initial one then shows who the members are.
+        # A damaged snapshot may leave no stored membership. `initial` then shows who the members are.
         known = self.membership if memberships else initial
         # A group's only replica has no other copy from which to repair its damage.
         if self._log.damage is not None and known is not None and list(known.members()) == [self.replica]:
@@ -450,8 +452,8 @@ class Group(Actor):
     def node_down(self, node_id: int) -> None:
         if self.core is None or self._transport.has_used(node_id):
             self.post((self._on_node_down, node_id))
-        else:  # the group has no replica there, so it only notes this in case one moves there
-            self.core.down[node_id] = None
+        else:  # the group has no replica on that node, so only remember this in case one moves there
+            self.core.down[node_id] = None  # a dict that serves as a set
 
     def node_up(self, node_id: int) -> None:
         if self.core is None or self._transport.has_used(node_id):
@@ -504,7 +506,8 @@ class Group(Actor):
         has_tick = False
         for message in messages:
             if type(message) is Append:
-                # An essential group never counts as behind, so its appends are never dropped here.
+                # The replica is behind if the leader has committed entries that are not on this disk yet. An
+                # essential group never counts as behind, so its appends are never dropped here.
                 is_behind = message.commit > core.stable_index and not self._transport.essential
                 if is_behind and message.commit > message.previous_index + len(message.entries):
                     self._throttle.on_catch_up(now_ns)  # even this append leaves committed entries missing
@@ -532,12 +535,12 @@ class Group(Actor):
         elif self._can_apply(core):
             self._applied_ns = now_ns
             self._apply_committed(core)
-            if core.ready != self._reported_role.ready:
+            if core.ready != self._reported_role.ready:  # a new leader is ready once its first entry is applied
                 self._dispatch_output(core)
                 self._report_role(core)
         self._pending.poll(core, self.applied_index)
         if self._loader is not None and self._loader.steps:
-            self._loader.poll()
+            self._loader.poll()  # wakes the catch-up tasks that wait for a follower's acknowledgement
         self._set_alarm()
 
     def _on_node_down(self, core: RaftCore, now_ns: int, node_id: int) -> None:
@@ -547,7 +550,8 @@ class Group(Actor):
     def _on_node_up(self, core: RaftCore, now_ns: int, node_id: int) -> None:
         """Tell the Raft core that a node is up.
 
-        An idle leader with a follower there queues for its wake-up instead, so that thousands do not wake at once.
+        If this is a quiesced leader with a follower on that node, the core is told only when the group's turn to
+        wake has come. That keeps thousands of groups from waking at once.
         """
         self._transport.attempts = 0  # ends the election backoff
         if core.asleep and any(progress.node == node_id for progress in core.progress.values()):
@@ -595,7 +599,7 @@ class Group(Actor):
             if self.core.damaged and self._log.damage is None and not self._needs_snapshot:
                 self.core.repaired(self.host.clock.monotonic_ns())
             if self.core.role is Role.LEADER and self.core.commit > self.applied_index:
-                self.post(_POLL, always=True)  # `handle` also takes the output, in this turn
+                self.post(_POLL, always=True)  # `handle` applies the entries, and processes the output
             else:
                 self._process_output()
 
@@ -677,7 +681,7 @@ class Group(Actor):
                 self._raft_log.put_back(remaining)
             if self.applied_index < core.commit and not self._scheduled:
                 self.post(_POLL, always=True)
-        else:
+        else:  # the next entries are only on disk, or were put back above
             self._catching_up = True
             self._tasks.spawn(f"{self.name}/catch up", self._catch_up)
 
@@ -774,7 +778,8 @@ class Group(Actor):
             return
         if self._throttle.delay_ms() is None:  # no disk budget is in force
             return
-        offers = offer.sequence - progress.paused_sequence  # messages sent since the appends were paused
+        # Appends to this follower are paused, so the messages sent to it since then count as snapshot offers.
+        offers = offer.sequence - progress.paused_sequence
         is_late = self._transport.essential and offers > ESSENTIAL_OFFERS
         if is_late or is_needed(core, progress):
             self._snapshots.hurry(progress.node)
@@ -886,8 +891,8 @@ class Group(Actor):
     async def _fail_over(self) -> None:
         """Hold a read that hit damage until leadership has moved, then raise NotLeader to have it retried.
 
-        Returns if no other replica can serve it. Failing at once would make a consumer attach here again and
-        again, using up deliveries.
+        Without the wait, a consumer would attach here again and again, and use up its messages' deliveries.
+        If no other replica can serve the read, this returns without raising.
         """
         core = self.core
         clock = self.host.clock

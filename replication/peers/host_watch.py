@@ -23,14 +23,15 @@ class HostWatch:
         self.is_on = False
         """Whether links may be quiet."""
         self.first_shard = node_id
+        """The first shard of this node's host."""
         self._node_id = node_id
         self._watch = watch
         self._host_of: Mapping[int, int] = {}
         self._shards: dict[int, list[int]] = {}  # by host
-        self._late: set[int] = set()  # on this node's own links
+        self._late: set[int] = set()  # the peers that this node itself finds late or down
         self._reported: dict[int, list[int] | None] = {}  # the doubts received, by sender
         self._doubts: set[int] = set()
-        self._to_send: dict[int, list[int]] = {}  # a cache, by peer
+        self._to_send: dict[int, list[int]] = {}  # caches `_select_doubts`, by peer
 
     def set_hosts(self, host_of: Mapping[int, int]) -> None:
         """Set each node's host. Call this only once all nodes have the feature level for doubts."""
@@ -88,7 +89,7 @@ class HostWatch:
             doubts = []
         if doubts == self._reported.get(sender, []):
             return
-        if doubts == []:  # unlike None, which is stored
+        if doubts == []:  # an empty list removes the sender's report, while None is stored
             del self._reported[sender]
         else:
             self._reported[sender] = doubts
@@ -131,6 +132,7 @@ class HostWatch:
             return {sender}
         if sender == self.first_shard:
             return set(reported)
+        # The sender is the first shard of another host.
         local_shards = set(self.shards_beside(self._node_id))
         doubts = set(reported) - local_shards
         late_only_for_sender = local_shards.intersection(reported) - self._late

@@ -45,7 +45,8 @@ def reset_timer(core: RaftCore, now_ns: int, *, eager: bool = False) -> None:
 
 def on_election_timeout(core: RaftCore, now_ns: int) -> None:
     if core.candidate == "real" and core.durable_term < core.term:
-        core.election_ns = now_ns + core.election_timeout_ns()  # slow disk: a new term would wait just as long
+        # The disk has not saved this election's term yet. Keep waiting, because a new term would take as long.
+        core.election_ns = now_ns + core.election_timeout_ns()
         return
     former_leader = core.leader
     core.leader = 0
@@ -63,7 +64,9 @@ def postpone(core: RaftCore, now_ns: int, limit_ms: int) -> None:
     """Extend an expired election timeout, unless the leader has been silent for `limit_ms`."""
     if core.election_ns is None or now_ns < core.election_ns:
         return
-    stalled_ns = now_ns - core.election_ns  # a late timer is this node's fault, and not the leader's silence
+    # If the timer fired late, this node was stalled. That time must not count as the leader's silence, so move
+    # `heard_ns`, when the leader was last heard, forward by as much.
+    stalled_ns = now_ns - core.election_ns
     core.heard_ns = min(core.heard_ns + stalled_ns, now_ns)
     if now_ns - core.heard_ns < limit_ms * NS_PER_MS:
         # The extension is short, in case the leader's node turns out to be down.
@@ -127,19 +130,20 @@ def record_vote(core: RaftCore, now_ns: int, voter: int, *, granted: bool) -> No
 
 
 def on_vote_request(core: RaftCore, now_ns: int, request: VoteRequest) -> None:
-    conf_change.resend_removed(core, request)
+    conf_change.resend_removed(core, request)  # if the sender was removed from the group, the leader tells it so
     granted = _would_vote(core, now_ns, request)
     if request.pre:
         rival_has_lower_id = core.candidate == "pre" and request.source < core.replica
         if granted and rival_has_lower_id and core.settings.yields:
             core.candidate = ""  # give way, or both would win their pre-votes and then split the vote
+        # A grant repeats the proposed term. A refusal has this replica's own term, which the sender may lack.
         term = request.term if granted else core.term
         core.send(VoteResponse(core.replica, request.source, term, granted, pre=True))
         return
     if not granted:
         core.send(VoteResponse(core.replica, request.source, core.term, granted=False, pre=False))
         return
-    if core.vote == 0:
+    if core.vote == 0:  # otherwise this replica has already voted for the sender, and only repeats its response
         core.vote = request.source
         core.vote_unsaved = True
         core.candidate = ""

@@ -231,16 +231,17 @@ class Flusher:
             row = install.row(through)
             return GroupCapture(log, row, install.state, entries, install.index, live, install)
         entries = log.tail.entries_through(through)
-        # While any snapshot file is unreadable, write a new row. Recovery could not trust the old one, because the
-        # unreadable file might hold a newer row.
+        # To keep a row is to leave the group's snapshot in its older file. That is not allowed while any snapshot
+        # file is unreadable: that file might hold a newer row, so recovery could not trust the old one.
         can_keep_row = self.schedule.can_keep_row(log) and not self._snapshot_files.unreadable
         is_snapshot_due = new_snapshot and (not can_keep_row or self.schedule.is_due(log, entries))
         checkpoint = _checkpoint(log) if is_snapshot_due else None
-        if is_snapshot_due and log.pins:  # a transfer to a follower is reading the log, so take it later
+        # While a transfer to a follower reads (pins) the log, `_checkpoint` returns None. Take the snapshot later.
+        if is_snapshot_due and log.pins:
             self.schedule.after_transfers(log)
         log.snapshot_requested = False
         if checkpoint is not None and checkpoint.index <= log.snapshot_index:
-            checkpoint = None
+            checkpoint = None  # it is no newer than the existing snapshot
         old_row = log.snapshot_row
         last_index, last_term = log.last_before(through)
         row = SnapshotRow(
@@ -268,6 +269,7 @@ class Flusher:
     # ---- segments
 
     async def _write_segments(self, captured: list[GroupCapture], through: int, written: list[int]) -> None:
+        """Write the needed entries. A group with much data gets its own segment file, and the others share one."""
         dedicated_bytes = self._settings.segment_own_bytes
         shared: list[GroupCapture] = []
         groups_in_kept_wal = await self._keep_wal_file(captured, through, written)
@@ -355,13 +357,15 @@ class Flusher:
     ) -> tuple[list[SnapshotRow], list[int]]:
         """Write this flush's snapshot file. Return its per-group metadata and the obsolete files' numbers."""
         carried, obsolete_files = self._snapshot_files.plan_carry_over(self._segment_files.groups)
+        # `carried` has the rows that must be copied out of the obsolete files. A captured group writes its own.
         moving = {row.group for row in carried}
         for item in captured:
             if item.log.group in moving:  # the file with its row is about to be deleted
                 item.keeps_row = False
         captured_groups = {item.log.group for item in captured}
         carried = [row for row in carried if row.group not in captured_groups]
-        # For each group whose row stays in an older file, the new file records only where its log ends.
+        # For each group whose row stays in an older file, the new file records only where its log ends. It also
+        # repeats the ends that earlier flushes recorded in this way (`extended`).
         ends = [item.row for item in captured if item.keeps_row]
         ends += [
             row
@@ -399,7 +403,7 @@ class Flusher:
                 if state is None:
                     item.snapshot_damage = item.log.snapshot_damage()
                     item.row.damages += (item.snapshot_damage,)
-                    old = [number for number in old if number != item.log.snapshot_row.number]
+                    old = [number for number in old if number != item.log.snapshot_row.number]  # keep that file
                     state = b""
             rows.append((item.row, state))
         for row in carried:
@@ -407,7 +411,7 @@ class Flusher:
             if state is not None:
                 rows.append((row, state))
             else:
-                old = [number for number in old if number != row.number]
+                old = [number for number in old if number != row.number]  # unreadable, so keep that file
         moved = {row.group for row, _ in rows}
         return files.write(through, salt, rows, [row for row in ends if row.group not in moved]), old
 
@@ -456,7 +460,7 @@ class Flusher:
 
         It removed the log indexes after `cut.index` up to `cut.last`, from the WAL files up to `cut.through`.
         """
-        if cut.through >= through:
+        if cut.through >= through:  # the truncation is as recent as this flush
             return True
         for part in self._segment_files.parts_of(log.group):
             is_from_those_files = part.origin <= cut.through

@@ -141,7 +141,8 @@ class SalvagedStore:
             for number in manifest.segments:
                 if number not in present:
                     self.problems[f"{segments.file_name(number)} is missing"] = None
-            manifest = manifest._replace(segments=[])  # or recovery would create a file for each missing one
+            # Hide the list of segments from recovery, which would try to create a file for each missing one.
+            manifest = manifest._replace(segments=[])
         while True:
             self._segments = SegmentFiles(environment)
             self._snapshots = SnapshotFiles(environment)
@@ -149,7 +150,8 @@ class SalvagedStore:
                 return read_disk(disk, self._snapshots, self._segments, manifest)
             except DirectoryIncomplete as error:
                 self._note(error)
-                if manifest is None:  # the newest WAL file has no readable header
+                # Without a manifest, recovery refuses only if the newest WAL file has no readable header.
+                if manifest is None:
                     disk.hidden.add(error.file)
                 manifest = None
 
@@ -189,7 +191,8 @@ class SalvagedStore:
             yield kept
 
     async def _chunks(self, log: GroupLog) -> AsyncIterator[Sequence[Entry]]:
-        for extent in log.extents.all:
+        """Yield a log's entries from segment files, skipping corrupt ones, and then those from the WAL."""
+        for extent in log.extents.all:  # each is a range of indexes in one segment file
             index = extent.first
             while index <= extent.last:
                 try:

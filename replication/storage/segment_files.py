@@ -40,7 +40,7 @@ CHECK_BYTES = 1 << 20
 THREAD_QUEUE = "segments"
 LOOP_BYTES_MAX = 2 << 20
 LOOP_ENTRIES_MAX = 256
-"""A read runs on the event loop only if it stays within this and LOOP_BYTES_MAX."""
+"""A read runs on the event loop only if it covers at most LOOP_BYTES_MAX and about this many entries."""
 T = TypeVar("T")
 
 
@@ -51,7 +51,7 @@ class SegmentFile:
 
     def __init__(self, number: int, seed: int, parts: list[Part]) -> None:
         self.number = number
-        self.salt_seed = seed
+        self.salt_seed = seed  # the initial value of the file's checksums
         self.parts = parts
         self.pins = 0
         """Number of running or queued reads. A pinned file is not deleted."""
@@ -138,7 +138,8 @@ class SegmentFiles:
         if file is None or handle is None or points is None:
             return []
         max_bytes = min(max_bytes, LOOP_BYTES_MAX)
-        # At the part's average entry size, would the read have to decode too many entries?
+        # Give up if the read would decode too many entries. At the part's average entry size, their number is
+        # max_bytes * entries / stored_bytes.
         if max_bytes * part.entries > LOOP_ENTRIES_MAX * part.stored_bytes:
             return []
 

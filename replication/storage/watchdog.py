@@ -14,12 +14,17 @@ STALL_MS = 500
 """Time without a completed sync after which the WAL is stalled."""
 RELAPSE_MS = 60_000
 RECOVERY_FACTOR_MAX = 16
-"""If a disk hangs again within RELAPSE_MS, it must go twice as long without a stall to count as healthy, up to
-this factor. A node with a hung disk stops replicating and so writes nothing, which makes even a very slow disk
-look healthy.
+"""A hung disk counts as healthy again after `hung_after_ms` without a stall. That time doubles whenever the disk
+hangs again within RELAPSE_MS, up to this factor.
+
+The reason is that a node with a hung disk stops replicating. It then writes nothing, so even a very slow disk
+looks healthy.
 """
 PEAK_MS = 3_000
-"""How long a slow write counts during a catch-up. It is short, so that one write cannot mark the host as slow."""
+"""While the node catches up with its leaders, `write_ms` is the slowest sample of this period.
+
+The period is short, so that one slow write cannot mark the host as slow.
+"""
 
 _logger = structlog.get_logger("plait.storage")
 
@@ -51,7 +56,8 @@ class DiskWatchdog:
         """Update the state. Call this several times per second."""
         wal = self._wal
         settings = self._settings
-        # With peers, a hung disk must not block the event loop, which has to tell them and to forward requests.
+        # If the node has peers, a hung disk must not block the event loop. The loop has to tell the peers about
+        # the disk, and to forward requests to them.
         wal.may_block_loop = not has_peers
         # One sample alone never makes a stall: a long gap may be a pause of this process, and not of the disk.
         elapsed_ms = min((now_ns - self._sampled_ns) // NS_PER_MS, STALL_MS - 1)
