@@ -87,7 +87,7 @@ class Unacked:
         return source.timeout_ms
 
     def start_timeout(self, source: Source) -> int:
-        """Watch for the timeout of a message that is delivered now, and return the time."""
+        """Watch for the timeout of a message that is delivered now, and return the current time in ns."""
         now_ns = self._env.clock.monotonic_ns()
         wait_ms = source.timeout_ms if 0 < source.timeout_ms < TIMEOUT_CHECK_MS else TIMEOUT_CHECK_MS
         check_ns = now_ns + wait_ms * NS_PER_MS
@@ -107,7 +107,8 @@ class Unacked:
             return {tag: by_tag.pop(tag)}
         first = self._first_tag
         self._first_tag = tag + 1
-        # Scan the range of tags or the deliveries, whichever is shorter. The callbacks are built-ins, for speed.
+        # Find the unacknowledged tags up to `tag`, by scanning either the range of tags or `by_tag`, whichever is
+        # shorter. The predicates are bound methods of built-in types, which are faster than lambdas.
         if tag - first <= len(by_tag):
             is_unacked = by_tag.__contains__
             covered_tags = list(filter(is_unacked, range(first, tag + 1)))
@@ -144,7 +145,7 @@ class Unacked:
                 items[-1] = lease_id, first_offset, offset
             else:
                 items.append((lease_id, offset, offset))
-        if unsent and self._unsent_settled is None:
+        if unsent and self._unsent_settled is None:  # no `_send` is scheduled yet
             settled = self._unsent_settled = Promise()
             self._settling[settled] = None
             settled.then(self._on_settled)
@@ -223,7 +224,7 @@ class Unacked:
                     timeout_ms = self.refresh_timeout(source)
                     if timeout_ms:
                         self._timer_ns = min(self._timer_ns, delivered_ns + timeout_ms * NS_PER_MS)
-                    if self._timer_ns <= now_ns:
+                    if self._timer_ns <= now_ns:  # the deadline of this delivery has passed
                         self._time_out(source)
                         return
 

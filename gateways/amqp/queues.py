@@ -43,7 +43,11 @@ def locked(scope: Scope, name: str) -> AmqpError:
 
 
 def _declare(channel: Channel, method: methods.QueueDeclare) -> Awaitable[None] | None:
-    """Declare a queue. A plain server-named exclusive one is created later; see `exclusive_queues`."""
+    """Declare a queue.
+
+    An exclusive, server-named queue without arguments is confirmed at once and created later where possible
+    (exclusive_queues.py).
+    """
     is_plain_server_named = not (method.queue or method.passive or method.arguments)
     if method.exclusive and is_plain_server_named:
         name = channel.broker.declared.temporary_name(random_token(channel))
@@ -120,7 +124,7 @@ async def find_or_create(
             return existing
         if method.queue.startswith("amq."):
             raise AmqpError(Code.ACCESS_REFUSED, f"queue name '{name}' contains reserved prefix 'amq.*'")
-        if await _create(scope, name, declaration, owner):
+        if await _create(scope, name, declaration, owner):  # False after a race with another client
             return None
     raise Unavailable(f"other clients keep creating and deleting {scope.describe('queue', name)}; try again")
 
@@ -164,8 +168,8 @@ async def delete_queue(scope: Scope, name: str, if_unused: bool, if_empty: bool)
         if if_unused and queue.consumers:
             raise AmqpError(Code.PRECONDITION_FAILED, f"{scope.describe('queue', name)} in use")
         # The broker checks `if_empty` again, and returns False if the queue is not empty by then.
-        has_messages = if_empty and queue.ready
-        if has_messages or not await scope.call(lambda: scope.broker.declared.delete(name, queue.id, if_empty)):
+        must_keep = if_empty and queue.ready
+        if must_keep or not await scope.call(lambda: scope.broker.declared.delete(name, queue.id, if_empty)):
             raise AmqpError(Code.PRECONDITION_FAILED, f"{scope.describe('queue', name)} not empty")
     return queue
 

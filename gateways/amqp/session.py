@@ -213,12 +213,14 @@ class Session:
                 break
             channel_number, command, size_bytes = parsed
             channel = channels.get(channel_number)
+            # A channel.open for a channel that is already open goes on to `_open_channel`, which refuses it.
             if channel is not None and type(command) is not methods.ChannelOpen:
                 channel.receive(command, size_bytes)
                 continue
             try:
                 self._connection_command(channel_number, command)
             except Exception as error:  # `explain` logs a bug, which closes only this connection
+                # A command that is not a `Method` is a publish with its content.
                 self.fail(error, type(command) if isinstance(command, Method) else methods.BasicPublish)
         if pause.deferred:
             # While no more commands can be deferred, the driver stops reading and asks again at this interval.
@@ -231,8 +233,8 @@ class Session:
     def outlives_client(self) -> bool:
         """Handle the client's disconnect. Return True if the session must go on processing its input.
 
-        That is so for a client that has exceeded a quota, whose publishes may still be deferred. Deliveries
-        stop.
+        The session goes on if the client has ever exceeded a quota, because publishes may still be deferred. It
+        then stops delivering.
         """
         if self._throttle is not None:
             self._client_left = True
@@ -240,7 +242,7 @@ class Session:
         return self._client_left
 
     def end_input(self) -> bool:
-        """Like `outlives_client`, and disconnect once the commands received so far have taken effect."""
+        """Like `outlives_client`. After True, the session disconnects once its commands have taken effect."""
         if self.outlives_client():
             self._input_ended = True
             self.heartbeat_timeout_s = 0
@@ -258,7 +260,7 @@ class Session:
             self._throttle.overflow_bytes = OVERFLOW_BYTES_PER_TICK
             self.proceed()
         # A connection that holds much input and releases none for a whole tick is stalled. It gets the higher
-        # limit STALLED_BYTES_MAX, so that reading can go on.
+        # limit STALLED_BYTES_MAX, so that reading can go on. A blocked connection keeps the lower limit.
         if self._blocked or self._held_bytes <= HELD_BYTES_MAX // 2:
             self._held.size_bytes_max = HELD_BYTES_MAX
             self._is_stalled = False
@@ -489,7 +491,7 @@ class Session:
         delivering = not (self.write_buffer.full or self._draining or self._client_left)
         if delivering != self.delivering:
             self.delivering = delivering
-            # Deliveries stop at a full buffer, but reading goes on until responses have added this much.
+            # Deliveries stop at a full buffer, but reading goes on until responses add RESPONSE_BYTES_MAX to it.
             self._output_bytes_max = self.write_buffer.size_bytes + RESPONSE_BYTES_MAX
             for channel in list(self._channels.values()):
                 try:
@@ -504,8 +506,8 @@ class Session:
         if not self.reading_paused:
             self._driver.reading_resumed()
             if self._pause.deferred:
-                # The driver may be waiting for input, and then does not call `proceed`. A pause of 0 ms calls it
-                # when it ends.
+                # The deferred publishes need a call of `proceed`, which a driver that waits for input does not
+                # make. `_pause` calls `proceed` whenever a pause ends, so start one of 0 ms.
                 self._pause.extend(0)
 
     def _drain(self, then: Callable[[], None]) -> None:

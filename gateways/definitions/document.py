@@ -1,6 +1,7 @@
-"""Splits a parsed file into items, and collects its errors.
+"""Splits a parsed definitions file into items, and collects its errors.
 
-A *place* is the path of keys to an item or section, such as ("namespaces", "shop", "queues", "orders").
+A *place* is the path of keys to an item or section, such as ("namespaces", "shop", "queues", "orders"). That item
+has the *kind* "queues", which is the name of its section. Its *body* is the value at that place.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ class Document:
         self.owner = ""
         self.errors: list[Note] = []
         self._binding_positions: dict[Place, Place] = {}
-        """Maps (..., "bindings", label) to (..., "bindings", index), where the binding's errors are reported."""
+        """Maps a binding's place, (..., "bindings", label), to that of its errors, (..., "bindings", index)."""
         with self.errors_at(Place()):
             self._add_top_level(parsed)
 
@@ -54,7 +55,7 @@ class Document:
         if OWNER.name in rest:
             with self.errors_at(OWNER):
                 self.owner = check_owner(rest.pop(OWNER.name))
-            if self.owner == PASSWORD_FILES:
+            if self.owner == PASSWORD_FILES:  # an owner name that Plait uses itself
                 self.errors.append(Note(OWNER, "this name is reserved; choose another"))
         for key in rest:
             self.errors.append(Note(Place.of(key), unknown_key(key, (*kinds, OWNER.name))))
@@ -90,7 +91,8 @@ class Document:
     def _add_bindings(self, section: Place, items: object) -> None:
         """Add a list of bindings.
 
-        Each is identified by its label, but its errors name its position in the list.
+        A binding has no name, so its place ends with a label made from its destination, key and arguments. Its
+        errors name its position in the list instead.
         """
         for index, body in enumerate(convert(items, list[Any])):
             position = section.child(str(index))

@@ -1,4 +1,4 @@
-"""Shows a catalogue as the items of a file. It starts from the entries that a backup would have.
+"""Exports the catalogue (the cluster's metadata) as a definitions file, by converting the entries of a backup.
 
 An *item* is one definition, such as a queue. Its *place* is the path of keys that leads to it in the file, and its
 *body* is the value there.
@@ -46,13 +46,16 @@ def export_file(state: State) -> tuple[Table, list[str]]:
     """Return the file and warnings. Empty sections are included, because `--prune` skips a missing section."""
     file = _empty_sections(schema.IN_NAMESPACE + schema.IN_CLUSTER)
     unregistered = set()  # namespaces that clients use, but that nobody has created
-    for place, item in sorted(items_of(state).items()):  # so each follows the item that contains it
+    # Sorting by place puts each item after the one that contains it. So a registered namespace is already in
+    # `file` when the loop reaches its items.
+    for place, item in sorted(items_of(state).items()):
         is_in_namespace = place.namespace and place.kind != "namespaces"
         if is_in_namespace and place.namespace not in file["namespaces"]:
             unregistered.add(place.namespace)
         elif not state.is_temporary(item.entry):
             _insert(file, place, item.body)
-    # Issuers keep their order, because the oldest one judges a token that has the audiences of several.
+    # Put the token issuers back in their order of creation. That order matters: a token that matches several
+    # issuers belongs to the oldest.
     oldest_first = state.catalogue.accounts.issuers.by_name
     file["issuers"] = {name: file["issuers"][name] for name in oldest_first}
     warnings = [
@@ -164,7 +167,7 @@ def _binding(names: Names, entry: entries.BindingEntry) -> tuple[Place, schema.B
 
 
 def _with_reference(names: Names, place: Place, settings: Table) -> Table:
-    """Name the dead-letter queue as the item at `place` would."""
+    """Return `settings` with the dead-letter queue named relative to the namespace of `place`."""
     target = settings.get("dead_letter")
     if not target:
         return settings

@@ -120,6 +120,7 @@ async def _create(edit: AclEditor, _: dict[str, Grant], creation: Any) -> Respon
 
 async def _delete(edit: AclEditor, grants: dict[str, Grant], acl_filter: Any) -> Response:
     matching = _matching(grants, acl_filter)
+    # One stored rule can be behind several of the ACLs, so drop the repeats.
     sources = dict.fromkeys(source for acl_sources in matching.values() for source in acl_sources)
     if acl_filter.operation != ANY and any(source.right == "configure" for source in sources):
         raise _refusal(
@@ -178,7 +179,7 @@ def _principal(user: str) -> str:
 
 
 def _acls(user: str, grant: Grant) -> Iterator[tuple[Acl, Source]]:
-    """Yield a user's rules as ACLs. Kafka cannot show a pattern that is neither a name nor a prefix."""
+    """Yield a user's rules as ACLs. Patterns other than a name or a prefix are left out, as Kafka has none."""
     for right in (*_SHOWN_AS, "acls"):
         for rule in getattr(grant, right):
             if right == "acls":
@@ -213,7 +214,7 @@ def _matches(acl: Acl, acl_filter: Any) -> bool:
         return False
     # MATCH selects every ACL that applies to the name, including prefixes and `*`. The other pattern types compare
     # the name exactly.
-    if pattern_type != MATCH or name is None:
+    if pattern_type != MATCH or name is None:  # a `name` of None matches every name
         return pattern_type in (ANY, MATCH, acl.pattern_type) and name in (None, acl.resource_name)
     if acl.pattern_type == PREFIXED:
         return bool(name.startswith(acl.resource_name))

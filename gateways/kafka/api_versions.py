@@ -15,7 +15,10 @@ FEATURES = {
     "share.version": (76, 1, 1),  # ShareGroupHeartbeat v1
     "transaction.version": (26, 5, 2),  # EndTxn v5
 }
-"""By feature: (API key, API version, feature level). The level is advertised if that API version is served."""
+"""Maps each of Kafka's features to (API key, API version, feature level).
+
+The feature is advertised with that level if the gateway serves that version of the API.
+"""
 _SOFTWARE = re.compile(r"[a-zA-Z0-9]([a-zA-Z0-9.-]*[a-zA-Z0-9])?")
 
 

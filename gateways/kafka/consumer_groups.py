@@ -57,7 +57,8 @@ async def consumer_group_heartbeat(request: Request) -> Response:
         if body.member_epoch == JOIN_EPOCH and await should_retry_join(request, error, topic_names):
             code = Code.COORDINATOR_LOAD_IN_PROGRESS
         return {"error_code": code, "error_message": request.message(error)}
-    configs = request.broker.share_groups.member_configs(body.group_id)  # also has those of consumer groups
+    # In spite of its name, `share_groups` has the configs of consumer groups too.
+    configs = request.broker.share_groups.member_configs(body.group_id)
     interval_ms = configs.number("consumer.heartbeat.interval.ms")
     response: Response = {
         "member_id": member_id,
@@ -66,7 +67,7 @@ async def consumer_group_heartbeat(request: Request) -> Response:
     }
     # A client sends all fields when it joins or after an error, and then needs its assignment again.
     is_full_request = heartbeat.rebalance_ms is not None and heartbeat.owned is not None
-    is_member = status.epoch > 0
+    is_member = status.epoch > 0  # false once the member has left
     if is_member and (status.epoch != heartbeat.epoch or is_full_request):
         uuid = request.session.state(Topics).uuid
         assigned = _by_topic(request, status.partitions)
@@ -87,7 +88,8 @@ async def _owned(request: Request, owned: list[Any]) -> list[tuple[int, int]]:
 
     known_topics = list(known())
     if len(known_topics) < len(owned):
-        # This node may only be behind. Leaving out a topic that exists would release the member's partitions.
+        # An unknown topic may exist, if this node's metadata is behind. Leaving it out would release the member's
+        # partitions in it, so update the metadata and look again.
         await request.broker.topology.refresh().wait()
         known_topics = list(known())
     return sorted({(view.topic_id, number) for view, numbers in known_topics for number in numbers})

@@ -24,8 +24,9 @@ async def elect_leaders(request: Request) -> Response:
     everything = body.topic_partitions is None
     wanted = [(topic.topic, topic.partitions) for topic in body.topic_partitions or ()]
     # The top-level code is an error if the user may not alter the cluster.
-    refused = request.refusal("alter").get("error_code", Code.NONE)
-    if everything and not refused:
+    top_level_code = request.refusal("alter").get("error_code", Code.NONE)
+    if everything and top_level_code == Code.NONE:
+        # "move" is Plait's right to move a topic's replicas and leaders.
         wanted = [(topic.name, range(topic.partitions)) for topic in await topology.topics(right="move")]
     results = []
     for name, numbers in wanted:
@@ -42,7 +43,7 @@ async def elect_leaders(request: Request) -> Response:
                     partitions.append({"partition_id": number, "error_code": Code.ELECTION_NOT_NEEDED})
         if partitions:
             results.append({"topic": name, "partition_result": partitions})
-    return {"error_code": refused, "replica_election_results": results}
+    return {"error_code": top_level_code, "replica_election_results": results}
 
 
 def _check_elected(request: Request, name: str, number: int) -> None:

@@ -14,8 +14,10 @@ from gateways.kafka.session import Request
 from gateways.kafka.topic_configs import Type, described, integer
 from plait.wire.errors import NameInvalid, PermissionDenied
 
+# Kafka's codes for where a config's value comes from.
 GROUP_SOURCE = 8
 DEFAULT_SOURCE = 5
+# Kafka's codes for the operations of IncrementalAlterConfigs.
 SET = 0
 DELETE = 1
 
@@ -28,7 +30,7 @@ def describe(request: Request, group: str) -> Iterator[tuple[str, Type, list[tup
     except PermissionDenied as error:
         raise KafkaError(Code.GROUP_AUTHORIZATION_FAILED, request.message(error)) from None
     for name, (default, _, _) in sorted(CONFIGS.items()):
-        # Earlier releases stored leading zeros.
+        # `_canonical` removes the leading zeros with which earlier releases may have stored a number.
         own = [(_canonical(name, overrides[name]), GROUP_SOURCE)] if name in overrides else []
         yield name, _kind(name), [*own, (default, DEFAULT_SOURCE)]
 
@@ -39,7 +41,7 @@ async def alter(request: Request, admin: AdminRequest, resource: Any) -> None:
     # None resets a config. AlterConfigs, unlike the incremental API, resets all that it does not name.
     values: dict[str, str | None] = dict.fromkeys(CONFIGS) if request.api is ALTER_CONFIGS else {}
     for config in resource.configs:
-        operation = getattr(config, "config_operation", SET)
+        operation = getattr(config, "config_operation", SET)  # only the incremental API has this field
         if operation not in (SET, DELETE):
             raise KafkaError(Code.INVALID_CONFIG, f"config {config.name!r:.100} can only be set or deleted")
         if operation == SET:

@@ -35,11 +35,11 @@ def choose_replica(request: Request, topic: TopicView, fetch: PartitionFetch, cu
             raise ReadElsewhere(request.session.env.random.choice(others))
         raise KafkaError(Code.NOT_LEADER_OR_FOLLOWER, f"{topic.name}-{fetch.partition} has no leader")
     check_epoch(epoch, current_leader_epoch)
-    if leader != topology.node_id:
+    if leader != topology.node_id:  # a follower serves only clients in its rack, and only if it is up to date
         if not (is_in_client_rack and topology.has_current_follower(topic, fetch.partition)):
             raise ReadElsewhere(leader)
         fetch.nearest = True  # read this follower's own copy
-    elif not is_in_client_rack:
+    elif not is_in_client_rack:  # the leader is in another rack, so it looks for a follower in the client's
         listener = request.session.options.listener
         follower = topology.read_replica(topic, fetch.partition, rack, fetch.offset, listener)
         if follower:

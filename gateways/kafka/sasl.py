@@ -16,7 +16,7 @@ from plait.wire.errors import AuthenticationFailed, PlaitError
 PLAIN = "PLAIN"
 OAUTHBEARER = "OAUTHBEARER"
 SCRAM = {1: "SCRAM-SHA-256", 2: "SCRAM-SHA-512"}
-"""By Kafka's number for the mechanism."""
+"""Maps Kafka's number for each SCRAM mechanism to its name."""
 _BEARER = re.compile(r"\x01auth=(?i:bearer) +([^\x01]*)")
 """The token in the client's message of RFC 7628. The token decides the user, so the other fields are ignored."""
 
@@ -95,7 +95,8 @@ def handshake(request: Request) -> Response:
     mechanism = request.body.mechanism
     exchange = session.state(Exchange)
     mechanisms = [PLAIN, *SCRAM.values()]
-    # Without a token issuer, a client that asks for OAUTHBEARER may still try: the login's error names the fix.
+    # OAUTHBEARER is offered if a token issuer is configured. A client that asks for it may try even without one,
+    # because the error of the failed login then tells it what is missing.
     if mechanism == OAUTHBEARER or session.node.auth.accounts.issuers.by_name:
         mechanisms.append(OAUTHBEARER)
     may_begin = exchange.may_begin(mechanism, request.version)
@@ -114,7 +115,8 @@ async def authenticate(request: Request) -> Response | None:
         reply = await session.state(Exchange).advance(request.body.auth_bytes)
         return {"auth_bytes": reply, "session_lifetime_ms": session.login.token_lifetime_ms}
     except (KafkaError, PlaitError) as error:
-        # Clients give up after an error code, but reconnect after a disconnect.
+        # Clients give up after an error code, but reconnect after a disconnect, so a retriable error disconnects.
+        # So does any error with `bare_tokens`, where a response has no field for an error code.
         if session.bare_tokens or (isinstance(error, PlaitError) and error.retriable):
             session.disconnect(f"the login failed: {error.message}")
             return None

@@ -174,7 +174,7 @@ class Session:
     def proceed(self) -> None:
         """Process buffered requests until none are left or reading pauses. Never raises."""
         try:
-            self.has_requests = self.reading_paused
+            self.has_requests = self.reading_paused  # while paused, assume that some input remains
             if not (self.closing or self.reading_paused):
                 self._process_requests()
         except PlaitError as error:  # after a framing error the rest of the stream is meaningless
@@ -245,7 +245,8 @@ class Session:
         self.has_requests = False
         self._pause.clear()
         self._frames = FrameReader(self.max_frame_bytes)  # free the unprocessed input
-        # `client_gone` drops the waiting publishes, and the entry node that is kept for traffic statistics.
+        # A client that has connected here only to reach a leader has an `entry_node`, the node of its main
+        # connection. `client_gone` makes the broker forget that, and drop the client's waiting publishes.
         if self.publishing.pending or self.publishing.entry_node:
             self.broker.publisher.client_gone(self.client)
         if self._has_exclusive_queues:
@@ -263,7 +264,7 @@ class Session:
     # called by request handlers
 
     def establish(self, namespace: str) -> None:
-        """Complete the handshake. Raises NameInvalid or LimitReached."""
+        """Complete the handshake, replacing the anonymous `broker`. Raises NameInvalid or LimitReached."""
         opened = BrokerSession(self.node, self.login.principal, namespace, qualified_names=True)
         opened.connect(self._pause.extend, self._driver.abort)
         self.broker.close()
@@ -399,7 +400,7 @@ class Session:
         except Exception as error:  # this runs in the broker's task, which a gateway bug must not stop
             self.fail(error)
         if pause.deferred:
-            pause.extend(0)  # go on in a later turn
+            pause.extend(0)  # `pause` calls this again when it ends, after other connections have run
 
     def _request(self, head: list[Any], payload: memoryview) -> None:
         correlation = correlation_of(head)

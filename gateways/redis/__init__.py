@@ -21,9 +21,11 @@ parses arguments with Redis's error texts. A handler may raise RedisError or Pla
 
 A handler is an async function, or a plain one that returns a reply or a Promise of one, which costs no task.
 
-Replies leave in order, and a connection runs one command at a time, except those that may `overlap`.
-Unless such a command has `targets`, its handler must fix its place in the order before it returns a Promise. If it
-cannot, it returns a coroutine, which runs alone.
+Replies leave in order, and a connection runs one command at a time, except commands with `overlap` (`overlap.py`):
+
+- One with `targets` starts once the earlier commands have ended, but lets later ones go ahead.
+- One without starts at once. To keep the order, its handler must queue its work before it returns a Promise. If it
+  cannot, it returns a coroutine, which runs alone.
 
 A disconnect cancels the task, or abandons the promise, of a `blocking` command. Other commands run to their end.
 A blocking command must not wait if `request.may_block` is false, as it is inside MULTI.

@@ -22,7 +22,7 @@ from gateways.redis.table import Command, Handlers
 _NAME = re.compile(rb"[!-~]*")
 _TYPES = (b"normal", b"pubsub", b"master", b"replica", b"slave")
 _REPLIES_TO_DROP = {b"ON": 0, b"SKIP": 2, b"OFF": math.inf}
-"""For each mode of CLIENT REPLY. SKIP drops its own reply and the next."""
+"""Maps each mode of CLIENT REPLY to the number of replies that it drops. SKIP drops its own reply and the next."""
 
 
 class Names:
@@ -179,7 +179,7 @@ def _checked_type(kind: bytes) -> bytes:
 def _describe(session: Session) -> str:
     names = session.state(Names)
     transaction = session.transaction
-    flags = ""
+    flags = ""  # Redis's letters: P for pub/sub, x for MULTI, b for blocked, and N for none of these
     if session.subscribed:
         flags += "P"
     if transaction is not None:
@@ -206,6 +206,7 @@ def _describe(session: Session) -> str:
     return " ".join(f"{name}={value}" for name, value in fields.items()) + "\n"
 
 
+# The numbers are Redis's arities, which count the command's two words. -2 means at least 2.
 HANDLERS: Handlers = {
     "CLIENT ID": Command(lambda request: request.session.number, 2),
     "CLIENT GETNAME": Command(lambda request: request.session.state(Names).client or None, 2),

@@ -27,7 +27,7 @@ class RedisGateway(Listener):
 
     def __init__(self, env: Environment, broker: Broker, host: str, port: int, limits: ListenerLimits) -> None:
         super().__init__(env, host, port, limits, ListenerCounters())
-        self.heartbeat_interval_s = 0
+        self.heartbeat_interval_s = 0  # turns the listener's heartbeat checks off
         self._context = Context(env, broker, limits, CommandTable(HANDLERS), env.clock.monotonic_ns())
         serve_shards(self._context)
 
@@ -37,7 +37,8 @@ class RedisGateway(Listener):
 
     def new_session(self, connection: Connection) -> Session:
         siblings = self._context.node.siblings
-        client_id = connection.number * siblings.count + siblings.number  # unique among this host's shards
+        # A host may run several processes (shards). Interleaving their numbers makes the id unique on the host.
+        client_id = connection.number * siblings.count + siblings.number
         return Session(self._context, client_id, connection)
 
     def needs_handshake(self) -> bool:

@@ -23,7 +23,7 @@ PREFIX = "/api/"
 BODY_BYTES_MAX = 24 << 20
 """Fits a message of 16 MiB in base64."""
 READS_MAX = 8
-"""Lists and details that are built at a time. Others wait, which bounds the memory for large ones."""
+"""How many GET and HEAD requests run at a time. Others wait, which bounds the memory for large responses."""
 UNQUEUED = ("health/", "healthchecks/", "aliveness-test/")
 """The paths that do not count against READS_MAX."""
 CHALLENGE = 'WWW-Authenticate: Basic realm="RabbitMQ Management"\r\n'
@@ -116,7 +116,7 @@ class ManagementGateway(HttpListener):
         principal = await check_credentials(auth, request, self.protocol)
         request.user = principal.user
         user = principal.user or "guest"
-        if not auth.required:
+        if not auth.required:  # any credentials pass, but the client is shown under the name that it gave
             with suppress(AuthenticationFailed):
                 user = basic_credentials(request)[0]
         return Call(self.env, self.around, self.rates, request, principal, user, parameters)

@@ -47,6 +47,7 @@ async def delete(call: Call, name: str) -> None:
 
 
 async def protect(call: Call, name: str) -> None:
+    # POST turns the protection from deletion on, and DELETE turns it off.
     await call.host(name)  # raises 401 or 404
     await call.cluster.hosts.put(name, {"protected_from_deletion": call.http.method == b"POST"}).wait()
 

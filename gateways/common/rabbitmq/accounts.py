@@ -33,11 +33,12 @@ async def put_user(session: BrokerSession, user: User) -> bool:
     password = None
     hashed = None
     verifiers = {}
-    if user.password or user.password_hash is None:  # a non-empty password overrides a hash
+    # The password is used if there is no hash. A non-empty one also overrides a hash.
+    if user.password or user.password_hash is None:
         password = user.password  # None keeps the current one
     elif user.hashing_algorithm == SCRAM:
         verifiers = _verifiers(user.password_hash)
-    else:
+    else:  # a hash in one of RabbitMQ's own formats
         hashed = (user.hashing_algorithm or "", user.password_hash)
     put = users.put(user.name, password=password, rabbitmq_hash=hashed, tags=user.tag_list, keeps_logins=True)
     is_new = await put.wait()
@@ -77,7 +78,7 @@ def grant_of(session: BrokerSession, namespace: str, permission: Permission) -> 
     # Monitoring users often have a permission that matches nothing, which only admits them to the virtual host.
     # Plait stores no permission without rules, so they get NO_NAME, a rule that gives no right on any name.
     matches_nothing = all(getattr(permission, right) in ("", "^$") for right in RIGHTS)
-    has_view_rules = held is not None and bool(held.view)
+    has_view_rules = held is not None and bool(held.view)  # those would keep the permission stored anyway
     if matches_nothing and not has_view_rules:
         rules["configure"] = list(dict.fromkeys([*rules["configure"], NO_NAME]))  # without duplicates
     return Grant(namespace, **rules)

@@ -1,4 +1,7 @@
-"""Commands for cluster settings, namespaces, quotas, group configs and policies."""
+"""Turns a definitions file's cluster settings, namespaces, quotas, group configs and policies into commands.
+
+An item's `place` is the path of keys that leads to it in the file, and its `body` is the value there.
+"""
 
 from __future__ import annotations
 
@@ -34,11 +37,12 @@ def put_namespace(state: State, place: Place, body: Any) -> Iterator[Command]:
     fields = asdict(convert(body, schema.Host))
     vhost = fields.pop("vhost")
     old = state.tables.hosts.of_namespace(name)
-    if name and old is not None and old.state != "deleted":  # an empty name fails the check below
+    # Update an existing namespace. The empty name is skipped here, so that `check_new_namespace` refuses it.
+    if name and old is not None and old.state != "deleted":
         yield PutVirtualHost(vhost or old.vhost, name, fields, log_time_ms=0)
         return
     check_new_namespace(state.catalogue, name)
-    if not vhost:  # with a `vhost`, PutVirtualHost creates the namespace under that name
+    if not vhost:  # if `vhost` is given, the PutVirtualHost below creates the namespace by itself
         yield CreateVirtualHost(name, name, log_time_ms=0)
     yield PutVirtualHost(vhost or name, name, fields, log_time_ms=0)
 
@@ -48,13 +52,13 @@ def put_quota(state: State, place: Place, limit: Any) -> Iterator[Command]:
 
 
 def put_user_quotas(state: State, place: Place, body: Any) -> Iterator[Command]:
-    unset = dict.fromkeys(QUOTAS)
+    unset = dict.fromkeys(QUOTAS)  # None removes each quota that the file leaves out
     yield SetQuota(USER, place.user, unset | with_units(convert(body, Table)), log_time_ms=0)
 
 
 def put_group(state: State, place: Place, body: Any) -> Iterator[Command]:
     key = state.names.key_at(place)
-    unset = dict.fromkeys(state.tables.group_configs.of(key).overrides)
+    unset = dict.fromkeys(state.tables.group_configs.of(key).overrides)  # None resets what the file leaves out
     yield ChangeGroupConfigs(key, unset | as_texts(body), log_time_ms=0)
 
 

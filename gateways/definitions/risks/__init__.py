@@ -1,13 +1,13 @@
-"""Finds the changes that need `--force`, by comparing the states before and after a plan. No I/O but in `usage`.
+"""Finds the changes that need `--force`, by comparing the states before and after a plan. Only `usage` does I/O.
 
-A plan without risks keeps these promises:
+A *plan* is what applying a definitions file would change. A plan without risks keeps these promises:
 
 1. A message that had a route to a queue or topic still has it (`routes`).
 2. No message, stored or future, is kept for less time (`retention`, `unused_policies`).
 3. A client of any protocol can still declare, publish and consume what it could (`clients`).
 4. A client that could log in still can, as the same user (`logins`), and keeps its rights (`rights`).
 5. Nothing is allowed only because an entry was removed (`logins`, `rights`).
-6. No item of another owner's file changes.
+6. No item changes that is also listed in a file with another `owner`.
 
 The comparisons use the settings in effect, so it does not matter which edit causes a difference. In doubt, they
 report a risk.

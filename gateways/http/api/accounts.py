@@ -119,6 +119,7 @@ async def set_permissions(call: Call, name: str) -> Json:
         unwanted = {}
         for right, patterns in wanted.items():
             unwanted[right] = [pattern for pattern in getattr(old, right) if pattern not in patterns]
+        # If no pattern is wanted, remove all of the user's permissions in this namespace.
         if not wants_any or any(unwanted.values()):
             await service.revoke(name, Grant(namespace, **unwanted), everything=not wants_any).wait()
     return {}

@@ -44,7 +44,7 @@ async def page_of(
     clock = call.env.clock
     # The rows are all dicts or all objects. Either way, get(row, name, default) reads a field.
     get: Any = dict.get if rows and isinstance(rows[0], dict) else getattr
-    field = query.sort.removeprefix("-")
+    field = query.sort.removeprefix("-")  # "backlog" sorts in ascending order, and "-backlog" in descending order
     if field and rows and not _is_sortable(field, get(rows[0], field, _MISSING)):
         raise BadRequest(f"cannot sort by {field!r:.100}; name a field of the items that is a number or a string")
     if query.stuck:

@@ -138,6 +138,7 @@ async def list_subscriptions_by_topic(request: Request, params: ListSubscription
 async def get_subscription_attributes(request: Request, params: SubscriptionParams) -> Result:
     topic, queue, stored = await _find(request, params)
     attributes = {"PendingConfirmation": "false", "ConfirmationWasAuthenticated": "true", RAW: "true"}
+    # DEAD_LETTER is Plait's own attribute, and SCOPE is shown only together with a filter.
     attributes |= {name: value for name, value in stored.items() if name not in (DEAD_LETTER, SCOPE)}
     if FILTER in stored:
         attributes[SCOPE] = stored.get(SCOPE, ATTRIBUTES_SCOPE)
@@ -201,6 +202,7 @@ async def _lookup(request: Request, params: SubscriptionParams) -> _Subscription
     """Return a subscription's topic, queue and stored attributes."""
     if params.subscription_arn is None:
         raise invalid("SubscriptionArn Reason: no value for required parameter")
+    # A subscription's ARN ends with "TOPIC:ID".
     topic, _, wanted_id = resource_of(request, "SubscriptionArn", params.subscription_arn).rpartition(":")
     if not topic:
         raise invalid("SubscriptionId")

@@ -9,7 +9,10 @@ function report(onDone, text, { warnings = [] }) {
   else onDone(text);
 }
 
-/** `type` names the request's schema. `list` is appended to the page's path if that is not the list itself. */
+/**
+ * Returns the action that creates a `noun`. `type` names the request's schema. The request goes to the page's path
+ * followed by `list`: a topic's page, for example, passes ["subscriptions"] to create a subscription.
+ */
 export function creation(noun, type, { list = [] } = {}) {
   const name = `Create ${noun}`;
   function Form({ path, onDone, onClose }) {
@@ -22,12 +25,13 @@ export function creation(noun, type, { list = [] } = {}) {
   return { id: `create_${noun}`, name, Form };
 }
 
-/** `settingsOf(target)` is null without a quorum. */
+/** Returns the action that edits settings. `settingsOf(target)` gives them, or null without a quorum. */
 export function editing(type, settingsOf = (target) => target.settings) {
   function Form({ path, target, onDone, onClose }) {
     const send = async (body) => report(onDone, "Saved the settings.", await act(path, body, "PATCH"));
     const settings = settingsOf(target);
     const fromPolicies = Object.keys(target.setting_sources ?? {});
+    // Only queues and topics have `settings.partitions`, and only their changes can be previewed.
     return html`
       <${SchemaDialog}
         title="Edit ${target.name}"

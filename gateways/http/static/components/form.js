@@ -9,6 +9,7 @@ import { Field } from "./basics.js";
 import { Dialog, FormDialog } from "./dialog.js";
 import { Loaded } from "./failure.js";
 
+// A form with more fields than this gets a wide dialog.
 const WIDE_FIELDS = 6;
 
 function Control({ field, text }) {
@@ -35,7 +36,7 @@ function Control({ field, text }) {
   `;
 }
 
-/** Settings keep the names that the CLI and the SDK use. */
+/** With `isSetting`, each field is labelled with its exact name, which the CLI and the SDK also use. */
 function Fields({ fields, values, isSetting }) {
   function show(field) {
     const name = isSetting ? field.name : label(field.name);
@@ -61,11 +62,13 @@ function Fields({ fields, values, isSetting }) {
  * fields in `fixed`, which the body gets as they are. With `onlyChanges`, the body has only what the user changed.
  */
 export function SchemaDialog({ type, values: current, fixed = {}, onlyChanges, action, children, ...dialog }) {
-  const [values] = useState(current); // The page keeps refreshing behind the dialog.
+  // Keep the values from when the dialog opened, because the page goes on refreshing behind it.
+  const [values] = useState(current);
   const resource = useResource(OPENAPI_URL, { everyMs: 0, refreshOn: null });
   if (!resource.data) return resource.error && html`<${Dialog} ...${dialog}><${Loaded} resource=${resource} /><//>`;
   const schema = resource.data.components.schemas[type];
   const fields = fieldsOf(schema).filter(({ name }) => !(name in fixed));
+  // A field with its own `fields` is a nested object, such as `settings`, and is shown by `group`.
   const plain = fields.filter((field) => !field.fields);
   const bodyOf = (texts) => ({ ...toBody(fields, texts, values, onlyChanges), ...fixed });
   function group(field) {
