@@ -1,8 +1,12 @@
 """Incremental backups in a directory or object store. Imports neither the server nor the SDK.
 
-An archive has numbered *checkpoints*, and *packs* of *blobs* (`format`). No object is ever changed. A checkpoint's
-*index* says which blobs hold each Raft group's state, and which hold its *extents* of messages. The old records of
-a tiered topic are only here: its state has *spans*, and each span's blob lists extents.
+An archive consists of packs and checkpoints (`format`). No stored object is ever changed.
+
+- A *pack* holds many compressed *blobs*. An *extent* is a blob with the messages of one range of offsets.
+- A *checkpoint* is one numbered backup. Its *index* names the blobs of each Raft group's state, and its extents.
+
+A *tiered* topic keeps its old records only in the archive. Its state divides them into *spans*, and each span
+names a blob that lists the span's extents.
 
 The `archiver` repeats these steps. The `writer` runs the first five.
 

@@ -20,7 +20,10 @@ _Count = Annotated[int, Meta(ge=0, le=1 << 61)]
 
 
 class SubscriptionOrigin(Struct, array_like=True):
-    """The source of a subscription's dead letters, by name: the ids in their batch differ in another cluster."""
+    """Names the subscription that a batch of dead letters came from.
+
+    The batch itself identifies the subscription by ids, which are different in another cluster.
+    """
 
     topic: str
     partition: _Count
@@ -47,6 +50,7 @@ class Page(Struct, array_like=True):
     """The offset after the batches of all earlier pages."""
     batches: Annotated[list[PageBatch], Meta(max_length=PAGE_BATCHES)]
     snapshot_bytes: Annotated[int, Meta(ge=0, lt=1 << 32)]
-    """The size of the whole snapshot, or 0 on a standby, which gets it at its promotion."""
+    """The size of the whole snapshot. It is 0 for a standby cluster, which gets its snapshot when promoted."""
     chunk_position: _Count
+    """Where `chunk` begins in the snapshot, in bytes."""
     chunk: bytes

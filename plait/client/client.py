@@ -477,7 +477,7 @@ class Client:
         With `force`, its queues and topics are deleted too, with their messages.
         """
         request = ForceDeleteNamespace(0, name) if force else DeleteNamespace(0, name)
-        response_s = LONG_REQUEST_S if force else 0
+        response_s = LONG_REQUEST_S if force else 0  # with 0, only the client's deadline applies
         await self._connection.request(lambda: request, Empty, idempotent=False, response_s=response_s)
 
     async def delete(self, name: str) -> None:
@@ -557,8 +557,8 @@ class Client:
             connection.timers.call_threadsafe(lambda: connection.spawn(self._shut_down))
             await anyio.to_thread.run_sync(self._closed.wait, 2 * CLOSE_S, abandon_on_cancel=True)
         elif not connection.closed and not connection.loop.inherited:
-            # The loop has stopped and cannot flush, so this raises. A forked child, which has only inherited the
-            # client, has nothing to close.
+            # The client's event loop has stopped and cannot flush, so `check_usable` raises. A forked child
+            # process (`inherited`) skips this, because it has nothing of its own to close.
             connection.check_usable()
 
     close = aclose
@@ -642,14 +642,15 @@ class Client:
                 "Settings cannot be combined with `create=False`. Omit one, or use `change` to update settings."
             )
         try:
-            # With settings, CREATE is always sent, so that the broker compares them with those of an existing
-            # name.
+            # Without settings, a lookup is enough if the name exists. With settings, CREATE is always sent, so
+            # that the broker compares them with those of an existing queue or topic.
             if not create or not settings:
                 return self._check_kind(kind, await self._look_up(name))
         except NotFound:
             if not create:
                 raise
         created = await self._connection.request(lambda: Create(0, kind, name, settings), Described)
+        # After a reconnect, the client tells the broker again which settings it has declared.
         self._connection.declarations.add(name, subscription="", settings=settings)
         warn_if_missing(created.description, name, settings)
         log_warnings(created.description)
@@ -745,7 +746,7 @@ class connect:  # noqa: N801 - used like a function: `async with plait.connect(.
 
     async def run(self, *, task_status: TaskStatus[Client] = anyio.TASK_STATUS_IGNORED) -> None:
         """Run a client until it is closed: `client = await nursery.start(plait.connect(...).run)`."""
-        async with copy(self) as client:
+        async with copy(self) as client:  # a copy, because `__aenter__` stores the client in the object
             task_status.started(client)
             await client._tasks.wait_for_stop()
 
@@ -767,7 +768,7 @@ class connect:  # noqa: N801 - used like a function: `async with plait.connect(.
             await client.aclose()
             return
         for receiver in client._connection.receivers.values():
-            receiver.failed = error is not None
+            receiver.failed = error is not None  # tells each consumer whether the application raised
         try:
             # Flush unless the block ended by cancellation or Ctrl-C, which must not wait.
             if is_orderly(error):

@@ -118,7 +118,7 @@ class Report(Struct, tag=True):
 
 
 class RequestFinish(Struct, tag=True):
-    """Ask the mirrors of these names to finish them. None withdraws the request."""
+    """Ask the mirrors of these names to finish them. A `request` of None withdraws the earlier request."""
 
     names: Names
     request: FinishRequest | None
@@ -131,7 +131,7 @@ class RefuseFinish(Struct, tag=True):
 
 
 class Advance(Struct, tag=True):
-    """Move names to a later stage, if each still has its epoch."""
+    """Move names to a later stage. `epochs` maps each name to the `Mirrored.epoch` that it must still have."""
 
     epochs: Annotated[dict[str, Count], Meta(max_length=NAMES_MAX)]
     stage: Literal["opening", "finished"]

@@ -95,9 +95,10 @@ class Loader:
         return {name for name, new_name in self._names.items() if loading.get(new_name) == self.source_of(name)}
 
     async def drop_others(self, loading: Mapping[str, str], misfits: Container[str]) -> None:
-        """Delete the loading queues and topics that the backup lacks, and the `misfits`, which must start again.
+        """Delete the loading queues and topics that this backup cannot continue.
 
-        `loading` maps each name to its source id.
+        `loading` maps each name to its source id (see `source_of`). `misfits` names those that have the right
+        source, but must be loaded again all the same.
         """
         assert self._scope != "single", "the others belong to other restores"
         continued = self.continued(loading)
@@ -168,8 +169,8 @@ class Loader:
     async def finish(self, pause_expiry: bool) -> list[str]:
         """End the loading of the queues and topics. Return those whose expiry stays paused.
 
-        Their expiry has been paused since they were created. With `pause_expiry`, it stays so if they have
-        messages.
+        Messages do not expire in a queue or topic that is loading. With `pause_expiry`, expiry stays paused in
+        those that have messages.
         """
         assert self._scope != "standby"
         paused = set()
@@ -199,7 +200,7 @@ class Loader:
         plan = self._backup.plan(section)
         plan.name = self._names[section.name]
         if self._scope == "standby":
-            plan.snapshot_bytes = 0
+            plan.snapshot_bytes = 0  # no snapshot will follow the batches
         offset = await self._cluster.run(plan)  # begins the import, and returns the offset to continue at
         is_complete = offset == IMPORT_COMPLETE
         sent_bytes = 0

@@ -41,7 +41,7 @@ from plait.restore.blobs import find_tier_damage, read_in_order, verify_blobs
 from plait.restore.markers import backup_id
 
 Held = Mapping[tuple[str, int], int]
-"""By name and partition: the offset below which the cluster has the batches."""
+"""Maps (name, partition) to the offset below which the cluster already has the batches."""
 COUNTED_AS = {"messages": "message", "strings": "string", "offsets": "offsets"}
 """The key in a manifest's counts for each kind of part."""
 
@@ -121,7 +121,10 @@ class ArchivedBackup:
         self.definitions = definitions
         self.topics = topics_of(definitions)
         self.series = backup_id(checkpoint.cluster_id, checkpoint.series)
-        """The id of the full copy that the checkpoint builds on. Offsets are comparable only if this is equal."""
+        """The id of the full copy that the checkpoint builds on.
+
+        The offsets of two checkpoints are comparable only if they have the same series.
+        """
         self.origin = Origin(checkpoint.archive_id, checkpoint.number, checkpoint.time_ms, request)
         self.partitions = {(saved.part.name, saved.part.partition): saved for saved in self._of_kind("messages")}
         self.manifest = _manifest(checkpoint, self._parts, definitions)
@@ -246,7 +249,7 @@ class ArchivedBackup:
         if self._spans_to_download(saved):
             to_send.insert(0, (saved.tier.start, saved.tier.end))
         snapshot_bytes = sum(blob.size_bytes for blob in saved.state)
-        gaps = _gaps(to_send, saved.end)
+        gaps = _gaps(to_send, saved.end)  # tells the partition for which offsets no batches will come
         return PrepareImport(
             section.name, section.partition, self.export_id(saved), snapshot_bytes, gaps, self.origin
         )
@@ -267,7 +270,8 @@ class ArchivedBackup:
             chunk_position=0,
             chunk=b"",
         )
-        async for page in pages(first, self._batches(saved, offset), snapshot):  # the imported function
+        # This calls the module-level `pages`, which fills copies of `first` with the batches and the snapshot.
+        async for page in pages(first, self._batches(saved, offset), snapshot):
             yield page
 
     async def _batches(self, saved: SavedPart, offset: int) -> AsyncIterator[bytes]:
@@ -322,8 +326,8 @@ def _untiered_blobs(saved: SavedPart, start: int) -> list[Blob]:
 def _gaps(sent: list[tuple[int, int]], end: int) -> list[tuple[int, int]]:
     """Return the (first, end) ranges of offsets below `end` that `sent` does not cover.
 
-    A request takes only RANGES_MAX, so this keeps the largest. It always keeps the first gap, which may be the
-    tier.
+    A request has room for only RANGES_MAX ranges, so only the largest gaps are returned. The first gap is always
+    among them, because it may be the tier that stays in the archive.
     """
 
     def length(gap: tuple[int, int]) -> int:

@@ -35,7 +35,8 @@ def enable() -> None:
     def pace(phase: str, _: object) -> None:
         if phase == "stop":  # a collection has just ended
             is_small = sys.getallocatedblocks() < small_blocks
-            # With 0, only the interpreter's own rule about heap growth limits the full collections.
+            # With 0, the interpreter runs a full collection whenever the heap has grown enough. With NEVER, it
+            # runs none, and `collect_large_heap` takes over.
             full_threshold = 0 if is_small else NEVER
             gc.set_threshold(YOUNG_THRESHOLD_OBJECTS, 1, full_threshold)
 
@@ -46,7 +47,7 @@ def enable() -> None:
 
 async def collect_large_heap(sleep: Callable[[float], Awaitable[None]], announce: Callable[[], None]) -> None:
     """Run the full collections that `enable` keeps the interpreter from running. Never returns."""
-    kept_blocks = 0
+    kept_blocks = 0  # the heap's size after the last full collection here
     while True:
         await sleep(CHECK_S)
         if _is_full_collection_due(kept_blocks):

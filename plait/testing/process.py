@@ -56,7 +56,7 @@ class BrokerProcess:
         process_group: int | None = None,
         shared: Path | None = None,
     ) -> None:
-        """Listeners that are not in `addresses` get free ports. A cluster's nodes have one `shared` folder."""
+        """Listeners that are not in `addresses` get free ports. All nodes of a cluster use one `shared` folder."""
         self._process_group = process_group
         self._names_file = (shared or folder / "data") / "testing-names"
         self.timeout_s = timeout_s
@@ -92,7 +92,7 @@ class BrokerProcess:
 
     @property
     def is_paused(self) -> bool:
-        """Whether SIGSTOP has stopped it. On macOS, Python can tell only since 3.13."""
+        """Whether SIGSTOP has stopped the broker. False on macOS before Python 3.13, which lacks `waitid`."""
         with suppress(AttributeError, ChildProcessError):
             return os.waitid(os.P_PID, self.process.pid, os.WSTOPPED | os.WNOHANG | os.WNOWAIT) is not None
         return False

@@ -48,7 +48,7 @@ class References:
         self._index = index
         self._unread_roots = [number for number in root_numbers(oldest, latest) if number != latest.number]
         self._direct_blobs: dict[str, set[Blob]] = defaultdict(set)
-        """By pack, the blobs that a root names itself, and not through a list."""
+        """Maps each pack to its blobs that a root names directly, and not through a list."""
         self._unread_lists: list[list[Span]] | None = None
         """The spans whose lists are still to be read, grouped by the lists' pack.
 
@@ -62,9 +62,12 @@ class References:
         self.needed_bytes: dict[str, int] = {}
         """Each needed pack, with the size that it must at least have."""
         self.live_bytes: Counter[str] = Counter()
-        """How much of each shared tier pack the latest checkpoint needs."""
+        """For each tier pack that several partitions share, the bytes in it that the latest checkpoint needs."""
         self.unread_lists_up_to = 0
-        """The highest number of a pack with a list that was not read. That list may need any pack up to there."""
+        """The number of the newest pack that holds a list which was not read, or 0.
+
+        Such a list may name any pack with that number or a lower one.
+        """
         self._add_root(latest, index)
 
     async def advance(self, until_s: float) -> bool:
@@ -129,10 +132,11 @@ class References:
             self._add_blob(blob)
         for saved in index.values():
             if saved.has_tier_copy and saved.tier.spans:
-                # The nodes use another archive, so these lists are not read here, and might name any older pack.
+                # The nodes keep this tier in another archive, and this one has a plain copy of its records. So the
+                # spans' lists are not read here, and might name any older pack.
                 self._note_unread(*saved.tier.spans)
             for span in saved.spans + saved.offered_spans:
-                if span.cluster_id == self._archive.cluster_id:
+                if span.cluster_id == self._archive.cluster_id:  # otherwise it is in another cluster's archive
                     self._add_blob(span.blob)
                     lowest_so_far = self.spans.get(span, saved.tier.start)
                     self.spans[span] = min(lowest_so_far, saved.tier.start)
@@ -176,7 +180,7 @@ class References:
         for saved in self._index.values():
             tier = saved.tier.accepting(saved.offer) if saved.offer else saved.tier
             for extent in saved.extents:
-                if extent.end > tier.end:
+                if extent.end > tier.end:  # the extents within the tier are counted through their spans, below
                     add(extent.blob.pack, extent.blob.stored_bytes)
             for span in tier.spans:
                 add(span.blob.pack, span.blob.stored_bytes)

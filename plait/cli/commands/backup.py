@@ -103,7 +103,7 @@ def backup(
         Leave out the messages of partitions whose nodes are down, instead of failing.
     """
     mode_count = [follow, list_, forget, take_over, copy_to is not None].count(True)
-    if options.namespace and not (list_ or copy_to):  # those two need no cluster
+    if options.namespace and not (list_ or copy_to):  # --list and --copy-to need no cluster
         return usage_error(NO_NAMESPACE)
     if mode_count > 1:
         return usage_error("pass only one of --follow, --list, --forget, --copy-to and --take-over")
@@ -237,7 +237,8 @@ async def _rows(archive: Archive, damage: list[str]) -> list[dict[str, Any]]:
             errors[number] = error.finding
 
     numbers = await archive.numbers()
-    successors = [number + 1 for number in numbers[:-1]]  # reading these too reports any gap in the numbers
+    # Checkpoints are numbered consecutively. Reading each one's successor too reports where one is missing.
+    successors = [number + 1 for number in numbers[:-1]]
     await for_each({*numbers, *successors}, read, READS_IN_FLIGHT)
     # A checkpoint that has expired since the listing is missing, but not damaged.
     oldest_kept = await archive.first_number() if errors else 0

@@ -91,7 +91,7 @@ def consume(
             async with topic.read(partition=reading.partition, to_end=to_end, **read_options) as reader:
                 await printer.print_all(reader)
         elif reading.shared:
-            # None leaves the setting unspecified. --passing is an alias of --ephemeral.
+            # --passing is an alias of --ephemeral. Without either, `durable` is None and is not sent.
             durable = False if reading.ephemeral or reading.passing else None
             create_options = {"from_": start, "filter": read_options["filter"], "durable": durable}
             await _from_shared(topic, name, create_options, printer, follow=not to_end, ack=not no_ack)
@@ -189,7 +189,7 @@ async def _browse(consumer: Consumer, target: Browsable, printer: Printer, follo
                     if printer.done:
                         return
             after = page.after
-            if after is None:
+            if after is None:  # that was the last page, so with `follow` the scan starts again
                 with trio.move_on_after(IDLE_CHECK_S):
                     # With a prefetch of 0 no message arrives. This pauses, and raises if the broker has refused
                     # the consumer.
@@ -226,9 +226,9 @@ async def _from_consumer(
 async def _next_unless_drained(consumer: Consumer, has_ready: Callable[[], Awaitable[bool]]) -> Leased | None:
     """Return the next message, or None once the broker has no ready ones.
 
-    If nothing arrives for a moment, `has_ready` asks the broker. The consumer keeps receiving meanwhile and
-    briefly afterwards, because `has_ready` may wait for a partition, and misses messages that are on their way
-    here.
+    If nothing arrives for a moment, `has_ready` asks the broker. The consumer keeps receiving meanwhile, because
+    `has_ready` may have to wait for a partition. It also goes on briefly after a False, because `has_ready` does
+    not count the messages that are already on their way here.
     """
     with trio.move_on_after(IDLE_CHECK_S):
         return await anext(consumer)

@@ -59,6 +59,7 @@ def create(
     setting
         Any other topic setting, as NAME=VALUE. Repeatable.
     """
+    # NOT_GIVEN leaves a setting out. It differs from None, which is what the user's "none" becomes.
     settings = {
         "partitions": NOT_GIVEN if partitions is None else partitions,
         "retention_ms": retention,

@@ -7,8 +7,8 @@ their leases expire.
 These terms are used below:
 
 - A "lease" is the right to delivered messages for a limited time. To "settle" is to ack, nack or reject.
-- A "run" is consecutive records that arrived under one lease. Messages pass from `_runs` through `current` to
-  `_ready` as they are decoded.
+- A "run" is a range of consecutive records that arrived under one lease. Messages pass from `_runs` through
+  `current` to `_ready` as they are decoded.
 - A message is "seen" once the application has received it. A broker with FEATURE_SEEN can requeue unseen messages
   without counting a delivery.
 - A "probe" is an empty delivery, with which the broker asks after a lease timeout whether the application still
@@ -103,7 +103,7 @@ class Attachment:
         self._ready: deque[Leased] = deque()  # the next messages, all of one lease
         self.current: Iterator[Leased] = iter(())
         """The still undecoded messages of the lease being read, which follow those in `_ready`."""
-        self._seen: dict[int, tuple[int, int]] = {}  # by partition: last yielded (lease id, offset)
+        self._seen: dict[int, tuple[int, int]] = {}  # maps a partition to its last yielded (lease id, offset)
         self.failed = False
         """Whether the application left the consumer's `async with` block with an exception."""
         self._awake_s = anyio.current_time()
@@ -128,7 +128,8 @@ class Attachment:
         self._stopped = False  # whether delivery has ended for good; yielded messages can still be settled
         self._suspended = False  # whether delivery is paused before a move to another host
         self._attached = False  # whether CONSUME was sent on this connection, and has not failed or ended
-        self._reclaim_until_s = -math.inf  # until then, InUse may be due to this consumer's own lost attachment
+        self._reclaim_until_s = -math.inf
+        """Until then InUse is retried, because this exclusive consumer's own old registration may cause it."""
         self.confirmed = False
         """Whether the broker has accepted the current registration."""
         self.subscribe_request: Request | None = None
@@ -232,7 +233,7 @@ class Attachment:
         future: Future[None] = Future()
         with anyio.move_on_after(CANCEL_S):
             if self.connection.up:
-                self._collect()
+                self._collect()  # this can close an abandoned consumer
                 if not self.closed:
                     self.closed = True  # prevents a second CANCEL while this one waits
                     self.connection.post(self._cancel_request(), lambda _: future.resolve(None))
@@ -365,7 +366,8 @@ class Attachment:
         request = self.subscribe_request
         may_send = self.connection.up and not self.closed
         if isinstance(reply, NotFound) and request is not None and may_send:
-            self.connection.post(request, self._on_resubscribed)  # auto-deleted with its last consumer
+            # The shared subscription was deleted when its last consumer left, so create it again.
+            self.connection.post(request, self._on_resubscribed)
         elif reply.retriable or (isinstance(reply, InUse) and self.connection.loop.time() < self._reclaim_until_s):
             self._attach_later()
         else:
@@ -447,7 +449,7 @@ class Attachment:
         """
         if not self.closed:
             self._awake_s = awake_s
-            # The ticks continue while the connection is down.
+            # This also runs while the connection is down, when nothing can be released.
             may_release = self.connection.up and self.connection.supports(FEATURE_SEEN)
             if may_release and not self._auto_extend and not self.has_claimed:
                 half_lease_s = self.lease_ms / 2000
@@ -460,7 +462,7 @@ class Attachment:
         """Requeue a partition's only prefetched message if its lease may expire before `before_s`.
 
         The broker would count the expiry as a failed delivery, although the application never saw the message.
-        It does not do so if the consumer holds several messages of the partition, so those can stay.
+        If the consumer holds several messages of the partition, their expiry is not counted, so they can stay.
         """
         runs_by_partition = Counter(lease.partition for lease, _ in self._runs)
         expiring = [

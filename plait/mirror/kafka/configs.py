@@ -65,7 +65,7 @@ def changes(source: Configs, target: Configs, is_inbound: bool) -> dict[str, str
             # In Plait, set it on the topic even if the default happens to have the same value.
             if differs or (is_inbound and name not in own_in_target):
                 changed[name] = value
-        elif is_inbound and differs and name in _INHERITED:
+        elif is_inbound and differs and name in _INHERITED:  # only the source's default, but it must be copied
             changed[name] = value
         elif is_inbound and differs and name in own_in_target:
             changed[name] = None  # the source uses its default, so remove the target's override

@@ -31,7 +31,7 @@ _CONSUMER = {
     "group.id": "plait-mirror",  # the client requires one, but never joins or commits
     "enable.auto.commit": False,
     "enable.auto.offset.store": False,
-    "enable.partition.eof": True,  # gives the offset after final markers and aborted records
+    "enable.partition.eof": True,  # reveals the end, even if a partition ends with markers or aborted records
     "auto.offset.reset": "error",
     "isolation.level": "read_committed",
     "check.crcs": True,
@@ -95,8 +95,8 @@ class KafkaLog:
         self._assigned.update(positions)
         new = {name for name, _ in positions} - self._known_topics
         self._known_topics |= new
-        # Fetch a new topic's leaders now, since the client itself may wait a second. That takes a request per
-        # topic, so several new topics are left to the client.
+        # Look up a new topic's leaders now, since librdkafka may wait a second before it does. Each lookup takes
+        # a request, so with several new topics it is left to librdkafka.
         if len(new) == 1:
             self._consumer.list_topics(new.pop(), REQUEST_S)
 
@@ -181,7 +181,10 @@ class KafkaLog:
         self._context.waits_for = ""
 
     def content(self, record: Record) -> object:
-        """Return what must be equal in a copy. The timestamp counts only inbound, as Kafka may replace it."""
+        """Return what must be equal in a copy.
+
+        The timestamp counts only in a copy into Plait. In a copy to Kafka, the broker may replace it.
+        """
         timestamp_ms = record.timestamp_ms if self._context.is_inbound else None
         return record.key, record.value, record.headers, timestamp_ms
 

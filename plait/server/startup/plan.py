@@ -80,11 +80,11 @@ class Addresses:
     peer_optional: bool = False
     """Whether the broker starts even if it cannot bind the peer address."""
     rabbitmq_api: Address | None = None
-    """Like `http`, it is served by a host's first shard."""
+    """If a host runs several processes (shards), only the first serves this and `http`."""
 
     @property
     def guarded(self) -> dict[str, Address]:
-        """The listen addresses that give access to messages."""
+        """The listen addresses that give access to messages, and so need protection if they are exposed."""
         return self.clients | ({RABBITMQ_API: self.rabbitmq_api} if self.rabbitmq_api else {})
 
     @property
@@ -138,7 +138,7 @@ def plan_startup(settings: Settings) -> StartupPlan:
         client,
         peer,
         admin_password_hash(settings),
-        has_gateway=len(addresses.clients) > 1,
+        has_gateway=len(addresses.clients) > 1,  # the native listener is always one of them
         previous_secret=previous_cluster_secret(settings),
     )
 
@@ -183,6 +183,7 @@ def find_addresses(settings: Settings) -> Addresses:
         raise SettingsError(
             "settings initial and join are both set; use initial to bootstrap a cluster or join to enter one"
         )
+    # Other nodes cannot connect to a wildcard host (None), or to a port that is chosen at random (0).
     if (initial or join) and (peer_advertised is None or peer_advertised[1] == 0):
         raise SettingsError("setting advertise_peer: required; give the HOST:PORT that other nodes can connect to")
     node_id = 1
@@ -270,7 +271,8 @@ def _advertised_address(setting: str, text: str, listen: Address) -> Address | N
         if host in WILDCARD_HOSTS or port == 0:
             raise SettingsError(f"setting {setting}: cannot advertise {text}; give a reachable host and port")
         return host, port
-    return None if listen[0] in WILDCARD_HOSTS else listen
+    listen_host, _ = listen
+    return None if listen_host in WILDCARD_HOSTS else listen
 
 
 def _default_peer_address(native: Address) -> Address:
