@@ -53,10 +53,13 @@ class Usage:
         self._about_mean = self._mean + margin.least / 2
         """The highest level that is not noticeably above the mean."""
         self._surveys_above: dict[int, int] = {}
-        """By place: in how many surveys in a row its level was too high."""
+        """Maps each place whose level is too high to the number of surveys in a row in which it was."""
 
     def count_survey(self, previous: Usage | None, places: Collection[int]) -> None:
-        """Continue the `previous` survey's counts of high levels. Only these `places` can be overloaded."""
+        """Count one more survey for each of `places` whose level is too high. Only those can become overloaded.
+
+        The counts continue from the `previous` survey. Any other place starts again at 0.
+        """
         before = previous._surveys_above if previous is not None else {}
         for place in places:
             surveys = before.get(place, 0)
@@ -82,7 +85,7 @@ class Usage:
 
     def has_room(self, group: int, place: int) -> bool:
         """Return whether a place could take a group without getting noticeably above the mean."""
-        if group not in self.amounts:  # no use has been measured for it
+        if group not in self.amounts:  # the group's use is unknown, so only require a place within its limit
             return self.level(place) <= self._limit
         return place in self._capacities and self.level_with(group, place) <= self._about_mean
 

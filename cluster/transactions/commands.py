@@ -6,6 +6,7 @@ InitProducer, ExtendTransaction, CompleteTransaction and StageGroupOffsets.
 
 `name` is the transactional id. To *stage* offsets is to store them until their transaction commits or aborts.
 `groups` are Raft groups, not consumer groups. The number in each `@command` identifies the command in the log.
+A *level* is a feature level: a command or field that needs one is written only once every node supports it.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Serials, which order the transactions of one producer id.
 
 A native producer, which uses Plait's own protocol, gets a new epoch for each transaction, and that epoch is the
-serial. A Kafka producer may run many transactions in one epoch, so the coordinator also numbers them and puts the
-number above the epoch's 16 bits. Neither part ever decreases.
+serial. A Kafka producer may run many transactions in one epoch, so the coordinator also numbers them. The serial
+has the epoch in its low 16 bits, and the number above them. Neither part ever decreases.
 
 Markers, fences and the commands that open a transaction carry the serial in their `epoch` field, so a delayed one
 cannot affect a later transaction. Only clients' requests and batches carry the bare epoch.

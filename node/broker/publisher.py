@@ -62,10 +62,11 @@ class Publisher(BrokerService):
     ) -> Promise[Published]:
         """Store a record batch, and resolve once a majority has synced it.
 
-        With partition -1 the broker chooses. Under backpressure, capacity is shared fairly by `client`, and the
-        batch waits up to `wait_ms`, capped at PUBLISH_WAIT_MS. -1 selects that cap. With `flow`, this node
-        resends a refused batch, and the client's later batches wait for it. `is_alone` says that the client's
-        earlier publishes have completed, so that this one may be merged with those of other clients.
+        - `partition`: -1 lets the broker choose.
+        - `client`: identifies the sender. Under backpressure, clients share the capacity fairly.
+        - `wait_ms`: how long the batch may wait under backpressure. -1 selects the maximum, PUBLISH_WAIT_MS.
+        - `flow`: if given, this node resends a refused batch, and the client's later batches wait for it.
+        - `is_alone`: the client's earlier publishes have completed, so this one may be merged with others'.
         """
         wait_ms = min(wait_ms, PUBLISH_WAIT_MS) if wait_ms >= 0 else PUBLISH_WAIT_MS
         request = partial(self._publish, name, partition, batch, client, wait_ms, flow, is_alone)
@@ -126,8 +127,8 @@ class Publisher(BrokerService):
             return rejected(error)
         timestamps = valid_timestamps(topic.settings, self._forwarder.host.clock.wall_ms)
         features = self._catalogue.features
-        # In a compacted topic, it is the leader that refuses records without a key. `needs_keys` only makes the
-        # timestamp check skip those records, so that the client hears of the missing key first, as in Kafka.
+        # A record for a compacted topic can both lack a key and have an invalid timestamp. Kafka reports the key
+        # first. So `needs_keys` makes the timestamp check skip records without a key, which the leader refuses.
         needs_keys = timestamps is not None and is_compacted(topic.settings)
         check = partial(check_batch, batch, header, limits, features, timestamps=timestamps, needs_keys=needs_keys)
         checked: Promise[Buffer] = self._validator.validate(client, len(batch), header.count, check)
@@ -194,7 +195,8 @@ def publish_dead_letters(
 ) -> Promise[Published]:
     """Publish a batch that the partition with Raft group `group` moves to or from a dead-letter queue.
 
-    A queue name stands for its partition 0, so a retry is deduplicated even after a resize.
+    `to` is a dead-letter queue's name, or the target partition of a redrive, which moves dead letters back. A name
+    always stands for partition 0, so a retry is deduplicated even if the queue has gained partitions.
     """
     expected_group = None  # the Raft group that a redrive's target partition must still have
     if isinstance(to, str):

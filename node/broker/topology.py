@@ -76,6 +76,7 @@ class Topology(BrokerService):
         """Repeat an idempotent request while the catalogue elects a leader, unless this node lacks a majority."""
 
         def gives_up(error: PlaitError) -> bool:
+            # `searched_ms` is how long the attempt itself has looked for a leader.
             has_already_waited = isinstance(error, NotLeader) and error.searched_ms > 0
             return self._metadata.lacks_quorum() or has_already_waited
 
@@ -167,7 +168,7 @@ class Topology(BrokerService):
             for node in partition.readable_followers()
             if self._catalogue.rack_of(node) == rack and self._announcements.address(node, listener)
         ]
-        return nearby[group % len(nearby)] if nearby else 0
+        return nearby[group % len(nearby)] if nearby else 0  # spreads the groups over the followers
 
     def has_current_follower(self, group: int) -> bool:
         partition = self._replicas.partition_of(group)
@@ -186,7 +187,7 @@ class Topology(BrokerService):
         return self.leader(coordinator_of(self._catalogue, name), listener).node_id
 
     def controller(self, listener: str) -> int:
-        """Return the node for the catalogue, like `leader`."""
+        """Return the node that leads the catalogue, or one that forwards to it, like `leader`."""
         return self.leader(METADATA_GROUP, listener).node_id
 
     def replica_bytes(self, group: int) -> int | None:

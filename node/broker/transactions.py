@@ -3,7 +3,8 @@
 Transactional batches use the normal publish path. The coordinator records a partition before the transaction opens
 there, so it can end the transaction everywhere after any crash.
 
-A transaction's *participants* (`groups`) are the Raft groups of its partitions, and of its offsets' coordinators.
+A transaction's *participants* (`groups`) are the Raft groups of its partitions, and of the coordinators that store
+its offsets. A *feature level* is a set of commands that every node of the cluster understands.
 
 A *seek epoch* identifies the latest reset of a subscription's offsets.
 """
@@ -65,7 +66,7 @@ class BrokerTransactions(BrokerService):
         self.check_timeout(timeout_ms, TRANSACTION_MS_MIN)
         producer_id = await self.new_producer_id(user)
         request: Rpc[ProducerEpoch] = BeginTransactionRpc(name, producer_id, timeout_ms, user)
-        if attempt and self._catalogue.features >= LEVEL_8:
+        if attempt and self._catalogue.features >= LEVEL_8:  # older nodes know only the unnumbered request
             request = BeginAttemptRpc(name, producer_id, timeout_ms, user, attempt)
         return await self._rpc.call(self._coordinator(name), request).wait()
 
@@ -139,6 +140,7 @@ class BrokerTransactions(BrokerService):
                 *transaction, subscription, member, generation, topic.topic_id, positions, seek_epoch
             )
 
+        # Staging the offsets also opens the transaction at the subscription's coordinator.
         await self._join_and_open(key, [self._coordinator(subscription)], stage)
 
     @spawned("end")
@@ -208,7 +210,9 @@ class BrokerTransactions(BrokerService):
     async def open_in_groups(
         self, key: TransactionKey, groups: Sequence[int], begin: Callable[[int], Rpc[Any]], until_ms: int
     ) -> None:
-        """Open the transaction in the registered participants `groups`. `begin(deadline_ms)` builds the request.
+        """Open the transaction in `groups`, which the coordinator has already registered as participants.
+
+        `until_ms` is the coordinator's deadline for that. `begin` takes a deadline and builds the request.
 
         If clock skew makes a group reject the deadline as past, confirm with the coordinator that the transaction
         is still open, then retry with a deadline based on that group's clock.

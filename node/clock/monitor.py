@@ -56,7 +56,7 @@ class ClockMonitor:
         self._clock = clock
         self._peers = peers
         self.voters: Callable[[Iterable[int]], list[int]] = list
-        """Picks the peers whose clocks count. By default, all do."""
+        """Picks the peers whose clocks count. The default, `list`, keeps them all."""
         self._is_first_comparison = True  # a jump in the first comparison may be just downtime
         self._is_time_guessed = True  # until a time is read from disk or agreed; a guess is never stored
         self._is_system_clock_wrong = False  # as of the last comparison
@@ -81,8 +81,9 @@ class ClockMonitor:
         stored = await self._environment.tasks.offload(_THREAD_QUEUE, partial(read_time, self._environment.disk))
         if stored is not None:
             self._is_time_guessed = False
+            # Continue from the old time, so that the first comparison sees the downtime as a jump forward.
             clock.set(stored.cluster_ms)
-            self._adopt_jump(stored)
+            self._adopt_jump(stored)  # resumes any grace period that was running before the restart
         until_ns = clock.monotonic_ns() + FIRST_PEER_MS * NS_PER_MS
         if stored is None:  # wait for a peer that can tell the time
             while peers.nodes_known() and not peers.nodes_up() and clock.monotonic_ns() < until_ns:
@@ -174,6 +175,7 @@ class ClockMonitor:
             status.jump_ms = jump_ms
 
     def _adopt_jump(self, reading: Reading) -> None:
+        """Take over the last jump, and what is left of its grace period, from a peer's or the stored reading."""
         self._record_jump(reading.jump_ms, reading.jumped_to_ms, reading.grace_ms)
 
     def _record_jump(self, jump_ms: int, jumped_to_ms: int, grace_ms: int) -> None:

@@ -8,7 +8,8 @@ There are two kinds of group. In `groups`, the broker assigns the partitions, fo
 consumer protocol (KIP-848). In `classic`, a Kafka client does. *Positions* are committed offsets.
 
 A *subscription* is the name under which offsets are committed, such as a group's. A *seek* moves its offsets, and
-its readers then resume from there. `replica.ready` means that this node leads the coordinator partition.
+its readers then resume from there. Each seek has a new *epoch*. *Staged* offsets are those that an open
+transaction has sent. `replica.ready` means that this node leads the coordinator partition.
 
 Rule: a group is deleted only while it has no members, and a topic's state only after the topic was deleted.
 """
@@ -79,8 +80,8 @@ MemberKey = tuple[str, str]
 SNAPSHOT_FORMAT = 4
 """Newest snapshot format.
 
-Format 1 has the offsets, 2 adds groups, 3 transactions and 4 classic groups. A snapshot uses the oldest format
-from 2 on that can hold the state, so that older nodes can read it.
+Format 1 has the offsets, 2 adds groups, 3 transactions and 4 classic groups. Format 1 is no longer written. Of the
+others, a snapshot uses the oldest that can hold the state, so that older nodes can read it.
 """
 LEVEL_7_PREFIX = b"\xf7"
 """Precedes each command that is written at feature level 7 or above.
@@ -132,7 +133,8 @@ class CoordinatorState:
             return apply_group_offsets(self, command)
         if kind == HEARTBEAT_COMMAND:
             heartbeat = decode_heartbeat(command)
-            # A name belongs to one kind of group. This group may replace a classic one that has no members.
+            # A name belongs to one kind of group at a time. So refuse the heartbeat if a classic group of this
+            # name has members, and otherwise forget that classic group.
             self.classic.check_unused(heartbeat.group)
             status, woken = apply_heartbeat(self.groups, heartbeat)
             self.classic.forget(heartbeat.group)
@@ -156,7 +158,7 @@ class CoordinatorState:
                 decoded.subscription, member_id="", generation=-1, instance_id=None, transactional=False
             )
         elif isinstance(decoded, CommitOffsets):
-            # Refuse a seek while a classic group has members, because they would not notice it.
+            # This is a seek. Refuse it while a classic group has members, because they would not notice it.
             self.classic.check_unused(decoded.subscription)
         self.positions.apply_command(index, command)
         if isinstance(decoded, CommitOffsets) and decoded.is_seek:
@@ -167,8 +169,9 @@ class CoordinatorState:
 
     @property
     def log_time_ms(self) -> int:
-        clocks = self.groups, self.transactions.table, self.transactions.staged
-        return max(self.positions.last_log_time_ms, *(part.log_time_ms for part in clocks))
+        """The latest time that any part of the state has seen in a command."""
+        parts = self.groups, self.transactions.table, self.transactions.staged
+        return max(self.positions.last_log_time_ms, *(part.log_time_ms for part in parts))
 
     def _rewind(self, to_ms: int) -> None:
         self.positions.cap_times(to_ms)
@@ -243,7 +246,8 @@ class CoordinatorState:
     def snapshot(self) -> Steps[bytes]:
         """Serialize the state in the oldest format that can hold it."""
         parts: list[Any] = [self.positions.snapshot(), self.groups.snapshot()]
-        # `classic` is false without groups, and `transactions` until the first transaction command.
+        # `self.classic` is true if there are classic groups, and `self.transactions` once any transaction command
+        # has been applied. The parts are positional, so b"" holds the place of unused transactions.
         if self.classic:
             parts += [self.transactions.snapshot() if self.transactions else b"", self.classic.snapshot()]
         elif self.transactions:
@@ -443,6 +447,7 @@ class Coordinator(Actor):
 
     def _position(self, subscription: str, topic_id: int) -> Position:
         positions = self.state.positions
+        # `pending` includes the start positions that are not yet resolved to an offset (offsets.py).
         offsets = positions.positions(subscription, topic_id, pending=True)
         return Position(positions.seek_epoch(subscription, topic_id), offsets)
 
@@ -523,6 +528,7 @@ class Coordinator(Actor):
             return
         name, member_id = key
         group = self.state.groups.group(name)
+        # Deleting a topic removes it from each member's `topics`.
         if group is not None and not group.members[member_id].topics:
             promise.reject(NotFound(f"the topic that group {name} was reading was deleted; subscribe again"))
             return
@@ -534,6 +540,7 @@ class Coordinator(Actor):
         if assigned.generation != known_generation or wait_ms <= 0 or not self.replica.ready:
             promise.resolve(assigned)
             return
+        # Nothing has changed, so hold the heartbeat as a long poll. It must end well before the session does.
         self._waiting[key] = promise
         session_ms = self._session_ms(key)
         wait_ms = min(wait_ms, HEARTBEAT_WAIT_MS_MAX, session_ms // 2)
@@ -636,6 +643,7 @@ class Coordinator(Actor):
                 self._renew_session((group, member))
             self.forget_deleted()
             return
+        # This node does not lead, so it fails the long polls.
         waiting = self._waiting
         self._waiting = {}
         for promise in waiting.values():

@@ -71,8 +71,9 @@ class Consumer(Struct):
     attached_ms: int = 0
     """The log time at which the consumer attached, or 0 for a receive request."""
     stored_before: int = 0
-    """The end offset of the subscription's window when the consumer attached. If a record below it has AMQP's TTL
-    of 0, the consumer came too late for that record.
+    """The end offset of the subscription's window when the consumer attached, so earlier records predate it.
+
+    AMQP's TTL of 0 means "deliver at once or never", so the consumer came too late for an earlier such record.
     """
     reserved: int = 0
     """The number of records picked for it whose leases are not replicated yet. They count against `prefetch`."""
@@ -81,9 +82,11 @@ class Consumer(Struct):
     acking: int = 0
     """The number of its leased records whose ack is proposed. They no longer count against `prefetch`."""
     paused: bool = False
+    """Whether new leases are withheld, and the records that are already leased to it are held back too."""
     throttled: bool = False
     """Whether new leases are withheld because the client's prefetch buffer is full."""
     detached: bool = False
+    """Whether it has left, or a reattached consumer with the same id has replaced it."""
     isolation: Isolation = field(default_factory=Isolation)
 
     @property

@@ -8,9 +8,13 @@ as a lease. When that has committed, the record waits as a `_PendingDelivery` un
 consumer's credit is the unused part of its prefetch. `proposed_next` is the offset after the last record that the
 leader has proposed, whether or not it has committed.
 
+A subscription's `window` holds the state of its unsettled records. Those from `window.end` on were never
+delivered, and `window.ready` has the earlier ones that can be delivered now.
+
 AMQP consumers are recognized by their untimed leases, and a basic.get request by `is_node_owner`. A "soft" lease
-exists only in the leader's memory, which saves a log write. It is "made durable" by writing it to the log. In a
-"fair" queue, tenants take turns, so records may be delivered out of offset order.
+exists only in the leader's memory, which saves a log write. In a "fair" queue, tenants take turns, so records may
+be delivered out of offset order. A "suspect" may be a poison message: its consumers have crashed or timed out, so
+it is delivered alone (poison_isolation.py).
 """
 
 from __future__ import annotations
@@ -96,7 +100,7 @@ class _ConsumerPool(Struct):
             name for name in self.shared.window.leases.holders() if name not in self.shared.window.cancelled
         )
         if any(name != first.consumer_id and not is_node_owner(name) for name in holders):
-            return gets
+            return gets  # another consumer still holds records
         return gets if self.shared.others_have_uncommitted_acks(first.consumer_id) else [first, *gets]
 
 
@@ -133,10 +137,11 @@ class Dispatcher:
         self._source = source
         self._tasks = tasks
         self._pools: dict[str, _ConsumerPool] = {}
-        # Waiting for a read from disk; bounded by the consumers' credit.
+        # The deliveries that wait for a read from disk. The consumers' credit bounds their number.
         self._pending: deque[_PendingDelivery] = EMPTY_DEQUE
-        self._held_back: dict[str, list[_PendingDelivery]] = {}  # for paused consumers, by id; no list is empty
-        self._reading = False
+        # Maps a paused consumer's id to the deliveries that wait until it resumes. No list is empty.
+        self._held_back: dict[str, list[_PendingDelivery]] = {}
+        self._reading = False  # whether the task `_deliver_from_disk` is running
         self.on_undecodable: Callable[[str, LeaseItem], None] = _ignore
         """Called with leased records of a topic subscription that cannot be decoded and must be dropped."""
         self.soft = SoftLeases(self.deliver_lease)
@@ -228,7 +233,8 @@ class Dispatcher:
             del pool.consumers[consumer.consumer_id]
             self._held_back.pop(consumer.consumer_id, None)
             is_in_use = self._pending or self._held_back or bool(self)
-            if not is_in_use:  # free the memory that emptied containers keep
+            if not is_in_use:
+                # These containers are already empty, but keep their memory until they are cleared or replaced.
                 self._pending = EMPTY_DEQUE
                 pool.consumers.clear()
                 if not self._in_flight:
@@ -314,7 +320,8 @@ class Dispatcher:
         grants: list[Grant] = []
         self._ranges_left = ENTRY_RANGES_MAX
         grant_max = max(1, GRANT_BYTES // max(1, mean_record_bytes))
-        # Leases that ran ahead of the disk would fill a whole prefetch before the client could throttle them.
+        # Pause while too many leased records wait for the disk. A client can throttle only once it receives
+        # records, so leasing would otherwise fill its whole prefetch first.
         unread = sum(delivery.last - delivery.first + 1 for delivery in self._pending) if self._reading else 0
         self._is_waiting_for_disk = unread * mean_record_bytes > UNREAD_BYTES_MAX
         if self._is_waiting_for_disk:
@@ -324,7 +331,7 @@ class Dispatcher:
             was_limited = pool.selector.is_limited
             pool.selector.large = self.large
             available = min(pool.selector.available(proposed_next), room) if pool.consumers else 0
-            if pool.selector.is_limited and pool.consumers:
+            if pool.selector.is_limited and pool.consumers:  # the in-flight limit holds back records
                 self.retry_ms = self.retry_ms or self.now_ms + WINDOW_RETRY_MS
                 if not was_limited:
                     self.on_window_full()
@@ -349,7 +356,7 @@ class Dispatcher:
         lease = window.leases.by_id.get(lease_id)
         if lease is None:
             return None
-        if window.attributes.records and len(window.attributes.groups):
+        if window.attributes.records and len(window.attributes.groups):  # there are message groups
             return None
         return pool.consumers.get(lease.consumer) if is_connection(lease.consumer) else None
 
@@ -362,7 +369,8 @@ class Dispatcher:
         acked_records = sum(
             [min(last - first + 1, shared.held_records(lease_id)) for lease_id, first, last in items]
         )
-        records = max(0, min(acked_records, shared.leased_by(consumer.consumer_id) - consumer.acking))
+        not_yet_acking = shared.leased_by(consumer.consumer_id) - consumer.acking
+        records = max(0, min(acked_records, not_yet_acking))
         consumer.acking += records
 
         def on_result(result: Any) -> None:
@@ -394,6 +402,7 @@ class Dispatcher:
         self._deliver_soon()
 
     def _deliver_soon(self) -> None:
+        """Deliver the pending records that are in memory, and start a task for any that must be read from disk."""
         if not self._reading and not self._deliver():
             self._reading = True
             self._tasks.spawn(f"{self._name}/deliver", self._deliver_from_disk)
@@ -496,8 +505,10 @@ class Dispatcher:
                 (consumer, credit) for consumer, credit in with_credit if consumer.options.priority == priority
             ]
             available = self._distribute(pool, equals, proposed_next, grant_max, available, grants)
+            # Lower priorities get records only once this one has no credit left. If it has some, it gets the rest
+            # in the next turn.
             if available <= 0 or any(self._credit(pool, consumer) > 0 for consumer, _ in equals):
-                return  # this priority gets the rest in the next turn
+                return
 
     def _distribute(
         self,
@@ -541,7 +552,7 @@ class Dispatcher:
                 grants.append(grant)
                 self._in_flight[grant] = None
                 has_granted = True
-            if not has_granted:
+            if not has_granted:  # nothing could be selected, as when the records or the work budget have run out
                 break
             pool.granted_ms = self.now_ms
             # Round robin: move the consumer to the end.
@@ -553,8 +564,8 @@ class Dispatcher:
         """Reserve up to `limit` records for a consumer. With `whole_batches`, round up to a stored batch's end."""
         if consumer.whole_groups:
             return pool.selector.choose_groups(limit, proposed_next, self._ranges_left, self.now_ms)
-        # A consumer that handles several records at once fails them together. So it may get fewer if one could be
-        # a redelivery: either a record that is reserved for it already, or one that is ready again.
+        # A consumer that handles a batch of records fails them all together. So its batch may have to shrink if it
+        # can contain a record that has failed before: one that is already reserved for it, or is ready again.
         may_have_failed = pool.shared.rules.max_deliveries and pool.shared.window.counts[RETURNED]
         may_shrink = consumer.batch_records_max and may_have_failed
         if may_shrink and (consumer.reserved or pool.shared.window.ready.count):
@@ -643,8 +654,9 @@ class Dispatcher:
             if consumer is None:  # detached; the records are requeued, or resent when it reattaches
                 self._pending.popleft()
                 continue
-            # A paused consumer's records are held back unread, so they take no memory. A suspected poison message
-            # is still sent: the consumer's node then requeues it, without counting the delivery.
+            # A paused consumer's records are held back unread, so they take no memory. The exception is an
+            # isolated suspect with nothing held back before it. That is still sent, and the consumer's node then
+            # requeues it without counting the delivery.
             if consumer.paused and (
                 consumer.consumer_id in self._held_back or not self._isolation_ms(consumer, self._pending[0].first)
             ):
@@ -676,7 +688,7 @@ class Dispatcher:
         left: list[_PendingDelivery] = []
         for delivery in self._held_back.pop(name):
             pool = self._pools.get(delivery.subscription)
-            if self.soft.holds(delivery.lease_id):
+            if self.soft.holds(delivery.lease_id):  # the window does not know of soft leases
                 left.append(delivery)
                 continue
             if pool is None:
@@ -693,6 +705,7 @@ class Dispatcher:
             if delivery.consumer_id != consumer.consumer_id:
                 break
             alone_ms = self._isolation_ms(consumer, delivery.first)
+            # This returns the records that are in memory, and the first offset that is not.
             runs, delivery.first = self._source.runs(delivery.first, delivery.last)
             for run in runs:
                 decoded.append(LeasedRun(delivery.lease_id, delivery.deliveries, run, alone_ms))
@@ -754,7 +767,8 @@ class Dispatcher:
         pool = self._pools.get(delivery.subscription)
         fair = pool.shared.fair if pool is not None else None
         try:
-            if fair is not None and delivery.first >= fair.in_order_end:  # out of order, so do not read ahead
+            if fair is not None and delivery.first >= fair.in_order_end:
+                # The records are delivered out of offset order, so load only them, and do not read ahead.
                 await self._source.load(delivery.first, delivery.last - delivery.first + 1)
             else:
                 await self._source.load(delivery.first)

@@ -4,8 +4,8 @@ A new node asks every other member for its disk id and the founder list, if it h
 a list, the responses become the list. Each node persists it before opening its first Raft group. One response with
 a list is enough, because that list was built from all members.
 
-A member with a different disk id is rejected. It has lost its votes and acknowledged entries, and could contradict
-them under its old node id.
+A member whose disk id differs from the one in the list is rejected. It has lost its votes and acknowledged
+entries, and could contradict them under its old node id.
 """
 
 from __future__ import annotations

@@ -40,8 +40,8 @@ async def declare_shards(metadata: Metadata, shard: Shard, clock: Clock) -> None
             "pass the host's directory to --data, and do not rename what is inside"
         )
     for other in metadata.catalogue.shards_of(this_node.node_id):
-        # A shard beyond the new count must hand over its replicas. If its data directory is gone it cannot, so
-        # refuse to start if it had the only copy of a partition.
+        # A shard beyond the new count must hand over its replicas. One that is missing from `siblings` cannot,
+        # because its data directory is gone. `check_dispensable` raises if it had the only copy of a partition.
         if other.shard >= shard.count and other.node_id not in shard.siblings:
             metadata.catalogue.check_dispensable(other)
     is_unchanged = this_node.shards == shard.count and this_node.shared_native == shard.native
@@ -62,7 +62,10 @@ async def declare_shards(metadata: Metadata, shard: Shard, clock: Clock) -> None
 
 
 def other_hosts(catalogue: Catalogue, own: int, nodes: Iterable[int]) -> list[int]:
-    """Return one of `nodes` for each host, except the host of node `own`. Shards share a clock and a disk."""
+    """Return one of `nodes` for each host, except the host of node `own`.
+
+    One node can stand for its host, because the host's shards share a clock and a disk.
+    """
     node_by_host: dict[int, int] = {}
     host_of = catalogue.hosts_by_node()
     for node in nodes:

@@ -29,7 +29,10 @@ class PeerAddresses:
         self._known: dict[int, str] = {}
         self._own_address = ""
         self.announced: dict[int, str] = {}
-        """Addresses learned since startup. They override the catalogue, which is stale until registration."""
+        """Addresses learned since startup, by node id.
+
+        They override the catalogue's, which may be stale until this node has registered with the cluster.
+        """
 
     def connect_all(self, addresses: Mapping[int, str]) -> None:
         """Connect to peers that are known before the catalogue is available."""

@@ -1,8 +1,8 @@
 """Keeps a starting node unready until its replicas have caught up, so that a rolling update waits for them.
 
-The node asks the leaders for the commit index of each group in which it lags. A round ends when it has reached all
-of them. It has caught up after a round of at most CAUGHT_UP_MS, or after ROUNDS_MAX rounds, since a busy cluster
-may never allow a fast one. The check then ends, so later lag takes no node out of service.
+In each round, the node asks the leaders for the commit index of every Raft group in which it lags, and waits until
+it has reached those *targets*. It has caught up once a round takes at most CAUGHT_UP_MS. A busy cluster may never
+allow that, so ROUNDS_MAX rounds are enough too. The check then ends, so later lag takes no node out of service.
 """
 
 from __future__ import annotations
@@ -134,7 +134,7 @@ class CatchUpCheck:
                     targets[target.group] = target.commit_index
                 if len(page) < TARGETS_MAX:
                     return targets
-        except PlaitError:  # an older version has only its status
+        except PlaitError:  # an older version refuses this channel, but its status lists the replicas that lag
             head, _ = await self._peers.call(
                 node, STATUS_CHANNEL, AskStatus().to_head(), timeout_ms=STATUS_MS
             ).wait()
@@ -152,7 +152,8 @@ class CatchUpCheck:
                 is_behind = follower.node == node and follower.match < core.commit
                 if is_behind and core.membership.is_voter(follower.replica):
                     targets.append(Target(group.group, core.commit).to_head())
-        return resolved((sorted(targets)[:TARGETS_MAX], []))
+        page = sorted(targets)[:TARGETS_MAX]  # by group, which is each target's first field
+        return resolved((page, []))
 
     async def _pause(self) -> None:
         await self._clock.sleep_ms(POLL_MS)

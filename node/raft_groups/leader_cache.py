@@ -48,12 +48,12 @@ class LeaderCache:
     def on_served(self, group: int, node: int) -> None:
         """Remember a node that has served a request as the group's leader, unless one is known.
 
-        If a search finds the leader at its first try, no NotLeader hint ever names it.
+        This is needed when the first node that a request tries is the leader, since no NotLeader then names it.
         """
         self._table.assume(group, node)
 
     def on_not_leader(self, group: int, node: int, error: NotLeader) -> None:
-        """Update the cache from a NotLeader error and its leader hint."""
+        """Update the cache from the NotLeader error that `node` returned. Its hint is 0 if it knows no leader."""
         term = error.term
         leader = error.leader
         self.invalidate(group, node)

@@ -1,9 +1,9 @@
 """Open, close and delete this node's Raft groups and their logs.
 
 Each replica has its own log, even if it replaces an earlier replica of the same group on this node. An *initial*
-replica is one with which its group was created. Its log id is simply the group id. Entries arrive from the leader
-marked with the group id, so an initial replica writes them unchanged. A later replica has another log id, and
-re-encodes them.
+replica is one with which its group was created, and its log id is simply the group id. A replica that was added
+later has a log id that also contains its replica id. Entries arrive from the leader marked with the group id, so
+an initial replica can write them unchanged, while a later one must encode them again.
 
 Rule: only `drop` deletes a log, and never that of the cluster's metadata. It first unregisters the replica, and it
 waits while a backup still reads the log. Its caller decides that the replica was removed (node/replicas.py).
@@ -87,11 +87,11 @@ class GroupRegistry:
         self.opened: dict[int, Group] = {}
         """The open replicas, by group id."""
         self.on_missing: Callable[[int], None] = lambda group: None
-        """Called with a group that is not open. It opens an empty queue that was left closed at startup."""
+        """Called with a group that is not open. An empty queue may stay closed at startup, and this opens it."""
         self.gate = ApplyGate()
         """Lets a backup pause the applying of entries in the groups."""
         self.is_being_copied: Callable[[int], bool] = lambda group: False
-        """Returns whether a backup still reads a group's log, which `drop` then leaves to `drop_postponed`."""
+        """Returns whether a backup still reads a group's log. If so, its deletion waits for `drop_postponed`."""
         self._postponed_drops: dict[tuple[int, int], None] = {}
         self.leadership_log = LeadershipLog(alone=lambda: not peers.nodes_known())
 
@@ -114,7 +114,7 @@ class GroupRegistry:
         log_id = _log_id(group, replica)
         if self._store.has(log_id):
             return self._store.log(log_id)
-        _, stored_replica = split_log_id(log_id)
+        _, stored_replica = split_log_id(log_id)  # `replica`, or INITIAL_REPLICA for an initial one
         self._replicas[group] = (*self.replicas_of(group), stored_replica)
         return self._store.create(log_id)
 
@@ -174,7 +174,7 @@ class GroupRegistry:
             self._postponed_drops[group, replica] = None
             return
         assert self._open_log_ids.get(group) != log_id, "a log in use must not be deleted"
-        _, dropped = split_log_id(log_id)
+        _, dropped = split_log_id(log_id)  # `replica`, or INITIAL_REPLICA for an initial one
         others = tuple(stored for stored in self._replicas.pop(group, ()) if stored != dropped)
         if others:
             self._replicas[group] = others

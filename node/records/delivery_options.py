@@ -71,6 +71,7 @@ def option_runs_of(
         parsed = parse_options(batch, header, DECODED_BYTES_MAX, is_strict=is_strict)
     if parsed:
         return parsed
+    # No record has options. If the queue has defaults, they still need a run to which they can be applied.
     has_defaults = settings.delay_ms or settings.message_ttl_ms is not None or is_strict
     return [OptionRun(0, header.last_offset_delta, NO_OPTIONS)] if has_defaults else []
 
@@ -117,7 +118,7 @@ def parse_options(
             runs = header_runs(body, section.count)
         elif section is header:  # the batch has only this section
             return []
-        else:
+        else:  # another section may have options, so treat this one as a single run without headers
             runs = [(0, _NO_HEADERS)]
         if is_on_event_loop and sum(len(headers) for _, headers in runs) > INLINE_HEADER_BYTES:
             return None
@@ -148,7 +149,7 @@ def _add_options(
         if delivery.dedup:  # each record is deduplicated separately
             option_runs.extend(OptionRun(index, index, *options) for index in range(first, stop))
         elif previous and (previous.delivery, previous.amqp_priority, previous.message_id) == options:
-            option_runs[-1] = OptionRun(previous.first, stop - 1, *options)
+            option_runs[-1] = OptionRun(previous.first, stop - 1, *options)  # extends the previous run
         else:
             option_runs.append(OptionRun(first, stop - 1, *options))
 
@@ -177,6 +178,7 @@ def _read(headers: bytes, index: int, is_strict: bool) -> tuple[Delivery, int, s
 
 
 def _lacks_priority(properties: bytes | None) -> bool:
+    """Return whether a message has AMQP properties, but no priority among them."""
     try:
         return properties is not None and "priority" not in decode_properties(properties)
     except MALFORMED:  # a native client can store any header
@@ -196,12 +198,13 @@ def resolve_attributes(
         elif amqp_priority:
             priority = level_of(amqp_priority, settings.max_priority)
         delay_ms = delivery.delay_ms
-        if delay_ms is None:
+        if delay_ms is None:  # the queue's default delay applies, unless the message names a delivery time
             delay_ms = 0 if delivery.deliver_at_ms else settings.delay_ms
         deliver_at_ms = max(delivery.deliver_at_ms, log_time_ms + delay_ms)
         ttl_ms = _least(delivery.ttl_ms, settings.message_ttl_ms)
         ttl_end_ms = None if ttl_ms is None else deliver_at_ms + ttl_ms
         expires_at_ms = _least(delivery.expires_at_ms or None, ttl_end_ms)
+        # In `RecordAttributes`, a time of 0 means none.
         attrs = RecordAttributes(
             first,
             last,

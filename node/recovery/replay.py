@@ -106,7 +106,8 @@ async def replay_partition(source: SurvivingLog, is_queue: bool) -> ReplayedPart
             if entry.record_count:
                 extend(replayed.readable, entry.base_offset, entry.base_offset + entry.record_count - 1)
                 replayed.size_bytes += len(entry.payload)
-    # Lost batches at the end keep their offsets too. A `last_offset` of 0 may mean that there were none.
+    # Batches that are lost from the log's end keep their offsets too. A `last_offset` of 0 proves no loss, because
+    # a log that never had a batch has that value too.
     if source.lacks_end and source.log.last_offset > 0 and source.log.last_offset >= state.next_offset:
         _skip_to(state, source.log.last_offset + 1)
     return replayed
@@ -145,6 +146,7 @@ async def replay_coordinator(source: SurvivingLog | None) -> CoordinatorState:
 
 
 async def holds_strings(source: SurvivingLog) -> bool:
+    """Return whether this is the log of the Redis strings, judging by its snapshot or its first entry."""
     snapshot = source.snapshot()
     if snapshot is not None:
         return snapshot.startswith(SNAPSHOT_MAGIC)
@@ -165,6 +167,7 @@ async def replay_strings(source: SurvivingLog | None) -> tuple[StringState, int]
         if snapshot is not None:
             install = run_steps(state.restore(snapshot))
             install()
+        # A large value has an entry of its own, and is *staged* until the command that follows it uses it.
         index = 0 if snapshot is None else source.log.snapshot_index
         async for entry, is_new in source.entries(snapshot is not None):
             if entry.index > index + 1:
@@ -181,6 +184,7 @@ async def replay_strings(source: SurvivingLog | None) -> tuple[StringState, int]
 
 
 async def replay_catalogue(source: SurvivingLog, *, stop_at_gap: bool) -> Catalogue:
+    """Replay the cluster's metadata. With `stop_at_gap`, ignore everything after the first lost entry."""
     catalogue = Catalogue()
     snapshot = source.snapshot()
     if snapshot is not None:

@@ -1,9 +1,10 @@
 """Sends messages to many queues in rounds, with one batch for all of them.
 
-A *round* builds one batch from the waiting messages and gives it to each queue's accumulator. It costs a queue
-about the same whatever its size, so larger rounds are cheaper. Publishers usually send again once they get their
-confirms, and the next round waits briefly for that. A queue that is busy, or refuses the batch, gets its own
-copies of the messages and stores them at its own pace.
+Each queue has an *accumulator*, which collects its publishes into batches. A *round* builds one batch from the
+waiting messages and gives it to every accumulator. A batch costs a queue about the same whatever its size, so
+larger rounds are cheaper. Publishers usually send again once they get their confirms, and the next round waits
+briefly for that. A queue that is busy, or refuses the batch, gets its own copies of the messages and stores them
+at its own pace.
 """
 
 from __future__ import annotations
@@ -46,7 +47,7 @@ class Fanout(Actor):
         self._round: _Round | None = None
 
     def put(self, message: WaitingMessage) -> None:
-        """Add a message to the next round. It resolves to the number of queues that stored it."""
+        """Add a message to the next round. A message is a promise of the number of queues that store it."""
         self._waiting.append(message)
         self._collecting[message.client] = self
         self._size_bytes += message.size_bytes
@@ -82,9 +83,10 @@ class Fanout(Actor):
         if ended is self._round:
             now_ns = self.host.clock.monotonic_ns()
             self._round = None
-            # Expect one new message for each that is now confirmed.
+            # Expect one new message for each that is now confirmed, but wait only briefly for them.
             self._send_at_count = len(self._waiting) + ended.header.count
-            self._due_ns = now_ns + min(now_ns - ended.sent_ns, ROUND_NS_MAX) // LINGER_DIVISOR
+            round_ns = min(now_ns - ended.sent_ns, ROUND_NS_MAX)
+            self._due_ns = now_ns + round_ns // LINGER_DIVISOR
             self.post(None, always=True)  # schedules `handle`
 
 
@@ -123,6 +125,7 @@ class _Round:
     def _end_if_complete(self) -> None:
         if self._queues_stored + len(self._copies) == self._queue_count:
             self._on_ended(self)
+            # Each message completes once all of its copies, if it has any, have their results.
             for index, message in enumerate(self._messages):
                 copies = []
                 for queue_copies in self._copies.values():

@@ -41,19 +41,22 @@ class _Partition(Actor):
         self.group = group
         self.collected: deque[PendingPublish] = deque()
         self.held_back: dict[str, list[PendingPublish]] = {}
-        """Has a key for each client with a collected or merged publish.
+        """Maps each client that has a collected or merged publish to its later publishes, if any.
 
-        The value is that client's later publishes, which wait so as not to overtake it.
+        Those wait here, so that they do not overtake the first.
         """
         self.in_flight: list[PendingPublish] = []
 
     def handle(self, messages: list[Any]) -> None:
-        """Send the collected publishes, unless the batches in flight make them wait (pipelining.py)."""
+        """Send the collected publishes, unless the batches in flight make them wait (pipelining.py).
+
+        `post(None)` schedules this method. The messages themselves carry nothing.
+        """
         if self.in_flight:
             size_bytes = sum([merged.size_bytes for merged in self.in_flight])
             pipelining = self._merger.forwarder.pipelining
             due_ns = pipelining.next_batch_ns(len(self.in_flight), size_bytes, self.in_flight[-1].arrived_ns)
-            if due_ns is None or not self.collected:
+            if due_ns is None or not self.collected:  # this runs again when a batch in flight has its result
                 return
             if self.host.clock.monotonic_ns() < due_ns:
                 self.host.alarm(due_ns, self, None)
@@ -71,7 +74,10 @@ class PublishMerger(Actor):
         self._partitions: dict[int, _Partition] = {}
         self._paused_groups: set[int] = set()
         self.entry_nodes: dict[str, int] = {}
-        """By client that has connected here only to reach a leader: the node of its main connection."""
+        """Maps a client that was redirected here to the node that it first connected to.
+
+        `Publisher` fills this in. It plays no part in merging, and is passed on only for traffic statistics.
+        """
 
     def publish(
         self, group: int, name: str, batch: Buffer, header: BatchHeader, client: str, wait_ms: int, is_alone: bool
@@ -125,7 +131,7 @@ class PublishMerger(Actor):
         room_bytes = 0 if partition.group in self._paused_groups else self._bytes_max
         while collected and len(parts) < MERGED_RECORDS_MAX and collected[0].size_bytes <= room_bytes:
             part = collected.popleft()
-            if part.promise.abandoned:
+            if part.promise.abandoned:  # its client has left, so `_forward` rejects it
                 self._send_singly(partition, part)
             else:
                 parts.append(part)
@@ -151,6 +157,7 @@ class PublishMerger(Actor):
         partition.in_flight.remove(merged)
         partition.post(None, always=True)
         error = sent.error
+        # An unknown outcome, NotLeader or NotFound concerns all parts alike, and is passed on to each below.
         if isinstance(error, PlaitError) and not (error.unknown or isinstance(error, NotLeader | NotFound)):
             # The leader has refused the batch, perhaps because of only one part.
             self._paused_groups.add(partition.group)
@@ -179,6 +186,7 @@ class PublishMerger(Actor):
 
 
 def _merged(parts: list[PendingPublish], client: str) -> PendingPublish:
+    """Build one publish that has the single record of each part."""
     builder = BatchBuilder()
     producers: list[bytes] = []
     for part in parts:

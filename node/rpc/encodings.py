@@ -1,5 +1,6 @@
 """The wire encodings of RPCs. A message between nodes is a list of header fields and a payload.
 
+The methods that encode return such a (header, payload buffers) pair, whose type is `Response` even for a request.
 In the methods that decode, `kind` is the class of the request or the type of the result.
 """
 
@@ -68,7 +69,7 @@ class Header(Struct, frozen=True):
     def decode_request(self, kind: Any, header: list[Any], payload: memoryview) -> Any:
         if not self.payload:
             return kind(*header)
-        at = kind.__struct_fields__.index(self.payload)
+        at = kind.__struct_fields__.index(self.payload)  # where the payload's field belongs among the others
         items = [tuple(item) if isinstance(item, list) else item for item in decode_plain(bytes(payload))]
         return kind(*header[:at], items, *header[at:])
 

@@ -64,7 +64,7 @@ class Report(Struct, frozen=True):
     slowness: Slowness | None
     """The sender's judgement of its own host."""
     set_aside: dict[int, Slowness]
-    """By host. Only for the sender's other shards."""
+    """The hosts that are set aside, and why. Empty unless the report goes to a shard of the sender's own host."""
 
 
 class _Probe(Struct):
@@ -111,7 +111,7 @@ class SlowHosts:
             return
         self._due_ms = self._now_ms() + INTERVAL_MS
         delays = self._meter.take()
-        if self._catalogue.features < LEVEL_9:  # an older node would hand the leaderships back
+        if self._catalogue.features < LEVEL_9:  # an older node would hand leaderships back to the slow host
             return
         first_shard = self._catalogue.host_of(self._node_id)
         if first_shard == self._node_id:

@@ -4,6 +4,10 @@ Batch entries advance the next offset and update the producer, deduplication and
 to the handlers in node/state/commands/. Replicas that apply the same entries have equal states. Leader-only state,
 such as waiting clients and uncommitted proposals, lives in node/partition/.
 
+A *shared subscription* delivers each record to one of its consumers, under a lease. A record is *settled* once it
+needs no further delivery. The *log time* is the leader's clock, as recorded in the entries. A method that returns
+`Steps` is a generator, which yields between chunks of work.
+
 Rule: storage may free only what `live_entries` leaves out. A queue's start offset never passes an unsettled
 record, and a topic's never passes a pending dead letter.
 """
@@ -80,8 +84,10 @@ class PartitionState:
         self.next_offset = 0  # the offset of the next record; start_offset <= next_offset
         self.log_time_ms = 0  # the highest log time applied; only a rewind after a clock error lowers it
         self.rewound: TimeShift | None = None  # the last such rewind, until it is undone
-        self.barrier_version = 0  # the catalogue version a leader needs to serve; never decreases
-        # Whether old AMQP messages have got their unscaled priorities back (node/partition/priority_upgrade.py).
+        # A leader may serve only once its copy of the cluster's metadata has this version. It never decreases.
+        self.barrier_version = 0
+        # Older versions scaled AMQP priorities to 0..9. This is set once the stored messages have their exact
+        # priorities back (node/partition/priority_upgrade.py).
         self.has_exact_priorities = False
         self.producers = ProducerTable()
         self.forward_dedup = ForwardDedupTable()  # recognizes retries of publishes that other nodes forward
@@ -351,7 +357,7 @@ class PartitionState:
         subscribed = parts.get("subscribed", {})
         lost_several = parts.get("lost_several", {})
         for name, encoded in shared:
-            yield
+            yield  # lets other tasks run between subscriptions
             filtered_until = NO_FILTER
             if name in subscribed:
                 _, _, _, filtered_until, *_ = subscribed[name]  # see `TopicSubscription.snapshot`
@@ -373,7 +379,8 @@ class PartitionState:
         return self.log_time_ms
 
     def _apply_batch(self, entry: Entry) -> tuple[int, int]:
-        if self.imported.is_active:  # a restore; the snapshot that follows its batches accounts for them
+        if self.imported.is_active:
+            # A restore sends its batches first, and then a snapshot that covers them. So only note their end.
             self.imported.end = entry.base_offset + entry.record_count
             return entry.base_offset, self.log_time_ms
         envelope = read_envelope(entry.payload)
@@ -382,9 +389,10 @@ class PartitionState:
         header = read_header(batch)
         if header.base_offset != entry.base_offset or entry.base_offset != self.next_offset:
             raise AssertionError(f"the batch does not start at the next offset, {self.next_offset}")
-        # Both flags limit what the tables that recognize retries may evict. The first keeps producers and
-        # forwarding nodes that may still retry. The second keeps producers that a clock jump makes look idle.
+        # `producers` and `forward_dedup` recognize retries, and evict old rows as they record new ones.
+        # This flag keeps the rows of producers and forwarding nodes that may still retry.
         keeps_senders = (envelope.flags & KEEPS_SENDERS) != 0
+        # This one keeps the rows of producers that only look idle because the clock has jumped.
         keeps_idle = (envelope.flags & KEEPS_PRODUCERS) != 0
         if header.producer_id >= 0:
             self.producers.record(
@@ -429,7 +437,7 @@ class PartitionState:
             for shared in self.shared.values():
                 if original_offset is None:
                     shared.add_records(log_time_ms, attrs)
-                else:
+                else:  # a duplicate stays in the log, but is never delivered
                     shared.skip(attrs.first, attrs.last)
         self._trim_settled()
 
@@ -460,6 +468,7 @@ class PartitionState:
         """Remove a topic's records below `offset`, stopping at the first pending dead letter."""
         offset = min(offset, self.next_offset)
         for subscribed in self.topic_subscriptions.values():
+            # `first_offset` returns its argument if the outbox is empty.
             offset = min(offset, subscribed.outbox.first_offset(offset))
         if offset > self.start_offset:
             self.start_offset = offset

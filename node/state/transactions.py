@@ -155,6 +155,7 @@ class OpenTransaction(Struct):
             held.add(first, last)
             if number % STEP_ITEMS == 0:
                 yield
+        # Each item is one row, or a chunk of rows encoded as bytes. `unpack_rows` takes both.
         for chunk in delayed:
             transaction.delayed.extend(map(tuple, unpack_rows([chunk])))
             yield
@@ -220,7 +221,7 @@ class Transactions:
         """Open a transaction in this partition, idempotently. Return an error if it is refused."""
         existing = self.open.get(producer_id)
         if existing is not None and existing.epoch == serial and existing.committed is None:
-            return None
+            return None  # a retry
         refused = self.check_begin(
             log_time_ms, producer_id, serial, until_ms, LIMITS if has_level_7 else LEVEL_6_LIMITS
         )
@@ -232,7 +233,8 @@ class Transactions:
         """Like `begin`, but without the limits, which the leader has already checked with `check_begin`.
 
         The transaction's first batch follows in the log, so a refusal here would lose records of a transaction
-        that may commit. So this opens it unless it has already ended, or the producer has an open one.
+        that may commit. The transaction is therefore opened unless it has already ended, or its producer has
+        another one open.
         """
         if producer_id not in self.open and serial > self._fences.last_ended(producer_id):
             self.open[producer_id] = OpenTransaction(serial, log_time_ms, until_ms, has_level_7=True)
@@ -293,7 +295,8 @@ class Transactions:
             return Settled(records=0, lost=requested)
         locked, lost = transaction_locks.lock_acked(shared, items, nearby_acked)
         for first, last in locked:
-            transaction.acked[subscription] = all_acked  # it is new if this is the subscription's first ack
+            # At the subscription's first ack, `all_acked` is new. It is stored only once it gets a range.
+            transaction.acked[subscription] = all_acked
             all_acked.add(first, last)
         acked_count = 0 if lost else sum(last - first + 1 for _, first, last in items)
         return Settled(acked_count, lost)
@@ -311,7 +314,7 @@ class Transactions:
 
         The first call fixes the outcome and closes the transaction to further records and acks.
         """
-        if not self._fences:  # it may be the shared _NO_FENCES, which must stay empty
+        if not self._fences:  # an empty table may be the shared _NO_FENCES, which must not be changed
             self._fences = Fences()
         self._fences.end(log_time_ms, producer_id, serial, until_ms)
         transaction = self.open.get(producer_id)
@@ -419,7 +422,8 @@ class Transactions:
     def _caught_up(self, offset: int) -> list[SharedSubscription]:
         """Return the subscriptions that have read up to `offset` and must not deliver uncommitted records.
 
-        A queue's subscription, whose `uncommitted` is None, is always included.
+        A subscription that is further behind skips such records when it reaches them, by consulting `uncommitted`.
+        A queue's subscription has None there, and is always included.
         """
         isolated = (shared for shared in self._shared.values() if shared.rules.isolation != READ_UNCOMMITTED)
         return [shared for shared in isolated if shared.uncommitted is None or shared.window.end >= offset]

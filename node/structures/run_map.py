@@ -10,7 +10,8 @@ contents have equal boundaries. They are split into bounded blocks, so an update
 `freeze` takes a cheap snapshot by sharing the blocks, which the map then copies on write.
 
 A boundary's offset is its "key", and a range with the value None is a "gap". Bulk operations use slices and `map`
-in place of loops, because a map can have millions of runs.
+in place of loops, because a map can have millions of runs. A method that returns `Steps` is a generator, which
+yields between chunks of work so that the event loop is not blocked.
 """
 
 from __future__ import annotations
@@ -101,14 +102,16 @@ class RunMap(Generic[V]):
 
     def __init__(self) -> None:
         # The first boundary, -1, is below every offset; the last one's value is always None.
-        # No block is empty, and _starts[b] == _keys[b][0].
+        # Block b has the boundaries _keys[b], with the values _values[b]. No block is empty, and
+        # _starts[b] == _keys[b][0].
         self._starts: list[int] = _NO_STARTS
         self._keys: list[list[int]] = _NO_KEYS
         self._values: list[list[V | None]] = _NO_VALUES
         self._gaps = _ONE_GAP  # per block, the number of None values
         self._owned = _NOT_OWNED  # per block, False if it is shared with a frozen view or with other maps
-        self._count = 0
-        self._edges = _NO_EDGES  # the cache of `edges`: (a block's keys, its inner edges) by its first key
+        self._count = 0  # the number of runs
+        # The cache of `edges`. It maps a block's first key to (the block's keys, its `_inner_edges`).
+        self._edges = _NO_EDGES
 
     def _allocate(self) -> None:
         """Replace the lists that all empty maps share."""
@@ -158,6 +161,7 @@ class RunMap(Generic[V]):
             else:
                 keys.append(first)
                 values.append(value)
+            # End the run with a gap at `last + 1`. Once the block is half full, that boundary begins a new block.
             if len(keys) >= half:
                 self._count_last_block()
                 keys = [last + 1]
@@ -176,7 +180,8 @@ class RunMap(Generic[V]):
     def convert_from(self, first: int, convert: Callable[[list[V | None]], list[V | None]]) -> int:
         """Replace the values of the runs that begin at or after `first`, much faster than `assign` for each.
 
-        `convert` must keep each None. Returns the offset from which values were replaced.
+        `convert` maps a list of values to their replacements, and must keep each None. Returns the offset from
+        which values were replaced, or HIGHEST_OFFSET if none were.
         """
         end_of_runs = self._keys[-1][-1]
         if end_of_runs <= first:  # nothing to replace
@@ -210,7 +215,8 @@ class RunMap(Generic[V]):
         """Add the last block's assigned and unassigned ranges to the counts, once it has been filled."""
         values = self._values[-1]
         gaps = values.count(None)
-        self._gaps[len(self._values) - 1 :] = [gaps]  # replaces the block's count, or appends it
+        # `_gaps` may lack an item for this block. Assigning to a slice sets the item in either case.
+        self._gaps[len(self._values) - 1 :] = [gaps]
         self._count += len(values) - gaps
 
     def freeze(self) -> FrozenRuns[V]:
@@ -239,7 +245,7 @@ class RunMap(Generic[V]):
                 yield
             self._edges[keys[0]] = keys, inner_edges
             starts_with_value = values[0] is not None
-            if starts_with_value != ends_with_value:
+            if starts_with_value != ends_with_value:  # a range begins or ends where the two blocks meet
                 edges.append(keys[0])
             edges += inner_edges
             ends_with_value = values[-1] is not None
@@ -254,13 +260,13 @@ class RunMap(Generic[V]):
 
     def first_offset(self) -> int | None:
         """Return the lowest offset that has a value, if any."""
-        # That is the second boundary, since the first is -1.
+        # That is the second boundary, since the first is -1. It is in the first block, or else begins the second.
         if len(self._keys[0]) > 1:
             return self._keys[0][1]
         return self._starts[1] if len(self._starts) > 1 else None
 
     def count_before(self, offset: int) -> int:
-        """Count the ranges of equal values that begin before `offset`."""
+        """Count the runs that begin before `offset`."""
         block = bisect_left(self._starts, offset) - 1
         part = self._values[block][: bisect_left(self._keys[block], offset)]
         in_earlier_blocks = sum(map(len, self._keys[:block])) - sum(self._gaps[:block])
@@ -428,14 +434,15 @@ class RunMap(Generic[V]):
             self._own(-1)
         keys = self._keys[-1]
         values = self._values[-1]
-        if first > keys[-1]:
+        # The last boundary ends the last run, and has the value None.
+        if first > keys[-1]:  # a gap remains before the new run
             keys.append(first)
             values.append(value)
             self._gaps[-1] += 1
         elif values[-2] == value:  # extend the last run
             keys[-1] = stop
             return
-        else:
+        else:  # the new run touches the last one, so the last boundary now begins it
             values[-1] = value
         keys.append(stop)
         values.append(None)
@@ -465,7 +472,7 @@ class RunMap(Generic[V]):
         self._uncount(end_block, self._values[end_block][:high])
         del self._keys[block][low:]
         del self._values[block][low:]
-        if high == len(self._keys[end_block]):  # nothing of it remains, so remove it with the blocks in between
+        if high == len(self._keys[end_block]):  # nothing of `end_block` remains, so remove it as a whole below
             end_block += 1
         else:
             if not self._owned[end_block]:

@@ -97,7 +97,8 @@ class SortedInts:
             index = 0
         block = self._blocks[index]
         position = bisect_right(block, number)
-        if block[position - 1] != number:  # otherwise it is in the set already, or was just added above
+        is_present = block[position - 1] == number  # also true for a new minimum, which was added above
+        if not is_present:
             block.insert(position, number)
         if len(block) > BLOCK_NUMBERS_MAX:
             half = len(block) // 2

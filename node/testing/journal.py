@@ -27,9 +27,12 @@ class Batch(Struct, array_like=True):
 
 class Journal(Struct):
     batches: dict[tuple[int, int], Batch] = field(default_factory=dict)
-    """By (Raft group, first offset), oldest first. An entry that a restart applies again is recorded only once."""
+    """The batches by (Raft group, first offset), oldest first.
+
+    With that key, an entry that is applied again after a restart is recorded only once.
+    """
     forgotten: dict[str, int] = field(default_factory=dict)
-    """By queue or topic: how many records were dropped to stay within BYTES_MAX."""
+    """Maps a queue or topic to the number of its records that were dropped to stay within BYTES_MAX."""
     size_bytes: int = 0
 
     def add(self, topic: Topic, partition: int, entry: Entry) -> None:
@@ -45,10 +48,15 @@ class Journal(Struct):
             self.forgotten[oldest.key] = self.forgotten.get(oldest.key, 0) + oldest.count
 
     def abort(self, group: int, first: int, last: int) -> None:
-        while first <= last:
-            if batch := self.batches.get((group, first)):
+        """Mark the batches that begin at the offsets `first` to `last` as aborted."""
+        offset = first
+        while offset <= last:
+            batch = self.batches.get((group, offset))
+            if batch is None:
+                offset += 1
+            else:
                 batch.is_aborted = True
-            first += batch.count if batch else 1
+                offset += batch.count
 
     def records(self, key: str, is_visible: Callable[[int, int], bool]) -> Iterator[tuple[int, Record]]:
         """Yield (partition, record). `is_visible` gets the Raft group and first offset of each batch."""

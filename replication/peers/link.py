@@ -8,9 +8,9 @@ A peer is down if its control connection is silent for `silence_ms` or its addre
 peer is reported down, then up. A broken connection alone only causes a reconnect: queued Raft messages are kept,
 and groups that recently sent appends are notified that those may be lost.
 
-If servers run several nodes (shards), an idle link can be *quiet*: it has no heartbeats, and silence means
-nothing. Heartbeats resume with a Raft message, a request that gets no prompt response, a broken connection, or a
-*doubt*, which is a report that the peer may be down (host_watch.py). Links can be quiet only if `hosts.is_on`.
+If some host of the cluster runs several nodes (shards), `hosts.is_on` is true, and an idle link can be *quiet*: it
+has no heartbeats, and silence means nothing. Heartbeats resume with a Raft message, a request that gets no prompt
+response, a broken connection, or a *doubt*, which is a report that the peer may be down (host_watch.py).
 
 An *incarnation* is one startup of a node. A *quiesced* Raft group is idle, and sends no heartbeats of its own.
 """
@@ -94,6 +94,7 @@ class PeerLink(Actor):
     def __init__(
         self, host: Host, node: int, owner: LinkOwner, led: QuiescedGroups, followed: QuiescedGroups
     ) -> None:
+        """`led` has the quiesced groups that this node leads and the peer follows, and `followed` the reverse."""
         super().__init__(host, f"peer/{node}")
         self.node = node
         self.up = False
@@ -123,9 +124,11 @@ class PeerLink(Actor):
         self._heartbeat_due_ns = 0
         self._bulk_heartbeat_due_ns = 0
         self._heartbeats_to_send = dict.fromkeys(KINDS, False)
-        self._alarm_due_ns = 0  # or 0 if none was set; unlike `alarm_ns`, it is kept when the alarm fires
+        # When the last alarm was due, or 0 if none was set. The actor's `alarm_ns` is cleared when the alarm
+        # fires, but this is kept, to measure how late it fired.
+        self._alarm_due_ns = 0
         self._unreachable: dict[int, None] = {}  # groups to be told that the full queue dropped their messages
-        # Groups that sent appends in the current period and in the previous one.
+        # Groups that sent appends in the current period of RECENT_SENDER_HEARTBEATS, and in the previous one.
         self._current_senders: dict[int, None] = {}
         self._previous_senders: dict[int, None] = {}
         self._heartbeats_until_rotation = RECENT_SENDER_HEARTBEATS
@@ -203,7 +206,8 @@ class PeerLink(Actor):
         The call also keeps heartbeats running for a while, because a quiet link would be taken for a slow one.
         """
         self.watch(self._settings.silence_ms)
-        return self.connections[CONTROL] is not None and self._heartbeats_received_ns[0] <= since_ns
+        oldest_heartbeat_ns = self._heartbeats_received_ns[0]  # of the last PROMPT_HEARTBEATS
+        return self.connections[CONTROL] is not None and oldest_heartbeat_ns <= since_ns
 
     def expect_silence(self) -> None:
         self._busy_until_ns = self._clock.monotonic_ns() + self._settings.busy_ms * NS_PER_MS
@@ -225,6 +229,7 @@ class PeerLink(Actor):
         if self._alarm_due_ns <= 0:  # no alarm was set
             return False
         late_ns = now_ns - self._alarm_due_ns
+        # The last heartbeat may have been sent one interval before the alarm was due.
         return late_ns >= (settings.silence_ms - settings.beat_ms) * NS_PER_MS
 
     def adopt(self, connection: Connection, identity: Identity, process: int) -> None:
@@ -330,7 +335,7 @@ class PeerLink(Actor):
             return self._control_frame(heartbeat)
         contents = self._channels.take()
         if contents is None:
-            return seal(BULK_FRAME, []) if heartbeat else None
+            return seal(BULK_FRAME, []) if heartbeat else None  # an empty frame is this connection's heartbeat
         self._owner.counters.frames_sent += 1
         return seal(BULK_FRAME, *contents)
 
@@ -403,6 +408,7 @@ class PeerLink(Actor):
         self._peer_wants_heartbeats = heartbeat.wants_heartbeats
         if owner.hosts.is_on:
             owner.hosts.on_doubts(self.node, heartbeat.doubts)
+        # `is_settled` means that the two nodes agree on which of their groups are quiesced.
         if self.is_quiet and (heartbeat.wants_heartbeats or not self._heartbeats.is_settled):
             self._resume_heartbeats()
 
@@ -425,7 +431,7 @@ class PeerLink(Actor):
         self.is_quiet = False
         for connection in self.connections.values():
             if connection is not None:
-                connection.received_ns = now_ns
+                connection.received_ns = now_ns  # the quiet period does not count as silence
         self._heartbeat_due_ns = now_ns
         self._bulk_heartbeat_due_ns = now_ns + self._settings.bulk_beat_ms * NS_PER_MS
         self._schedule_heartbeats(now_ns)
@@ -437,8 +443,9 @@ class PeerLink(Actor):
         self._owner.hosts.set_late(self.node, is_late)
         if self._has_sent_messages:
             self._has_sent_messages = False
+            # After Raft messages, keep the heartbeats running until another has arrived.
             self._watched_until_ns = max(self._watched_until_ns, now_ns)
-        # Whether this node's last heartbeat asked for no more, and has already been sent.
+        # The peer has been told that this node wants no heartbeats, unless that heartbeat still waits to be sent.
         has_declined_heartbeats = not self._wants_heartbeats and not self._heartbeats_to_send[CONTROL]
         self._wants_heartbeats = self._owner.hosts.must_watch(self.node) or self._is_in_use()
         self.is_quiet = has_declined_heartbeats and not self._wants_heartbeats and not self._peer_wants_heartbeats
@@ -526,6 +533,7 @@ class PeerLink(Actor):
             bulk.notify()
 
     def _set_alarm(self) -> None:
+        """Set the alarm for the next heartbeat, silence limit or request deadline, whichever comes first."""
         due: list[int] = []
         if self.is_quiet:
             if self._unanswered_since_ns:

@@ -11,7 +11,12 @@ commits do not need, and that gets its entries in batches (spare.py). A *damaged
 log. Setting `core.dirty` makes the next `flush` look for something to send.
 
 Responses up to a follower's `paused_sequence` are stale: they answer appends from before it last fell back to
-probes or a snapshot. While its `probed_ns` is set, a follower gets no further probe, so clearing that allows one.
+probes or a snapshot. A follower's `probed_ns` is the time of its unanswered probe or snapshot offer. It gets no
+further one until that is set to None.
+
+A follower in the mode LOST has lost entries that it had acknowledged. One that is `asleep` has agreed to go
+without heartbeats while the group is idle. The *driver* does the I/O that `core.output` asks for, and
+`core.output.checkpoint` asks it for a new snapshot.
 """
 
 from __future__ import annotations
@@ -78,6 +83,8 @@ def sync_progress(core: RaftCore, now_ns: int) -> None:
         if replica != core.replica and replica not in core.progress:
             progress = Progress(replica, node, core.log.last_index + 1, now_ns)
             core.progress[replica] = progress
+            # Number its appends above those of all removed members. If it was one of them, its late responses
+            # then count as stale.
             progress.sequence = core.sequence_floor
             progress.confirmed_sequence = core.sequence_floor
             progress.paused_sequence = core.sequence_floor
@@ -94,7 +101,7 @@ def append(core: RaftCore, now_ns: int, entries: list[Entry]) -> None:
     core.write(batch)
     core.uncommitted.append((batch[-1].index, batch.payload_bytes))
     core.uncommitted_bytes += batch.payload_bytes
-    core.dirty = bool(core.progress)
+    core.dirty = bool(core.progress)  # without followers, there is nothing to send
 
 
 def advance_commit(core: RaftCore, now_ns: int) -> None:
@@ -106,7 +113,8 @@ def advance_commit(core: RaftCore, now_ns: int) -> None:
         return
     core.commit_to(index)
     if core.settings.pushes_commit or now_ns < core.readers_until_ns:
-        core.dirty = True
+        core.dirty = True  # some follower must learn of the commit at once (`_push_commit`)
+    # While entries are held back from the spare, `spare_due` has a deadline and the index to commit by then.
     if core.spare_due is not None:
         _, due_index = core.spare_due
         if index >= due_index:
@@ -127,7 +135,7 @@ def tick(core: RaftCore, now_ns: int) -> None:
         core.transferring_to = 0  # the transfer timed out
     if core.spare_due is not None:
         due_ns, _ = core.spare_due
-        if now_ns >= due_ns:
+        if now_ns >= due_ns:  # the commit is late without the spare, so stop holding back its entries
             spare.end(core)
     if core.heartbeat_due_ns is None or now_ns < core.heartbeat_due_ns:
         return
@@ -135,7 +143,7 @@ def tick(core: RaftCore, now_ns: int) -> None:
     for progress in core.progress.values():
         progress.silent_beats = 0 if progress.heard_ns >= last_heartbeat_ns else progress.silent_beats + 1
     core.heartbeat_due_ns = now_ns + core.settings.beat_ms * NS_PER_MS
-    previous_index = core.heartbeat_index
+    previous_index = core.heartbeat_index  # the log's last index at the previous heartbeat
     core.heartbeat_index = core.log.last_index
     spare.on_heartbeat(core, core.heartbeat_index - previous_index)
     if not _quorum_is_active(core, now_ns):
@@ -208,6 +216,7 @@ def loaded(core: RaftCore, now_ns: int, progress: Progress, first_index: int, en
     progress.loading = False
     core.dirty = True
     wanted = progress.next == first_index and progress.mode in (ReplicationMode.PROBE, ReplicationMode.REPLICATE)
+    # Comparing the terms ensures that the entries are still those of the log, which may have changed meanwhile.
     if wanted and entries and core.log.term_at(entries[-1].index) == entries[-1].term:
         _append_to(core, now_ns, progress, entries)
     elif wanted and not entries and first_index > core.log.snapshot_index:
@@ -294,7 +303,7 @@ def _on_accepted(core: RaftCore, now_ns: int, progress: Progress, response: Appe
     advanced = progress.acknowledged(response.index, now_ns)
     if progress.mode is ReplicationMode.PROBE:
         stale = 0 < response.sequence <= progress.paused_sequence
-        if not stale or progress.match == core.log.last_index:
+        if not stale or progress.match == core.log.last_index:  # a follower with the whole log needs no probe
             progress.replicate()
     elif progress.mode is ReplicationMode.SNAPSHOT and progress.match >= core.log.snapshot_index:
         progress.replicate()
@@ -314,11 +323,11 @@ def _on_rejected(core: RaftCore, progress: Progress, response: AppendResponse) -
             core.send(Lost(core.replica, progress.replica, core.term, progress.match))
         return
     if progress.mode is ReplicationMode.REPLICATE:
-        if response.sequence <= progress.paused_sequence:
+        if response.sequence <= progress.paused_sequence:  # stale
             return
         progress.probe()
     elif progress.mode is not ReplicationMode.PROBE or response.index != progress.next - 1:
-        return  # response to an earlier probe
+        return  # it does not answer the current probe
     may_match = last_possible_match(core.log, min(response.hint_index, core.log.last_index), response.hint_term)
     if not response.damaged:  # always step back, even if the conflict is at our snapshot's last entry
         may_match = min(may_match, response.index - 1)
@@ -333,7 +342,7 @@ def _retry_unanswered(core: RaftCore, now_ns: int, progress: Progress) -> None:
     periods = 1 + progress.largest_unanswered_bytes() // RESEND_BYTES
     overdue_ns = now_ns - periods * core.settings.resend_ms * NS_PER_MS  # what was sent by then is overdue
     if progress.mode is ReplicationMode.REPLICATE:
-        if progress.window and progress.acked_ns <= overdue_ns:
+        if progress.window and progress.acked_ns <= overdue_ns:  # `window` has the appends in flight
             progress.probe()
             core.dirty = True
     elif progress.mode is ReplicationMode.LOST:
@@ -363,7 +372,10 @@ def _cached_batch(
     """Return entries from `first_index`, or None if not cached. Followers at the same index share a batch."""
     if first_index not in batches:
         entries = core.log.cached(first_index, core.settings.append_bytes)
-        batches[first_index] = entries if entries is None or type(entries) is EntryBatch else EntryBatch(entries)
+        if entries is None or type(entries) is EntryBatch:
+            batches[first_index] = entries
+        else:
+            batches[first_index] = EntryBatch(entries)
     return batches[first_index]
 
 
@@ -381,12 +393,14 @@ def _send_log(
             _offer(core, progress, now_ns)
             return
         if progress.mode is ReplicationMode.PROBE and progress.probed_ns is not None:
-            return
+            return  # the last probe is still unanswered
         if progress.mode is ReplicationMode.REPLICATE and progress.full(
             settings.window_messages, settings.window_bytes
         ):
             return
-        batch: Sequence[Entry] | None = ()  # an empty batch is a probe; None makes the driver load the entries
+        # `batch` is what to send: cached entries, or no entries for a mere probe. If it becomes None, the driver
+        # loads the entries, within any rate limit, and passes them to `loaded`.
+        batch: Sequence[Entry] | None = ()
         if progress.next <= last_index:
             batch = _cached_batch(core, progress.next, batches) if not _is_throttled(core, progress) else None
             if progress.is_catching_up and settings.paces_catch_up:
@@ -535,8 +549,8 @@ def _quorum_is_active(core: RaftCore, now_ns: int) -> bool:
         progress = core.progress.get(voter)
         if progress is None:
             return voter == core.replica
-        is_slow = progress.node not in core.down and progress.silent_beats < beats_max
-        return is_slow or is_active(core, now_ns, progress)
+        may_be_only_slow = progress.node not in core.down and progress.silent_beats < beats_max
+        return may_be_only_slow or is_active(core, now_ns, progress)
 
     return has_quorum(core.membership.voter_sets(), heard)
 

@@ -72,7 +72,8 @@ class Poller:
         self._running = False
         self._finished: deque[Callable[[], None]] = deque()
         self._jobs: SimpleQueue[tuple[Work, Done] | None] | None = None
-        self._may_block = False  # at most one write per turn runs on the event loop
+        # Whether a write may run on the event loop now. Only a dedicated poller allows it, once per turn.
+        self._may_block = False
         self._mean_write_s = FAST_S_MAX  # so writes use the thread until they prove to be fast
         self._pipe_read_end, self._pipe_write_end = os.pipe()
         for descriptor in (self._pipe_read_end, self._pipe_write_end):
@@ -156,7 +157,7 @@ class Poller:
 
     async def _run(self) -> None:
         try:
-            # The poller must outlive its users. When they are cancelled, they unwatch, and the loop ends.
+            # Shield the poller, which must outlive its users. Once cancelled, they unwatch, and the loop ends.
             with trio.CancelScope(shield=True):
                 while self._watched:
                     await trio.lowlevel.wait_readable(self._selector.fileno())
@@ -168,6 +169,7 @@ class Poller:
                 self._jobs = None
 
     def _poll(self) -> None:
+        """Serve the ready sockets in a turn. A dedicated poller repeats that while input keeps coming."""
         until_s = time.monotonic() + HOLD_S
         ready = self._selector.select(0)
         while ready:

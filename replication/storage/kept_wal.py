@@ -45,7 +45,10 @@ class Block(Struct, gc=False):
 
 
 class WalLayout(Struct):
-    """What this process wrote to a WAL file. The file bypassed the page cache, so reading it back is slow."""
+    """What this process wrote to a WAL file.
+
+    It is kept in memory because the writes bypassed the page cache, so reading the file back would be slow.
+    """
 
     name: str
     end: int
@@ -62,7 +65,7 @@ class KeptWal(Struct):
 
 
 def find_payloads(disk: Disk, layout: WalLayout, wanted: Container[EntryId], percent: int) -> KeptWal | None:
-    """Locate payloads in a closed WAL file (blocking).
+    """Locate the payloads of the `wanted` entries in a closed WAL file (blocking).
 
     Returns None if they fill less than `percent` of the file's blocks, or if the file cannot be used.
     """

@@ -9,6 +9,8 @@ this group's section of one segment file, and an *extent* is a range of indexes 
 
 The *hard state* is Raft's term and vote. A `Damage` is a range of unreadable entries. It is `hidden` if a read by
 offset could skip them unnoticed, and `lost` if a vote or acknowledged entries may be gone (damage.py).
+
+WAL files are numbered, and `through` is always such a number: it means the files up to and including that one.
 """
 
 from __future__ import annotations
@@ -128,7 +130,7 @@ class GroupLog:
         """Awaited when `read_from_offset` hits damage. Raises a retriable error if another replica can serve."""
         self.deleted = False
         self.defers = False
-        """Whether appends need not wait for a sync. Only for a queue that is deleted if this node crashes."""
+        """Whether appends may skip waiting for a sync. Set only for a queue that a crash of this node deletes."""
         self.repaired: tuple[int, ...] = ()
         """Unreadable segment files whose data a snapshot install has restored for this group."""
         self.tail = Tail()
@@ -195,6 +197,7 @@ class GroupLog:
             return None
         if index == self.last_index:
             return self.last_term
+        # A damaged entry's term may still be known: from the damage, or else from the lookups below.
         for damage in self.damages:
             if damage.first_index <= index <= damage.last_index:
                 if damage.term:  # known only if the entry's header is intact
@@ -259,7 +262,7 @@ class GroupLog:
             "the truncation index must be between the snapshot and the last entry"
         )
         assert self.install is None or not self.install.committing, "the log is being replaced"
-        self._wal.clip(self, index)
+        self._wal.clip(self, index)  # appends that are still queued must not report later indexes
         self.discard_after(index, through=self._wal.number - 1)  # the current WAL file has no segments yet
         self._wal.append(Append(self, [encode_control_record(TRUNCATE, self.group, index)], records=1, done=done))
 
@@ -269,7 +272,7 @@ class GroupLog:
             self._touched = number
             self._touch(number, self)
         if last_index:
-            self._newest = None
+            self._newest = None  # the WAL writer has taken that batch
             self.tail.assign_file(number, last_index)
 
     def attach(self, source: CheckpointSource) -> None:
@@ -320,7 +323,7 @@ class GroupLog:
                 if error.first_index > extent.last:
                     return self._empty_or_raise(first_index)  # another part has replaced the corrupt entries
                 raise self._record_corruption(extent, error).error(self.group)
-            if truncations == self.truncation_count:
+            if truncations == self.truncation_count:  # otherwise the entries may be stale, so read again
                 entries = _without_gaps(entries, first_index, extent.last)
                 return self._intact_prefix(entries) or self._empty_or_raise(first_index)
 
@@ -330,7 +333,8 @@ class GroupLog:
         The result holds about `max_bytes` of payload, and is empty only if there is no such entry.
         """
         extents = self.extents.with_records
-        if self.damages or (extents and extents[-1].max_offset >= offset):
+        may_be_in_segment = extents and extents[-1].max_offset >= offset
+        if self.damages or may_be_in_segment:
             return None
         return self.tail.from_offset(offset, max_bytes)
 
@@ -339,7 +343,7 @@ class GroupLog:
         entries = self.cached_from_offset(offset, max_bytes)
         if entries is not None or self.damages:
             return entries
-        extent = self.extents.find_offset(offset, 0)
+        extent = self.extents.find_offset(offset, after_index=0)
         if extent is None:
             return None
         entries = self._segments.cached_offset(extent.part, offset, max_bytes, extent.first)
@@ -361,7 +365,7 @@ class GroupLog:
         after_index = 0
         while True:
             extent = self.extents.find_offset(offset, after_index)
-            if extent is None:
+            if extent is None:  # no further segment has such records, so only memory is left
                 self._check_hidden_damage()
                 return self.tail.from_offset(offset, max_bytes)
             truncations = self.truncation_count
@@ -371,7 +375,7 @@ class GroupLog:
             self._check_hidden_damage()
             if entries:
                 return entries
-            after_index = extent.last
+            after_index = extent.last  # this extent had nothing, so try the next
 
     async def read_live_chunk(
         self, offset: int, max_bytes: int, skip: Sequence[Range] = ()
@@ -556,6 +560,7 @@ class GroupLog:
         self.last_index = index
         self.last_term = term
         remaining = [damage for damage in self.damages if damage.first_index <= index]
+        # Damage to the dropped entries no longer matters. But a `lost` damage that begins earlier stays whole.
         self.damages = [damage if damage.lost else damage.until(index) for damage in remaining]
 
     def _take_parts(self) -> list[Part]:
@@ -603,7 +608,7 @@ class GroupLog:
         Also returns the offset to continue from, which is `next_offset` if `entries` is empty.
         """
         if entries:
-            last = entries[-1]
+            last = entries[-1]  # if it is past the snapshot, there is nothing more to read
             next_offset = last.base_offset + last.record_count if last.index <= self.snapshot_index else None
         wanted = []
         for entry in entries:
@@ -620,13 +625,14 @@ class GroupLog:
         chunks = self.tail.chunks
         first = self.last_index + 1
         for chunk in reversed(chunks):
-            if chunk.last_index + 1 < first:
+            if chunk.last_index + 1 < first:  # a gap follows this chunk
                 break
             first = chunk.first_index
         return first
 
     def _record_corruption(self, extent: Extent, error: CorruptEntries) -> Damage:
         number = extent.part.number
+        # Clamp the corrupt range to the extent, and keep at least one index in it.
         first = min(max(error.first_index, extent.first), extent.last)
         last = max(min(error.last_index, extent.last), first)
         damage = Damage(file_name(number), error.position, error.reason, first, last, lost=False, hidden=False)

@@ -39,7 +39,7 @@ class NewSegment:
         self.salt = environment.random.getrandbits(64)
         self.number = segment_files.new_number()
         self.parts: list[Part] = []
-        self.kept_payloads: Collection[EntryId] = ()
+        self.kept_payloads: Collection[EntryId] = ()  # the entries whose payloads `keep` has left in place
         self._environment = environment
         self._settings = settings
         self._thread_queue = thread_queue
@@ -73,6 +73,7 @@ class NewSegment:
         """Append a Raft group's entries to the segment (blocking). Raises OSError.
 
         `group`, `origin` and `sequence` identify a part of the file. Calls for one part must be consecutive.
+        `dead_records` is how many of the entries' messages are no longer needed.
         """
         if not entries:
             return
@@ -95,7 +96,7 @@ class NewSegment:
             self._is_paced = job.is_paced
             step_bytes = job.write_bytes
             if not self._is_paced or writer.buffered_bytes < step_bytes:
-                return
+                return  # a later call writes the rest
             work = partial(self._sync_some, writer, step_bytes)
             work_in_thread = partial(self._environment.tasks.offload, self._thread_queue, work)
             await job.write(work_in_thread, step_bytes)
@@ -112,8 +113,8 @@ class NewSegment:
     async def commit(self, written: list[int], origin: int | None = None) -> int | None:
         """Make the segment durable and return its number, or None if it is empty. Raises OSError.
 
-        The number is appended to `written` as soon as the file is renamed. `origin`, if given, is set on all
-        parts.
+        The number is appended to `written` as soon as the file is renamed, so that the caller can delete the file
+        if a later step fails. `origin`, if given, is set on all parts.
         """
         if self._writer is None:
             return None

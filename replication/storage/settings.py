@@ -1,4 +1,8 @@
-"""Storage engine settings."""
+"""Storage engine settings.
+
+All Raft groups append to one write-ahead log (WAL). A *flush* copies the entries of a full WAL file to *segment*
+files, and takes snapshots of the groups. *Live* bytes are those that are still needed.
+"""
 
 from __future__ import annotations
 
@@ -31,12 +35,13 @@ class StorageSettings:
     keep_wal_entry_bytes: int = 12 * 1024
     """Size from which a payload may stay in its WAL file. Reading smaller ones from there takes too many seeks."""
     keep_wal_percent: int = 70
-    """A WAL file is kept as a segment, instead of being copied, if needed payloads of that size fill this share.
+    """A WAL file becomes a segment, instead of being copied, if its large live payloads fill this share of it.
 
-    It is below 75, because padding takes up to a quarter of a block that has one such payload.
+    Large means at least `keep_wal_entry_bytes`. The share is below 75, because padding takes up to a quarter of a
+    block that has one such payload.
     """
     split_after_ms: int = 60_000
-    """Once much of such a segment is no longer needed, the rest is copied to new files after this time."""
+    """Once much of a kept WAL file is no longer needed, the rest is copied to new files after this time."""
     segment_index_bytes: int = 64 * 1024
     """Distance between two points of a segment's sparse index."""
     large_snapshot_bytes: int = 512 * 1024

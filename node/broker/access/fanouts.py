@@ -134,6 +134,7 @@ class SessionFanouts(MeteredService):
         for binding in table.bindings.from_exchange(host, name):
             if binding.is_plain and catalogue.topic(binding.destination) is None:
                 attributes = table.attributes.get((host, name, binding.destination))
+                # The list is empty if the binding names no dead-letter queue, or if that is missing too.
                 dead_letter_queues = existing(catalogue, [attributes.get(DEAD_LETTER, "")])
                 target = dead_letter_queues[0] if dead_letter_queues else None
                 orphans.append(Orphan(self._guard.names.unqualify(binding.destination), target, attributes))
@@ -142,17 +143,21 @@ class SessionFanouts(MeteredService):
     def publish(
         self, name: str, copies: Sequence[tuple[Subscriber, bytes, Headers]], client: str
     ) -> list[Promise[int]]:
-        """Store a value and headers for subscribers or orphans' dead-letter queues. Each has its own result."""
+        """Store each (subscriber, value, headers) copy of a message, and return one result for each copy.
+
+        An orphan's dead-letter queue can be passed as a subscriber too.
+        """
         self._exchanges.require("write", name)
         messages = [(subscriber.topic, value, headers) for subscriber, value, headers in copies]
-        if self._guard.checks_routes:
+        if self._guard.checks_routes:  # an ACL may deny the user one of the queues
             self._guard.check_routed(topic for topic, _, _ in messages)
         publish = self._broker.exchange_publisher.publish_each
-        if not self._meter.limits:
+        if not self._meter.limits:  # no quota applies
             return publish(name, messages, client)
         sizes = [(topic.name, message_bytes(value, None, headers)) for topic, value, headers in messages]
 
         def publish_accepted(indexes: list[int]) -> list[Promise[int]]:
+            """Publish the copies that no quota has refused."""
             return publish(name, [messages[index] for index in indexes], client)
 
         return self._meter.route_each(sizes, publish_accepted)

@@ -44,7 +44,7 @@ class IssuerService(BrokerService):
         self._download_from_kubernetes = context.download_from_kubernetes
         self._table = self._catalogue.accounts.issuers
         self._has_library = False
-        self._fetches: dict[str, trio.Event] = {}  # those that run, by issuer
+        self._fetches: dict[str, trio.Event] = {}  # the running fetches by issuer; each event is set at the end
         self._fetch_limits: dict[str, FetchLimit] = {}  # by issuer
         self._refresh_at_ns = 0
 
@@ -68,9 +68,10 @@ class IssuerService(BrokerService):
         await self._metadata.submit_nowait(PutIssuer(new.to_fields(), log_time_ms=0)).wait()
 
     def _expands_by_default(self, old: Issuer | None, new: Issuer) -> bool:
-        """Return the default of `expand_claim`, which reads the user claim as a nested path or a list of scopes.
+        """Return the value of `expand_claim` for a request that does not give one.
 
-        An unchanged claim keeps its setting, so that repeating a request after an upgrade lets no new tokens in.
+        With `expand_claim`, the user claim may be a nested path or a list of scopes, so more tokens can match. An
+        unchanged claim therefore keeps its setting: repeating a request after an upgrade must admit no new tokens.
         """
         if old is not None and old.user_claim == new.user_claim:
             return old.expand_claim
@@ -145,7 +146,8 @@ class IssuerService(BrokerService):
             del self._fetch_limits[removed]
         limit = self._fetch_limits.setdefault(token.issuer.name, FetchLimit())
         now_ms = self._clock.monotonic_ns() // NS_PER_MS
-        # `token.keys` are the known keys that the token could have been signed with.
+        # `token.keys` are the known keys that the token could have been signed with. If there are any, its
+        # signature has failed with them. Otherwise its key is unknown. The two cases have different limits.
         return limit.admit_wrong_signature(now_ms) if token.keys else limit.admit_unknown_key(token.key_id, now_ms)
 
     def refresh_due(self) -> None:

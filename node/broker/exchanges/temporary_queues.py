@@ -2,8 +2,10 @@
 
 Most live for a single reply, so their creation is *deferred*: a queue enters the catalogue (the replicated
 metadata) when a request needs it there, or within a second. Messages go straight to its consumer, until the
-first one has to be stored. The queue's name ends with the id of that consumer's node. A queue's *key*
-is its name with its namespace's prefix.
+first one has to be stored.
+
+A queue's name ends with the id of its consumer's node, as in "amq.gen-<token>-3". A queue's *key* is its name with
+its namespace's prefix.
 
 A name is *settled* once its queue has entered the catalogue or has ended. Other nodes then need only
 the catalogue, so a reply to a deleted queue does not wait for the node that had it.
@@ -101,7 +103,7 @@ class TemporaryQueues(BrokerService):
     def __init__(self, context: BrokerContext) -> None:
         super().__init__(context)
         self.receivers: dict[str, Receive] = {}
-        """By queue, the consumer that takes direct deliveries."""
+        """Maps a queue to the consumer that takes its direct deliveries."""
         self._deferred: dict[str, _Deferred] = {}
         self._has_timer = False
         self._unannounced: list[str] = []  # this node's settled names
@@ -152,7 +154,7 @@ class TemporaryQueues(BrokerService):
     async def _create_periodically(self) -> None:
         """Periodically create the queues that have existed for at least DEFER_MS."""
         while self._deferred or self._unannounced:
-            keys = list(self._deferred)
+            keys = list(self._deferred)  # a queue that is deferred during the sleep waits for the next round
             await self._clock.sleep_ms(DEFER_MS)
             for key in keys:
                 self._create(key)
@@ -183,7 +185,7 @@ class TemporaryQueues(BrokerService):
         if node == self._metadata.node_id:
             await self._create(key).wait()
             return
-        if not node or self._catalogue.topic(key) is not None:
+        if not node or self._catalogue.topic(key) is not None:  # it is not temporary, or is already created
             return
         if self.may_be_deferred(key) and not self.is_lost(node):
             try:
@@ -207,6 +209,7 @@ class TemporaryQueues(BrokerService):
         topic = self._catalogue.topic(queue)
         partition = self._replicas.partition_of(topic.groups[0]) if topic is not None else None
         if topic is None or partition is None:
+            # This node has no partition for the queue, so only a queue that is still deferred can be served.
             if queue not in self._deferred:
                 return False
             return receive(value, key, headers)
@@ -242,6 +245,7 @@ class TemporaryQueues(BrokerService):
         # Forget the answers that the peer will not ask for again.
         for number in list(takewhile(lambda number: number < answers.oldest_unanswered, answers.counts)):
             del answers.counts[number]
+        # Deliver only for a new request. One below `oldest_unanswered` is a delayed copy that nothing waits for.
         if request.number >= answers.oldest_unanswered and request.number not in answers.counts:
             count = 0
             for value, message_key, headers in msgpack.decode(payload):

@@ -105,7 +105,7 @@ class ShareGroups(BrokerService):
     async def subscribe(self, group: str, topic: Topic) -> None:
         """Give a group a subscription to a topic, unless it has one or the topic is a queue."""
         if topic.kind == "topic" and self._catalogue.subscriptions.get(topic.topic_id, group) is None:
-            await self._metadata.read_barrier()  # so that the start follows a config that was just set
+            await self._metadata.read_barrier()  # the config that says where to start may have just been set
             config = self.configs(group)
             settings = config.subscription_settings() | config.start_settings(self._clock.wall_ms())
             with suppress(AlreadyExists, NotFound):
@@ -123,8 +123,8 @@ class ShareGroups(BrokerService):
         heartbeat_ms = self.configs(group).number("share.heartbeat.interval.ms")
         if must_be_empty:
             rejoin_ms = min(heartbeat_ms, _HEARTBEAT_WAIT_MS_MAX) + REJOIN_MS
-            # A coordinator's new leader learns of the members from their heartbeats. So the group is known to be
-            # empty only once that leader has led (`led_ms`) for long enough.
+            # A coordinator's new leader learns of the members only from their heartbeats. So the group is known to
+            # be empty only once `led_ms`, the time for which that leader has led, has reached `rejoin_ms`.
             while topics and not report.members and report.led_ms < rejoin_ms:
                 await self._clock.sleep_ms(rejoin_ms - report.led_ms)
                 report = await self._call(group, DescribeShareGroupRpc(group)).wait()
@@ -142,7 +142,7 @@ class ShareGroups(BrokerService):
         if self._catalogue.features < LEVEL_7:
             return []
         await self._metadata.read_barrier()
-        led = []
+        led = []  # the Raft groups of the coordinators that this node leads
         for raft_group in coordinator_groups(self._catalogue):
             coordinator = self._replicas.coordinator(raft_group)
             if coordinator is not None and coordinator.replica.ready:
@@ -169,6 +169,7 @@ class ShareGroups(BrokerService):
             if subscription not in stats.shared:
                 continue
             backlog, *_ = stats.shared[subscription]
+            # A queue's start is its first unsettled offset. A topic reports that offset for each subscription.
             start_offset = stats.partition["start"]
             subscriptions = stats.partition.get("subscriptions", {})  # a queue has none
             if subscription in subscriptions:

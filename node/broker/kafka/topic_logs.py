@@ -76,7 +76,7 @@ class TopicLogs(BrokerService):
                 groups = groups_by_name.get(fetch.name, ())
                 if 0 <= fetch.partition < len(groups):
                     group = groups[fetch.partition]
-                else:
+                else:  # the topic is not cached yet, or lacks the partition, for which `raft_group` raises
                     group = self._resolver.raft_group(fetch.name, fetch.partition, "topic")
                     groups_by_name[fetch.name] = self._resolver.find(fetch.name).groups
                 replica = self._replicas.partition_of(group)
@@ -139,6 +139,7 @@ class TopicLogs(BrokerService):
         ready = trio.Event()
 
         def check(index: int) -> None:
+            """Count what the partition `local[index]` has now, and end the wait if that is enough."""
             nonlocal missing_bytes
             fetch, replica = local[index]
             state = replica.state
@@ -166,7 +167,9 @@ class TopicLogs(BrokerService):
                     check(index)
                     if missing_bytes <= 0:
                         return
-                for index in step:  # before the next turn, or a record could arrive unnoticed
+                # Watch these partitions before other tasks can run, or a record could arrive unnoticed. A replica
+                # calls its `watchers`, an ordered set, when it gets records or stops leading.
+                for index in step:
                     _, replica = local[index]
                     watcher = partial(check, index)
                     replica.fetches.watchers[watcher] = None
@@ -194,8 +197,8 @@ class TopicLogs(BrokerService):
     def _postpone_downloads(self, local: _Local, uncommitted: bool) -> _Local:
         """Return the partitions to read now. One whose download does not fit in the cache gets an empty result.
 
-        That download would evict archived data that the consumer has only half read. At least one archived
-        partition is always read.
+        That download would evict archived data that the consumer has only half read. So that the consumer makes
+        progress, at least one archived partition is always read, whether it is cached or not.
         """
         uncached: list[tuple[PartitionFetch, Partition, int]] = []
         makes_progress = False
@@ -225,6 +228,7 @@ class TopicLogs(BrokerService):
         for count, (fetch, replica) in enumerate(local, 1):
             if count % LONG_STEP_ITEMS == 0:
                 await take_turn(self._clock)
+            # If this read might not fit, finish the running ones first, to learn how much of the budget is left.
             if running and reserved_bytes + fetch.max_bytes > budget.left_bytes:
                 for started, read in running:
                     await budget.take(started, read)
@@ -238,11 +242,14 @@ class TopicLogs(BrokerService):
             elif not state.start_offset <= offset <= state.next_offset:
                 request = Fetch(offset, budget.limit(fetch), wait_ms=0, uncommitted=uncommitted)
                 # An out-of-range error makes the client reset its offset, so confirm the leadership first.
+                # The 0 is the current time, which matters only for a fetch that waits.
                 replica.when_confirmed(request, partial(handler.fetch, request, 0))
                 running.append((fetch, request.promise))
                 reserved_bytes += request.max_bytes
             elif offset < handler.end_offset(uncommitted):
-                request = Fetch(offset, budget.limit(fetch), 0, fetch.nearest, uncommitted=uncommitted)
+                request = Fetch(
+                    offset, budget.limit(fetch), wait_ms=0, nearest=fetch.nearest, uncommitted=uncommitted
+                )
                 handler.serve(request)
                 running.append((fetch, request.promise))
                 reserved_bytes += request.max_bytes
@@ -297,6 +304,8 @@ class _Budget:
         fetch.result = fitted
         if fitted.batches:
             self._awaits_first_batch = False
+        # `within` returns the same object if it has cut nothing. A cut is due to the budget unless the
+        # partition's own limit was lower.
         was_cut_by_budget = fitted is not fetched and limit >= self.left_bytes
         if was_cut_by_budget:
             self.left_bytes = 0  # reading the other partitions would most likely be wasted

@@ -37,8 +37,8 @@ def build_destination(
     """Build the row of a queue or topic, with its subscriptions.
 
     `outages` has the codes of the partitions without a report, and `shared` the names of the shared subscriptions.
-    `groups_complete` says whether every coordinator has reported its groups. `purpose` is the code of a
-    dead-letter or delay queue, or "".
+    `groups_complete` says whether every coordinator has reported its groups. `purpose` marks a dead-letter or
+    delay queue, and is "" for any other. `acks` keeps the running totals of acknowledgements.
     """
     present = [report for report in reports if report is not None]
     codes = _destination_codes(topic, present, outages)
@@ -62,6 +62,7 @@ def build_destination(
         partitions=len(reports),
         replicas=replicas,
         records=sum([report.records for report in present]) if all_reported else None,
+        # Subscriptions read the same records, so the backlog is that of the slowest, and not their sum.
         backlog=largest([row.backlog for row in rows]) if has_all_rows else None,
         size_bytes=sum([report.size_bytes for report in present]) if all_reported else None,
         leased=total([row.leased for row in rows]) if all_reported else None,
@@ -93,7 +94,7 @@ def sum_traffic(reports: Reports) -> Traffic | None:
     return Traffic(
         leader=partitions[0].leader,
         active_consumer=partitions[0].active_consumer,
-        term=sum([traffic.term for traffic in partitions]),  # so it changes with any partition's leader
+        term=sum([traffic.term for traffic in partitions]),  # the sum changes if any partition gets a new leader
         delivered=sum([traffic.delivered for traffic in partitions]),
         redelivered=sum([traffic.redelivered for traffic in partitions]),
         acked=sum([traffic.acked for traffic in partitions]),
@@ -162,7 +163,7 @@ def _group_subscription(
 def _lag(partition: PartitionReport, offset: int, members: int) -> DeliveryReport:
     """Describe a group's lag in one partition in the same form as a shared subscription's backlog."""
     lag = max(0, partition.end - max(offset, partition.start))
-    age_ms = partition.ages_ms.get(offset, 0)
+    age_ms = partition.ages_ms.get(offset, 0)  # the age of the first unread record
     return DeliveryReport(backlog=lag, leased=0, delayed=0, consumers=members, oldest_age_ms=age_ms, stuck=[])
 
 

@@ -1,7 +1,8 @@
 """The backlog of each tenant of a fair queue: the offsets of its available records, by priority.
 
-A record is "listed" once it is in its tenant's offsets. Listing happens in small steps, and until then the record
-waits in `unlisted`.
+The tenant index knows each record's tenant, and the window knows its state. A record is "available" if it can be
+delivered now, and "listed" once it is in its tenant's offsets. Listing happens in small steps, and until then the
+record waits in `unlisted`.
 
 Invariant: every available record in the tenant index is either listed or in `unlisted`. The reverse does not hold.
 A record that is purged, expires or is leased out of turn stays listed until its tenant's turn, so that the state
@@ -23,7 +24,10 @@ from node.structures.ranges import RangeSet
 STEP_RUNS = 1_000
 """About how many runs of records one step lists, which takes a millisecond or two."""
 SPARE_RECORDS = 1_000
-"""The lists are rebuilt once over half of `listed` must be stale. This margin exempts small lists."""
+"""The lists are rebuilt once they have this many records more than twice the unsettled ones.
+
+Over half of their records are then stale. The margin keeps small lists from being rebuilt.
+"""
 _LISTED_COUNT = attrgetter("offsets.count")
 
 
@@ -38,7 +42,7 @@ class TenantBacklogs:
         self.unlisted = RangeSet()
         """Records that may have become available, and wait for `list_some`."""
         self.listed = 0
-        """The records that were listed, less those that have been selected since."""
+        """The number of records that were listed, less those that have been selected for delivery since."""
 
     @property
     def tenant_count(self) -> int:
@@ -61,7 +65,7 @@ class TenantBacklogs:
         budget = STEP_RUNS
         while budget > 0 and self.unlisted:
             first, last = next(iter(self.unlisted))
-            # Take only as many of them as the budget allows in each table that must be searched.
+            # Shorten the range, so that it spans at most about `budget` runs in each table that must be searched.
             end = min(last + 1, tenant_runs.chunk_end(first, budget), window.states.chunk_end(first, budget))
             if window.attributes:
                 end = min(end, window.attributes.chunk_end(first, budget))

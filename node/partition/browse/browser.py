@@ -153,11 +153,13 @@ class Browser:
         page = Page(min(query.limit, PEEK_MESSAGES_MAX))
         cursor: Cursor | None = (query.priority, query.offset)
         if query.order == "offset" and query.since_ms:
+            # Skip the batches that are too old. In offset order, the cursor's priority is unused.
             cursor = 0, max(query.offset, self._state.time_index.before_timestamp(query.since_ms))
         while cursor is not None:
             await _yield_if_due(page)
             shared = self._shared(query.subscription)
             span = next_span(shared, query, cursor, self._state.next_offset, page)
+            # The next span is looked up even for a finished page, so that the last page gets no cursor.
             if span is None:
                 cursor = None
             elif page.is_finished:
@@ -183,6 +185,7 @@ class Browser:
             return offset
         except StorageDamaged:
             shared = self._shared(subscription)
+            # Records from `window.end` on were never delivered. An earlier one has a run until it is settled.
             is_unsettled = offset >= shared.window.end or shared.window.runs(offset, offset)
             if is_unsettled:
                 raise
@@ -208,7 +211,7 @@ class Browser:
                 continue
             shown_state = state_name(shared, record.offset, state, now_ms)
             is_expired_or_aborted = shown_state == ""
-            if is_expired_or_aborted or query.state not in ("", shown_state):
+            if is_expired_or_aborted or query.state not in ("", shown_state):  # a query with "" takes any state
                 continue
             if query.order == "offset" or shown_state == READY:  # delivery order lists only ready messages
                 size_bytes = len(record.value or b"") + len(record.key or b"") + len(record.packed_headers)

@@ -2,8 +2,9 @@
 
 Settled records, and records whose state does not match the query, are skipped without being read.
 
-A record that waits for delivery has the kind RETURNED, even before its first delivery. Records from `window.end`
-on were never delivered, and have no stored state.
+A subscription's `window` stores the state of its unsettled records, in *runs* of consecutive offsets. A record
+that waits for delivery has the kind RETURNED, even before its first delivery. Records from `window.end` on were
+never delivered, and have no stored state.
 """
 
 from __future__ import annotations
@@ -164,33 +165,40 @@ def by_offset(
     page.charge_runs(scanned)
     if scanned == STEP_RUNS:  # nothing so far; the caller skips these and calls again
         return StateSpan(offset, scan_end - 1, state=None)
+    # No stored run matches, which leaves the records that were never delivered.
     first = max(offset, shared.window.end)
     return StateSpan(first, next_offset - 1, UNDELIVERED) if RETURNED in kinds and first < next_offset else None
 
 
 def by_delivery(shared: SharedSubscription, cursor: Cursor, next_offset: int) -> StateSpan | None:
-    """Return the next ready records in delivery order, or None at the end."""
-    priority, offset = cursor
+    """Return the next ready records in delivery order, or None at the end.
+
+    Delivery order goes through the priority levels from the highest down, and through each level by offset.
+    """
+    cursor_level, offset = cursor
     highest, _ = next(shared.window.ready.levels())
     # A cursor above PRIORITY_MAX shows that the queue had AMQP priorities earlier in this scan.
-    has_amqp_priorities = priority > PRIORITY_MAX or highest > PRIORITY_MAX
-    starts_at_highest = priority == PRIORITY_MAX
-    for level, ready in shared.window.ready.levels():
-        # Number the level as cursors do: they skip PRIORITY_MAX if it could be mistaken for the start of a scan.
-        cursor_level = level + 1 if has_amqp_priorities and level >= PRIORITY_MAX else level
-        is_already_scanned = cursor_level > priority and not starts_at_highest
+    has_amqp_priorities = cursor_level > PRIORITY_MAX or highest > PRIORITY_MAX
+    # With AMQP priorities, a cursor at 9 begins the scan. Without them, 9 is the highest level, so that cursor
+    # resumes in it. Either way, no level has been finished yet.
+    starts_at_highest = cursor_level == PRIORITY_MAX
+    for priority, ready in shared.window.ready.levels():
+        level = priority  # the number that a cursor stores for this priority
+        if has_amqp_priorities and priority >= PRIORITY_MAX:
+            level = priority + 1  # 9 becomes 10 and so on, which leaves 9 to mean the start of a scan
+        is_already_scanned = level > cursor_level and not starts_at_highest
         if is_already_scanned:
             continue
-        resume_offset = offset if cursor_level == priority else 0
+        resume_offset = offset if level == cursor_level else 0
         ready_range = next(ready.ranges_from(resume_offset), None)
         if ready_range is not None:
             ready_first, ready_last = ready_range
             first, last, state = next(shared.window.runs_from(ready_first))
-            return StateSpan(max(first, ready_first), min(last, ready_last), state, cursor_level)
+            return StateSpan(max(first, ready_first), min(last, ready_last), state, level)
 
     # Last come the records that were never delivered, except those that are reserved for a consumer.
     # They have priority 0, so the cursor's offset applies to them only if the cursor has that priority too.
-    first = max(offset, shared.window.end) if priority == 0 else shared.window.end
+    first = max(offset, shared.window.end) if cursor_level == 0 else shared.window.end
     last = next_offset - 1
     for reserved_first, reserved_last in shared.window.reserved.ranges_from(first):
         if reserved_first > first:
@@ -249,6 +257,7 @@ def describe_message(shared: SharedSubscription, record: Record, state: RecordSt
     until_ms = state.until_ms
     if state.kind == DELAYED and until_ms == NEVER_MS:  # delayed at publish: the schedule has the time
         until_ms = shared.window.attributes.schedule.at(record.offset) or NEVER_MS
+    # Leave out a time that never comes, such as the end of an AMQP consumer's lease.
     if until_ms < NEVER_MS and (state.kind != LEASED or has_deadline(state.leased_ms, until_ms)):
         fields["until_ms"] = until_ms
     expires_at_ms = shared.window.attributes.expiry.at(record.offset)

@@ -134,11 +134,11 @@ class TenantScan:
 
     def poll(self) -> None:
         """Do a little work at once, so that the next delivery sees a new message. A task does the rest."""
-        self._order.first_local = self._state.tier.end
+        self._order.first_local = self._state.tier.end  # earlier records are only in the archive
         self._backlogs.drop_stale()
         if self._is_running:
             return
-        if self._index.needs_sweep or self.limit():
+        if self._index.needs_sweep or self.limit():  # at a limit, a sweep may make room for the scan to go on
             self._index.sweep()
         if self._must_read():
             self._read_from_memory(self._state.next_offset)
@@ -151,6 +151,7 @@ class TenantScan:
 
     def read_proposed(self, end: int) -> None:
         """Read the uncommitted records below `end`, so that a lease need not wait for their commit."""
+        # The committed records end at `next_offset`, and the indexed ones at `_index.end`.
         only_uncommitted_left = self._state.next_offset <= self._index.end < end
         is_caught_up = only_uncommitted_left and not self._is_running
         if not is_caught_up:
@@ -201,12 +202,15 @@ class TenantScan:
             self._index.runs.clear()
 
     def _read_from_memory(self, end: int) -> None:
+        """Index up to STEP_RECORDS records below `end`. Stop at a batch that needs the disk or several steps."""
         budget = STEP_RECORDS
         for entry in self._log.cached_from_offset(self._index.end, INLINE_BYTES_MAX) or ():
             budget -= entry.record_count
             if budget < 0 or entry.base_offset + entry.record_count > end:
                 return
-            if entry.base_offset >= self._shared.window.filtered_until or not self._add_small(entry):
+            if entry.base_offset >= self._shared.window.filtered_until:  # the filter has not checked it yet
+                return
+            if not self._add_small(entry):
                 return
 
     def _add_small(self, entry: Entry) -> bool:
@@ -215,6 +219,7 @@ class TenantScan:
             return False
         batch = batch_of(entry.payload)
         try:
+            # `starts` has the offsets at which the tenant changes, each with the new tenant.
             starts = self._reader.starts(batch_records(batch, read_header(batch), INLINE_BYTES_MAX))
         except BatchInvalid:
             return False
@@ -255,7 +260,7 @@ class TenantScan:
                 await self._add_large(entry, pacer)
         if self._is_stopped:
             return
-        if self._index.end == first:  # compaction has removed the rest
+        if self._index.end == first:  # nothing was found: compaction has removed the records up to `end`
             self._backlogs.add(starts=(), end=end)
         while self._backlogs.unlisted.count > STEP_RECORDS and not self._is_stopped:
             self._backlogs.list_some()
@@ -276,6 +281,7 @@ class TenantScan:
                     break
                 section = await pacer.offload(lambda _max_bytes: next(parts, None))
         if not self._is_stopped:
+            # Move the index to the batch's end, past any offsets that yielded no record.
             self._backlogs.add(starts=(), end=entry.base_offset + entry.record_count)
 
     async def _add_section(self, section: Section) -> None:

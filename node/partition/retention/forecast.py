@@ -19,10 +19,14 @@ MEASURE_MS = 500
 async def forecast(
     state: PartitionState, source: RecordCache, clock: Clock, log_time_ms: int, settings: Settings
 ) -> dict[str, int]:
-    """Return the numbers of `stored` and `removed` messages, and whether the latter is `estimated`."""
+    """Return the numbers of `stored` and `removed` messages, and whether the latter is `estimated`.
+
+    Messages are removed because they are `too_old` for the retention limits, or `evicted` by a length limit.
+    The two sets overlap, so the larger count is used, and not the sum.
+    """
     stored = state.backlog_records()
     estimated = False
-    if not isinstance(settings, QueueSettings):
+    if not isinstance(settings, QueueSettings):  # a topic
         first = state.start_offset
         evicted = 0
         too_old = retention_point(state, settings, log_time_ms, factor=1) - first
@@ -74,6 +78,7 @@ async def _fitting(ranges: list[Range], limit_bytes: int, source: RecordCache, c
     kept = 0
     used_bytes = 0
     for first, last in reversed(ranges):
+        # Go backwards through the range in steps. Each covers the offsets `start` to `end`, inclusive.
         for end in range(last, first - 1, -STEP_RECORDS):
             if kept and clock.monotonic_ns() > until_ns:  # out of time, so extrapolate
                 return kept * limit_bytes // max(1, used_bytes), True

@@ -1,6 +1,7 @@
 """RPCs for the consumer groups of a Redis stream.
 
-Those that change a group carry a request id, which makes a retry safe. Most results are [Status, value].
+Those that change a group carry an id in `request`, which makes a retry safe. Most results are [Status, value].
+A stream ID is one integer here, and an *offset* is an entry's position in the partition's log.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ class GroupCommandRpc(StreamRpc[Any]):
 
     @property
     def needs_read_index(self) -> bool:
-        """Whether to confirm the leadership first. Only `$` reads the state before the command is proposed."""
+        """Whether to confirm the leadership first. Only `_moves_to_end` reads the state before it proposes."""
         return self._moves_to_end
 
     @property
@@ -53,7 +54,7 @@ class GroupCommandRpc(StreamRpc[Any]):
         state = partition.state
         arguments = self.arguments
         if self._moves_to_end and state.last_stable_offset < state.next_offset:
-            # A transaction is open. Move only to the last ID before it, so that the group does not skip it.
+            # A transaction is open. Move only to the last ID before its entries, or the group would skip them.
             arguments = [await partition.stream.stable_id(), *arguments[1:]]
         version = state.stream_groups.version
 
@@ -146,14 +147,14 @@ class DescribeStreamGroupsRpc(StreamRpc[Any]):
     async def run(self, partition: Partition) -> Any:
         state = partition.state
         first_entry = None
-        lag_known_from_id = 0
+        lag_known_from_id = 0  # a group whose last ID is below this gets None as its lag
         try:
             first_entry = (await partition.stream.describe()).first
         except Unavailable as error:
             if error.reason != ARCHIVE or not state.tier.spans:
                 raise
             # The oldest entries are in an unreachable archive. Autoscalers still need the lag of the groups
-            # that have read past those.
+            # that have read past those. The last span of `tier` ends with the newest archived entry.
             lag_known_from_id = int.from_bytes(state.tier.spans[-1].last_id)
         first_id = 0 if first_entry is None else first_entry.id
         now_ms = partition.group_reads.now_ms()
