@@ -25,6 +25,6 @@ def _death(count: DeathCount, had_zero_ttl: bool) -> Table:
         "routing-keys": list(count.routing_keys or (queue,)),
     }
     if count.ttl_ms is not None:
-        # An expiration of 0 is stored as a TTL of 1 ms.
+        # An expiration of 0 is stored as a TTL of 1 ms, so only `had_zero_ttl` tells that it was published as 0.
         death["original-expiration"] = "0" if had_zero_ttl else str(count.ttl_ms)
     return death

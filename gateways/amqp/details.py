@@ -15,12 +15,13 @@ from plait.wire.amqp.tables import decode_table
 
 
 def describe_session(session: Session, address: tuple[str, int]) -> dict[str, Any]:
+    host, port = address
     channels = [cast(Channel, channel) for channel in session.channels()]
     properties = json_value(decode_table(session.client_properties))
     name = properties.get("connection_name")
     return {
-        "host": address[0],
-        "port": address[1],
+        "host": host,
+        "port": port,
         "user": session.user,
         "state": _state(session),
         "auth_mechanism": session.mechanism,

@@ -47,7 +47,7 @@ class ExclusiveOwner(SessionState):
         return is_deferred
 
     def unused(self, name: str) -> Deferred | None:
-        """Return a queue that only this connection knows of, and that has no consumer."""
+        """Return the deferred queue of this name, unless its creation has begun or it has a consumer."""
         queue = self._deferred.get(name)
         if queue is None or queue.is_being_created or queue.consumer:
             return None
@@ -71,9 +71,10 @@ class ExclusiveOwner(SessionState):
         try:
             if name in self._deferred:
                 await queue.create()
-        except Exception as error:  # the declaration is already confirmed, so the connection must close
+        except Exception as error:
             if isinstance(error, PlaitError) and error.retriable:
-                raise
+                raise  # the broker calls this method again
+            # The declaration is already confirmed, so the only way to report the failure is to close.
             self.session.fail(error, methods.QueueDeclare)
         if queue.consumer is not None and name in self._deferred:
             try:
@@ -81,7 +82,7 @@ class ExclusiveOwner(SessionState):
                 queue.consumer.poll()
             except Exception as error:  # as if basic.consume had failed
                 queue.consumer.channel.fail(error, methods.BasicConsume)
-        self.forget(name)
+        self.forget(name)  # the queue is no longer deferred
 
     def close(self) -> Promise[None]:
         for name in list(self._deferred):

@@ -46,7 +46,7 @@ def start(session: Session) -> None:
     mechanisms = b"PLAIN AMQPLAIN" if session.login.required else b"PLAIN AMQPLAIN ANONYMOUS"
     if session.certificate_names:
         mechanisms += b" EXTERNAL"
-    session.send(methods.ConnectionStart(0, 9, properties, mechanisms, b"en_US"))
+    session.send(methods.ConnectionStart(0, 9, properties, mechanisms, b"en_US"))  # AMQP version 0-9
     session.handshake_step = partial(_advance, methods.ConnectionStartOk)
 
 
@@ -77,13 +77,14 @@ def _note_client(session: Session, method: methods.ConnectionStartOk) -> None:
 async def _log_in(session: Session, method: methods.ConnectionStartOk) -> None:
     _note_client(session, method)
     is_external = method.mechanism == "EXTERNAL" and bool(session.certificate_names)
+    # EXTERNAL takes the user from the TLS certificate, and has no password.
     user, password = (session.certificate_names[0], "") if is_external else _credentials(method)
     try:
         if is_external and session.login.required:
             await session.login.check_certificate(session.certificate_names)
         elif password is None:
             session.login.skip()  # raises if a login is required
-        else:
+        else:  # this includes EXTERNAL while no login is required
             await session.login.check_password(user, password)
     except AuthenticationFailed:
         if "authentication_failure_close" not in session.capabilities:

@@ -82,7 +82,7 @@ class Plan:
         self.ownership = Ownership(before, document)
         self.steps: list[Step] = []
         self.interim_settings: defaultdict[int, list[Settings]] = defaultdict(list)
-        """By topic id: every set of settings that the steps put in effect, even if a later step changes it."""
+        """Maps a topic's id to each version of its settings that a step puts in effect, even if only briefly."""
 
         unlisted = find_unlisted(before, self.old_items, document, self.ownership)
         self.claim = self._record_owner(self.old_items)
@@ -158,7 +158,7 @@ class Plan:
             with self.document.errors_at(place):
                 commands = self._simulate(_PUT[place.kind](self.after, place, body))
                 action = self._action_of_put(place)
-                # A change that cannot be made in place begins by deleting the item.
+                # A change that cannot be made in place begins by deleting the item, so the first command tells.
                 match commands:
                     case [DeleteTopic(name=name) | DeleteExchange(name=name), *_]:
                         action = "replace"
@@ -169,6 +169,7 @@ class Plan:
 
     def _put_permissions(self, pruned: list[Place]) -> None:
         """Add one step for each namespace's permissions, since one user's rules can take rights from another."""
+        # None stands for permissions that are to be deleted. `host` is a namespace's AMQP virtual host.
         wanted: dict[Place, Permissions | None] = {place: None for place in pruned if place.kind == "permissions"}
         for place, body in self.document.items["permissions"].items():
             with self.document.errors_at(place):
@@ -209,14 +210,16 @@ class Plan:
                 commands = removals.remove_item(self.after, place, self.old_items[place].entry)
                 self._add_step({place: "delete"}, self._simulate(commands))
         for place, body in self.document.items["exchanges"].items():
-            if body.get("auto_delete"):  # pruning its last binding deletes it, though the file lists it
+            # Pruning its last binding deletes an auto-delete exchange. The file lists it, so create it again. If
+            # it still exists, the commands change nothing, and no step is added.
+            if body.get("auto_delete"):
                 self._add_step({place: "create"}, self._simulate(exchanges.put_exchange(self.after, place, body)))
 
     def _restore_dependents(self, name: str) -> list[Command]:
         """Restore the bindings, subscriptions and auto-delete exchanges that went with a replaced item."""
         commands = []
         for entry in self._dependents[name]:
-            with suppress(PlaitError):  # as for a subscription of a topic that has become a queue
+            with suppress(PlaitError):  # some no longer fit, such as the subscriptions of a topic turned queue
                 for command in restore_commands(entry, self.after.catalogue, now_ms=0, avoid=[]):
                     commands += self._simulate([command])
         return commands
@@ -254,7 +257,7 @@ class Plan:
             if not result.changed:
                 continue
             needed.append(command)
-            if isinstance(command, PutPolicies | DeletePolicy | ChangeClusterSettings):
+            if isinstance(command, PutPolicies | DeletePolicy | ChangeClusterSettings):  # can affect any topic
                 for topic in self.after.catalogue.topics():
                     self._note_settings(topic)
             elif isinstance(command, ChangeTopic) and isinstance(result.value, Topic):

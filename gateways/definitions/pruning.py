@@ -1,5 +1,8 @@
 """Decides which items `--prune` may delete, and records which items a file with an `owner` has applied.
 
+An item's *place* is its path in the file, such as ("exchanges", "logs"). Its *section* is the map or list that
+holds it, here ("exchanges",). Bindings are nested in their source exchange, which is their *parent*.
+
 An item is *unlisted* only if all of these hold:
 
 1. The file does not list it, and no other owner's file does.
@@ -87,8 +90,8 @@ def find_unlisted(state: State, items: Items, document: Document, ownership: Own
         if document.owner:
             return ownership.is_own(place)
         if place.kind == "bindings" and place.parent.name in PREDECLARED and not document.lists(place.parent):
-            # The parent is a built-in exchange, which is never pruned. Its bindings are within reach whenever
-            # an ordinary exchange would be pruned with its bindings.
+            # A file need not list a built-in exchange, such as amq.topic. If it leaves one out, but has an
+            # `exchanges` section, it still reaches that exchange's bindings.
             return place.parent.section in document.sections
         return place.section in document.sections
 
@@ -104,7 +107,10 @@ def in_removal_order(places: Iterable[Place], items: Items) -> list[Place]:
     """Sort items into the order of their deletion, leaving out users, namespaces and permissions."""
 
     def rank(place: Place) -> tuple[int, int]:
-        """Order by kind. Policies of low priority go first, or they would briefly replace a deleted one."""
+        """Order by kind, and policies by rising priority.
+
+        If a policy of high priority went first, one of lower priority would briefly apply in its place.
+        """
         entry = items[place].entry
         priority = entry.priority if isinstance(entry, PolicyEntry) else 0
         return _REMOVAL_ORDER.index(place.kind), priority

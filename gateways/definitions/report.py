@@ -57,6 +57,7 @@ def changed_fields(plan: Plan, place: Place) -> Fields:
     new = _fields_at(plan.new_items, place)
     fields = {name: (old.get(name), new.get(name)) for name in old | new if old.get(name) != new.get(name)}
     if place.kind == "users":
+        # A user can have a hash for SCRAM-SHA-256 (MECHANISM) and for SHA-512. Report only the first that changes.
         for name, mechanism in ("password", MECHANISM), (f"password for {SHA_512}", SHA_512):
             old_hash = plan.before.catalogue.accounts.password_hash(place.name, mechanism)
             if plan.after.catalogue.accounts.password_hash(place.name, mechanism) != old_hash:

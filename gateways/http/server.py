@@ -39,12 +39,13 @@ class HttpGateway(HttpListener):
     def __init__(
         self, env: Environment, routes: HttpRoutes, host: str, port: int, connections_max: int = CONNECTIONS_MAX
     ) -> None:
-        limits = ListenerLimits(  # its connection limit is never reached, because `_serve` evicts first
+        # The listener's own connection limit is never reached, because `_serve_until_evicted` evicts first.
+        limits = ListenerLimits(
             frame_stall_s=REQUEST_STALL_S, send_stall_s=RESPONSE_S, input_bytes_max=INPUT_BYTES_MAX
         )
         super().__init__(env, host, port, limits)
         self.clients: OrderedDict[int, _Client] = OrderedDict()
-        """By connection number, least recently used first."""
+        """The open connections by their number, least recently used first."""
         self._clients_max = connections_max
         self._routes = routes
         self._tasks = env.tasks
@@ -81,7 +82,8 @@ class HttpGateway(HttpListener):
         """Run a connection in a nursery of its own, so that cancelling the nursery evicts it."""
         async with trio.open_nursery() as nursery:
             lenient = _LenientStream(stream)
-            super()._serve(cast(Stream, lenient), nursery)  # numbers the connection `_last_number`
+            # The base class starts the connection's tasks, and leaves its number in `_last_number`.
+            super()._serve(cast(Stream, lenient), nursery)
             self.clients[self._last_number] = _Client(self, self._last_number, lenient, nursery.cancel_scope)
             if len(self.clients) > self._clients_max:
                 _, least_recent = self.clients.popitem(last=False)
@@ -102,6 +104,7 @@ class HttpGateway(HttpListener):
         except Exception as error:  # a bug in a handler fails only this request
             self._log.error("page failed", path=split_target(request.target)[0], exc_info=error)
             return Refusal(500, "internal_error", "internal error; see the broker's log").response
+        # Only a timeout gets here, because every other path has returned.
         message = f"the request timed out after {RESPONSE_S:g} s"
         if request.method in READ_METHODS:
             return Refusal(503, "timed_out", message).response

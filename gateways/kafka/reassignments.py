@@ -43,7 +43,8 @@ async def alter_partition_reassignments(request: Request) -> Response:
     by_topic: dict[str, list[Response]] = {}
     for result in await admin.each(items, _identify, alter):
         by_topic.setdefault(result.pop("name"), []).append(result)
-    # A user who may not alter the cluster also gets a top-level error. `alter` has checked each partition.
+    # If the user may not alter the cluster, `alter` has refused each partition above. The response then gets a
+    # top-level error too. For any other user, `error_fields` is empty.
     error_fields = request.refusal("alter")
     return error_fields | {
         "allow_replication_factor_change": may_resize,

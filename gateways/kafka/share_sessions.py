@@ -92,12 +92,13 @@ class SharePartition:
         if last - first >= len(held):
             return self._items_in_wide_range(first, last)
         items = []
-        lease_ids = map(held.get, range(first, last + 1))
+        lease_ids = map(held.get, range(first, last + 1))  # None for an offset that is not held
+        run_start = first
         for lease_id, same in groupby(lease_ids):
             count = len(list(same))
             if lease_id is not None:
-                items.append((lease_id, first, first + count - 1))
-            first += count
+                items.append((lease_id, run_start, run_start + count - 1))
+            run_start += count
         return items
 
     def _items_in_wide_range(self, first: int, last: int) -> list[Item]:
@@ -155,11 +156,11 @@ class ShareSession:
         self.partitions: dict[Key, SharePartition] = {}
         """The partitions that are wanted, or that have records which the client may still acknowledge."""
         self.ready: list[tuple[Key, int]] = []
-        """(partition, record count) for the partitions that were found to have records, until they are served."""
+        """The partitions in which a fetch has found records, and how many. `take_turns` removes each in turn."""
         self.is_closed = False
 
     def take_turns(self, records: int, usable: Container[Key]) -> dict[Key, int]:
-        """Divide a fetch's record limit among the fewest ready partitions that can fill it."""
+        """Take partitions from `ready` until they fill a fetch's limit of `records`. Return each one's share."""
         counts = {}
         while self.ready and records:
             key, count = self.ready.pop()
@@ -186,7 +187,10 @@ class ShareSessions:
         connection.on_close = self._close
 
     def advance(self, group: str | None, member: str | None, epoch: int) -> ShareSession:
-        """Return the session of a request. For the closing epoch, the caller must close it. Raises KafkaError."""
+        """Check a request's epoch, and return its session. Raises KafkaError.
+
+        OPEN_EPOCH opens the session. After CLOSE_EPOCH, the caller must close the returned session.
+        """
         if not group or not member:
             raise KafkaError(Code.INVALID_REQUEST, "a share request needs a group id and a member id")
         session = self._sessions.get((group, member))

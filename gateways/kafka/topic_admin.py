@@ -141,7 +141,8 @@ async def delete_topics(request: Request) -> Response:
         has_id = topic_id != NO_UUID
         if has_name == has_id:
             raise KafkaError(Code.INVALID_REQUEST, "give either a topic name or a topic id")
-        # This right is needed only to find the topic. `admin.delete` checks the right to delete it.
+        # Finding the topic needs the right to describe it, unless an ACL on the cluster lets the user delete any
+        # topic. The right to delete this one is checked later, by `broker.admin.delete`.
         may_delete_any = request.broker.topology.acl("cluster", "delete")
         topic = topics.find(topic_id if name is None else name, "delete_any" if may_delete_any else "describe")
         if topic.kind == "queue":  # test cleanups and reset tools must not destroy another application's backlog

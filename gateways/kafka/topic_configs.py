@@ -1,7 +1,8 @@
 """Translates between Kafka's topic configs and Plait's topic settings.
 
-A config that a client sets is also kept in the topic's `attributes`, where the node also reads those that
-have no setting (cluster/model/kafka_configs.py).
+Each config that a client sets is stored as text in the topic's `attributes`, a free-form map. Some configs also
+map to a setting. The node reads a few others straight from the attributes (cluster/model/kafka_configs.py).
+
 An empty `cleanup.policy` keeps every record. Plait expresses that as deletion without retention limits, so the
 retention configs then exist only in the attributes.
 """
@@ -34,6 +35,7 @@ _DECIMAL = re.compile(r"([+-]?(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][+-]?[0-9]+)?)[
 _HEXADECIMAL = re.compile(r"([+-]?0[xX][0-9a-fA-F.]+[pP][+-]?[0-9]+)[fFdD]?")
 _DEFAULTS = TopicSettings()
 _NO_CLEANUP = {"cleanup": "delete", "retention_ms": None, "retention_bytes": None}
+"""The settings that stand for an empty `cleanup.policy`."""
 _TIERED = "remote.storage.enable"
 _CENTURY_MS = 36_500 * 86_400_000
 _LOCAL_LIMITS = {"local.retention.ms": "local_retention_ms", "local.retention.bytes": "local_retention_bytes"}
@@ -112,11 +114,11 @@ def _show_timestamps(value: str) -> str:
 
 def _ratio(text: str) -> float:
     """Parse a number as Java does."""
-    value = -1.0
+    value = -1.0  # stays out of range if the text is not a number
     with suppress(ValueError, OverflowError):
         match = _DECIMAL.fullmatch(text[:1_000])
         if match:
-            value = float(match[1] or match[2])
+            value = float(match[1] or match[2])  # the digits without Java's suffix, or "NaN"
         elif match := _HEXADECIMAL.fullmatch(text):
             value = float.fromhex(match[1])
     if value < 0 or value > 1:
@@ -125,7 +127,7 @@ def _ratio(text: str) -> float:
 
 
 def _show_ratio(value: float) -> str:
-    """Format a number as Java does."""
+    """Format a number as Java does, which writes those below 0.001 in the form 1.0E-4."""
     if not 0 < value < 0.001:
         return repr(value).replace("nan", "NaN")
     digits, _, exponent = f"{Decimal(repr(value)):E}".partition("E")
@@ -170,7 +172,7 @@ CONFIGS = {
     "min.cleanable.dirty.ratio": Config(Type.DOUBLE, str(kafka_configs.DIRTY_RATIO_DEFAULT), _ratio),
     "segment.bytes": Config(Type.INT, str(kafka_configs.SEGMENT_BYTES_DEFAULT), integer(14)),
     "segment.ms": Config(Type.LONG, str(kafka_configs.SEGMENT_MS_DEFAULT), integer(1)),
-    # Tuning of Kafka's storage and replication
+    # Only stored and described: these tune Kafka's own storage and replication
     "compression.gzip.level": Config(Type.INT, "-1", integer(-1, 9)),
     "compression.lz4.level": Config(Type.INT, "9", integer(1, 17)),
     "compression.zstd.level": Config(Type.INT, "3", integer(-131_072, 22)),
@@ -224,13 +226,14 @@ class TopicConfigs:
             is_suspended = self._has_no_cleanup and config.setting in _NO_CLEANUP
             if isinstance(given, str) and (is_suspended or self._is_in_effect(name, given)):
                 overrides[name] = given
-            elif config.setting and not is_suspended:
+            elif config.setting and not is_suspended:  # the setting may have been set through another protocol
                 default = getattr(_DEFAULTS, config.setting)
                 value = getattr(self._settings, config.setting, default)
                 if value != default:
                     overrides[name] = config.show(value)
         limits = {setting: getattr(self._settings, setting, None) for setting in _LOCAL_LIMITS.values()}
-        if _local_limits(overrides) != limits:  # the settings were changed without Kafka, and win
+        if _local_limits(overrides) != limits:
+            # Another protocol has changed the local limits, so derive the tiering configs from the settings.
             overrides = {name: text for name, text in overrides.items() if name not in _TIERING}
             overrides |= {name: str(limits[setting]) for name, setting in _LOCAL_LIMITS.items() if limits[setting]}
             if any(limits.values()):
@@ -241,10 +244,11 @@ class TopicConfigs:
         """Return the settings that apply `changes`, where None restores the default. Raises KafkaError."""
         settings = {}
         attributes = dict(self._settings.attributes or {})
-        # CREATED is True or a random id if Kafka created the topic, and otherwise False. If it is missing, any
-        # Kafka config counts as proof. So set it before this request adds configs to another protocol's topic.
+        # The attribute CREATED says whether Kafka created the topic. While it is missing, a topic with any Kafka
+        # config counts as Kafka's. So record the answer before this request adds configs to the topic.
         attributes.setdefault(CREATED, kafka_configs.created_by_kafka(attributes))
-        # The cleanup policy and the retention limits depend on each other, so they are translated together.
+        # The cleanup policy and the retention limits depend on each other. So add the current values of those
+        # that the request leaves out, and translate them together.
         if changes and (self._has_no_cleanup or "cleanup.policy" in changes):
             current = self.overrides()
             related = {
@@ -270,7 +274,7 @@ class TopicConfigs:
             settings |= {
                 key: value for key, value in limits.items() if value != getattr(self._settings, key, None)
             }
-        if settings.get("cleanup") == "":
+        if settings.get("cleanup") == "":  # an empty cleanup.policy
             settings |= _NO_CLEANUP
         if changes:
             settings["attributes"] = attributes
@@ -303,9 +307,10 @@ def _local_limits(configs: Mapping[str, object]) -> dict[str, int | None]:
     limits: dict[str, int | None] = dict.fromkeys(_LOCAL_LIMITS.values())
     if configs.get(_TIERED) != "true" or configs.get("remote.log.copy.disable") == "true":
         return limits
+    parse_limit = _limit(-2)
     for name, setting in _LOCAL_LIMITS.items():
-        with suppress(ValueError):
-            limits[setting] = _limit(-2)(str(configs.get(name)))
+        with suppress(ValueError):  # a config that is not set leaves its limit None
+            limits[setting] = parse_limit(str(configs.get(name)))
     if not any(limits.values()):
         limits["local_retention_ms"] = _CENTURY_MS
     return limits

@@ -49,7 +49,7 @@ class Keys:
         if stream is not None:
             return stream
         await self.refresh()
-        if self.peek(key) is None:
+        if self.peek(key) is None:  # no topic or queue has the name, so ask the store of Redis strings
             outcomes = await self._session.broker.keys.run([Operation("stat", [self.name(key)])])
             if outcomes.items[0].matched:  # the key holds a string
                 raise RedisError(WRONG_TYPE, "WRONGTYPE")

@@ -1,7 +1,7 @@
-"""Authentication of each request: any key while it is off, and otherwise a signature by a user's access key.
+"""Authenticates each SQS and SNS request.
 
-While it is on, a request gets a broker session only after its signature has been verified with the key's
-secret.
+While authentication is off, any access key is accepted. While it is on, a request gets a broker session only after
+its signature has been verified with the secret of a user's access key.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from gateways.sqs.sigv4 import Signature, parse_signature
 from node.broker import BrokerSession
 
 SESSIONS_MAX = 4_096
-"""Maximum cached broker sessions, of which each user and address has one. The oldest is closed first."""
+"""Maximum cached broker sessions. There is one per pair of user and client address. The oldest is closed first."""
 
 
 class Authenticator:
@@ -42,7 +42,7 @@ class Authenticator:
             raise
         accounts = self._auth.accounts
         key = accounts.keys.get(signature.key_id) if accounts.enabled else None
-        if key is None:
+        if key is None:  # this node's copy of the accounts may be behind
             return self._admit_after_lookup(request, signature)
         self._admit(request, signature, key)
         return None

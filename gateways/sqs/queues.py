@@ -91,7 +91,7 @@ async def _create(request: Request, params: CreateQueue) -> Result:
             return await _subscribe(request, params, topic.name, subscription)
     fifo = params.attributes.get("FifoQueue", "").lower() == "true"
     _check_name(params.queue_name, fifo)
-    # A blank queue, to which the request's tags and attributes are applied to get the settings.
+    # Start from a blank queue. Applying the request's tags and attributes to it gives the new queue's settings.
     new = SqsQueue(name, id=0, partitions=1, settings=QueueSettings(), created_ms=0)
     attributes = await parse_attributes(request, new, params.attributes)
     if not is_known(broker, name):
@@ -201,7 +201,7 @@ async def _get_attributes(request: Request, params: GetQueueAttributes) -> Resul
 
 
 async def _counts(request: Request, queue: SqsQueue) -> tuple[int, int, int]:
-    """Return the values of `_COUNTS`."""
+    """Return the numbers of visible, not visible and delayed messages, in the order of `_COUNTS`."""
     if queue.subscription:
         for subscription in await request.broker.admin.subscriptions(queue.topic).wait():
             if (subscription.kind, subscription.subscription) == ("shared", queue.subscription):
@@ -210,7 +210,7 @@ async def _counts(request: Request, queue: SqsQueue) -> tuple[int, int, int]:
     elif status := await request.broker.declared.status(queue.name, client="").wait():
         # `ready` includes delayed messages. Those on their way to the dead-letter queue count as not visible.
         return status.ready - status.delayed, status.leased + status.dead_letters, status.delayed
-    raise no_such_queue()
+    raise no_such_queue()  # the subscription or queue was deleted meanwhile
 
 
 async def _set_attributes(request: Request, params: SetQueueAttributes) -> Result:
@@ -220,7 +220,7 @@ async def _set_attributes(request: Request, params: SetQueueAttributes) -> Resul
     def change(before: SqsQueue) -> dict[str, Any]:
         settings = attributes.settings(before)
         after = replace(before, settings=replace(before.settings, **settings))
-        if describe(request, after) != describe(request, before):
+        if describe(request, after) != describe(request, before):  # only a real change sets the modified time
             settings |= after.with_attributes({MODIFIED: str(request.env.clock.wall_ms() // 1_000)})
         return settings
 

@@ -44,6 +44,7 @@ class Queue(NamedTuple):
 
 async def find_all(call: Call, vhost: str | None) -> list[Queue]:
     """List the visible queues and topics, sorted by virtual host and name, from this node's catalogue."""
+    # A `vhost` of None asks for all virtual hosts. Each has its own namespace, which prefixes its queues' keys.
     session = call.cluster if vhost is None else (await call.scope(vhost)).broker
     queues = []
     for kind in ("queue", "topic"):
@@ -166,7 +167,7 @@ def totals(queue_figures: Iterable[Figures | None]) -> tuple[Json, Json]:
     known_rates = [queue.rates for queue in available if queue.rates]
     for field_index in range(len(Counts._fields)):
         counts.append(sum([queue.counts[field_index] for queue in available]))
-        # After a change of leader, a queue has only the first rate, that of publishes.
+        # A queue's tuple of rates can be short: after a change of leader it has only the first, that of publishes.
         rate = sum([queue_rates[field_index] for queue_rates in known_rates if field_index < len(queue_rates)])
         rates.append(round(rate, 1))
     return _messages(ready, leased), _message_stats(counts, rates)

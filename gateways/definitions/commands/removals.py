@@ -33,7 +33,7 @@ def remove_item(state: State, place: Place, entry: entries.Entry) -> Iterator[Co
         case entries.PolicyEntry():
             yield DeletePolicy(entry.host, entry.name, entry.operator, log_time_ms=0)
         case entries.QuotaEntry() if place.kind == "user_quotas":
-            yield from put_user_quotas(state, place, {})
+            yield from put_user_quotas(state, place, {})  # here and below, putting an empty value deletes
         case entries.QuotaEntry():
             yield from put_quota(state, place, None)
         case entries.GroupConfigsEntry():

@@ -2,6 +2,9 @@
 
 Many clients declare their queues at every start, and are refused if the stored settings differ. `usage` has the
 cluster's current figures, in which None means unknown, and counts as a risk.
+
+`before` and `after` are the cluster's metadata without and with the plan. A topic's `declared` settings are its
+own, before any policy is applied. A `Place` is an item's path in the definitions file.
 """
 
 from __future__ import annotations
@@ -82,7 +85,8 @@ def _refuses_amqp_declaration(before: State, place: Place, old: Topic, new: Topi
 
 def _changed_sqs_attributes(name: str, old: QueueSettings, new: QueueSettings) -> list[str]:
     """Return the SQS attributes that differ, if SQS may have created the queue."""
-    # SQS leaves no mark on a queue with default attributes, but always gives it a maximum age.
+    # The SQS gateway stores no attribute for a queue with default values, but always gives it a maximum age. So a
+    # queue that has neither was not created through SQS.
     has_attributes = any(key.startswith(ATTRIBUTE_PREFIX) for key in old.attributes or ())
     if not has_attributes and old.max_age_ms is None:
         return []
@@ -139,7 +143,7 @@ def _refused_use(old: Settings, new: Settings, key: str, usage: Usage) -> Iterat
 
 
 def _deleted_queues(before: State, after: State, usage: Usage) -> Iterator[Note]:
-    """Report the deleted queues that clients use or have used. `retention` reports those with messages."""
+    """Report the deleted queues that clients use or have used. retention.py reports those with messages."""
     declared = {declaration.topic for declaration in usage.declarations}
     for topic in before.catalogue.topics("queue"):
         queue = usage.destinations.get(topic.name)
@@ -197,7 +201,8 @@ def _reached_quotas(before: State, after: State, usage: Usage) -> Iterator[Note]
             if new is not None and is_lowered(old, new) and used[quota] >= new:
                 change = describe_change(quota, old, new)
                 yield Note(place, f"would refuse clients at once, with {used[quota]:,} in use ({change})")
-            # A quota of 0 is a ban. Giving it another value is deliberate, but merely removing it is a risk.
+            # A quota of 0 is a ban. If the file gives it another value, that is deliberate. If the holder merely
+            # no longer has the quota, it is a risk.
             lifts_ban = old == 0 and new != 0
             if lifts_ban and quota not in after.tables.quotas.limits.get(holder, ()):
                 yield Note(place, f"would allow what its quota {quota}=0 forbids")

@@ -32,7 +32,7 @@ class ResumeExpiry(Params, frozen=True):
 
 async def describe(call: Call) -> Json:
     source = await call.broker.backup.restore_source()
-    describing = _cluster(call).run(DescribeTarget())
+    describing = _cluster(call).run(DescribeTarget())  # the "target" of a restore is this cluster
     target, error = await try_detail(call, describing)
     return {
         "archives": call.broker.backup.archives(call.env.clock.wall_ms()),
@@ -57,5 +57,5 @@ async def resume_expiry(call: Call) -> Json:
 
 
 def _cluster(call: Call) -> Cluster:
-    """Return the client through which a restore works on its *target*, which here is this cluster."""
+    """Return a client that runs backup and restore operations on this cluster."""
     return Cluster(lambda operation: call.broker.backup.run(operation).wait())

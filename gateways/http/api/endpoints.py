@@ -44,7 +44,10 @@ _Row = tuple[Any, ...]
 
 # fmt: off
 def _destination_rows(kind: str, path: str, new: type, changed: type) -> list[_Row]:
-    """Return the operations that queues and topics share. `new` and `changed` are request body types."""
+    """Return the operations that queues and topics share.
+
+    `new` is the type of the request body that creates one, and `changed` of the body that changes its settings.
+    """
     return [
         ("GET", f"{kind}s", partial(resources.destinations, kind=kind), f"List {kind}s",
          page(responses.Destination), ListQuery),

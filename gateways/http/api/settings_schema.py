@@ -34,10 +34,10 @@ def _descriptions(settings: type) -> dict[str, str]:
         return {}
     descriptions = {}
     for field, following in pairwise(ast.iter_child_nodes(declaration)):
-        if isinstance(field, ast.AnnAssign) and isinstance(following, ast.Expr):
+        if isinstance(field, ast.AnnAssign) and isinstance(following, ast.Expr):  # a field and its docstring
             docstring = ast.literal_eval(following.value)
             line = " ".join(docstring.split())
-            # Python's None becomes an ordinary word, which has a capital only after a full stop.
+            # The console shows this text, so write Python's None as "none", unless it follows a full stop.
             descriptions[ast.unparse(field.target)] = line.replace("None", "none").replace(". none", ". None")
     return descriptions
 
@@ -62,7 +62,8 @@ def _object(properties: Json) -> Meta:
 
 
 def _quota(name: str) -> Json:
-    unit = "bytes per second" if name.endswith("_bytes_per_s") else name.rpartition("_")[2]
+    _, _, last_word = name.rpartition("_")
+    unit = "bytes per second" if name.endswith("_bytes_per_s") else last_word
     return msgspec.json.schema(int | None) | {"minimum": 0, "default": None, "x-unit": unit}
 
 
@@ -77,7 +78,10 @@ _SETTINGS = _properties(TopicSettings) | _properties(QueueSettings)
 
 
 def _policy_key(name: str) -> Json:
-    """Return the schema of a policy's key. It has no default, because leaving it out differs from every value."""
+    """Return the schema of a policy's key: its own, or else that of the setting with the same name.
+
+    It has no default, because a policy that omits a key differs from one that sets it to any value.
+    """
     schema = dict(KEYS[name].values.schema or _SETTINGS.get(name, {}))
     schema.pop("default", None)
     return schema | {"deprecated": name in IGNORED_KEYS or name in IMPORTED_KEYS}

@@ -1,7 +1,7 @@
 """Handlers for a backup's definitions, offsets and strings.
 
-The *strings* are Redis's string keys. Offsets and strings come in pages, whose `after` is the cursor for the
-next.
+The *strings* are Redis's string keys. Offsets and strings come in pages. A page's `part` (a coordinator, or a
+bucket of strings) and its `after` together are the cursor for the next page.
 """
 
 from __future__ import annotations

@@ -75,7 +75,7 @@ def commit(session: Session, request: transactions.CommitInTransaction, _: memor
         request.generation,
         request.name,
         list(request.positions),
-        request.sought,
+        request.sought,  # identifies the last reset of the offsets that the reader has seen
     )
     session.reply_empty(request.correlation, promise)
 
@@ -86,6 +86,7 @@ def end(session: Session, request: transactions.EndTransaction, _: memoryview) -
     def decided(value: Decision) -> list[Buffer]:
         return responses.ok(request.correlation, {**value._asdict(), "fenced": value.why == FENCED})
 
+    # Stop counting the transaction against the connection's limit, unless a newer one has taken its id.
     if session.transactions.get(request.transaction) == (request.producer_id, request.epoch):
         del session.transactions[request.transaction]
     promise = session.broker.transactions.end(_key(request), request.committed)

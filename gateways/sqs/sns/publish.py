@@ -139,9 +139,9 @@ def _send(request: Request, topic: Topic, notification: Notification) -> Promise
     invocation = request.http.headers.get(b"amz-sdk-invocation-id", b"").hex()
     partial_publishes = request.context.state(PartialPublishes)
     call = (request.principal.user, topic.name, invocation)
-    attempt = partial_publishes.take(call, notification) or Attempt(
-        request.context.new_id(), request.env.clock.wall_ms()
-    )
+    # A retry continues the earlier attempt, with its id, its time and the queues that have `stored` a copy.
+    earlier_attempt = partial_publishes.take(call, notification)
+    attempt = earlier_attempt or Attempt(request.context.new_id(), request.env.clock.wall_ms())
     notification.message_id = attempt.message_id
     notification.time_ms = attempt.time_ms
     result = {"MessageId": notification.message_id}
@@ -149,6 +149,7 @@ def _send(request: Request, topic: Topic, notification: Notification) -> Promise
         result["SequenceNumber"] = notification.sequence_number = request.context.state(SequenceNumbers).next()
     orphans = [orphan for orphan in topic.orphans if _accepts(orphan, notification)]
     receivers = [subscriber for subscriber in topic.subscribers if _accepts(subscriber, notification)]
+    # An orphan's copy goes to its dead-letter queue.
     receivers += [
         Subscriber(name, dead_letter, attributes) for name, dead_letter, attributes in orphans if dead_letter
     ]
@@ -196,7 +197,7 @@ def _copy(
     if subscriber.topic.name.endswith(FIFO_SUFFIX) or not notification.dedup_id:
         message.group_id = notification.group_id or ""
         message.dedup_id = notification.dedup_id or ""
-    if subscriber.attributes.get(RAW) == "false":
+    if subscriber.attributes.get(RAW) == "false":  # without raw delivery, the body is SNS's JSON envelope
         arns = request.arn(SNS, topic.name), subscription_arn(request, topic.name, subscriber.name)
         message.body = notification.envelope(
             *arns, request.endpoint, topic.attributes.get("SignatureVersion", "1")
@@ -222,6 +223,7 @@ def _fifo_headers(topic: Topic, subscriber: Subscriber, group_id: str, dedup_id:
     if scope == "messageGroup" and not by_group:
         # The queue would deduplicate only within a group, but the topic must do so across all groups.
         return [(delivery.GROUP, group_id.encode()), (delivery.DEDUP, key)]
+    # Otherwise the copy gets the same headers as a message that is sent straight to the FIFO queue.
     return fifo.ordering_headers(
         {"FifoQueue": "true", "DeduplicationScope": scope},
         body=b"",

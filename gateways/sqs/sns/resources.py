@@ -40,7 +40,7 @@ def no_such_topic() -> AwsError:
 def topic_name(request: Request, arn: str) -> str:
     name = resource_of(request, "TopicArn", arn)
     regions = request.context.regions
-    # With `--sqs-region` (`home`), the ARN must be of the request's own region.
+    # `regions.home` is the value of --sqs-region. If it is set, the ARN must be of the request's own region.
     if regions.home and not regions.are_same(arn_region(arn), request.region):
         raise invalid("TopicArn")
     return name
@@ -82,7 +82,8 @@ def page(items: Sequence[T], token: str) -> tuple[Sequence[T], Result]:
         raise invalid(f"NextToken Reason: {token:.100} is not from an earlier response")
     start = int(token or 0)
     end = start + PAGE_SIZE
-    return items[start:end], {"NextToken": str(end)} if end < len(items) else {}
+    next_token: Result = {"NextToken": str(end)} if end < len(items) else {}
+    return items[start:end], next_token
 
 
 @contextmanager

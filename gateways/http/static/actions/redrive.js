@@ -33,9 +33,12 @@ export function RedriveProgress({ path }) {
   const { data } = useResource(apiUrl([...path, "redrive"]));
   const stop = useSubmit(() => act([...path, "redrive"], {}, "DELETE"));
   const partitions = data?.partitions ?? [];
+  // The queue's state is the first of these that any partition has.
   const state = ["running", "stopped", "done"].find((name) => partitions.some((each) => each.state === name));
   if (!state) return null;
+  // `each.left` counts the messages yet to be picked up, and `each.waiting` those on their way, by destination.
   const left = sum(partitions.flatMap((each) => [each.left ?? 0, ...Object.values(each.waiting ?? {})]));
+  // `each.stayed` counts the messages that could not be moved, by reason. Sum them as [reason, count] pairs.
   const reasons = new Set(partitions.flatMap((each) => Object.keys(each.stayed ?? {})));
   const stayed = [...reasons].map((why) => [why, sum(partitions.map((each) => each.stayed?.[why] ?? 0))]);
   const sentences = [

@@ -13,6 +13,7 @@ const COLUMNS = [
   { title: "Changes", style: "wrap", cell: (row) => html`${Object.entries(row.changes).map(change)}${row.note}` },
 ];
 
+/** Whether messages would be removed, or a queue or topic that holds messages has a note about the change. */
 export const isHarmful = ({ removed, queues }) => removed > 0 || queues.some((row) => row.note && row.messages);
 
 export function Preview({ found }) {

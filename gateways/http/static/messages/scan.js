@@ -16,16 +16,18 @@ const pause = () => new Promise((resolve) => setTimeout(resolve, POLL_MS));
 /**
  * Load one page, with as many requests as it takes to fill it or to scan SCAN_MESSAGES. If `isLive`, then keep
  * adding new messages at the top. `urlOf(parameters)` gives a request's address, and `key` restarts the scan.
+ * `after` is the cursor at which the page begins, and `scanned` counts the messages examined before it.
  * Returns { data: { messages, after, scanned, remaining, skipped, unavailable }, error, isBusy, stop }.
  */
 export function useScan(urlOf, { after, scanned }, isLive, key) {
   const [state, setState] = useState({ isBusy: true });
   useEffect(() => {
-    let isCurrent = true;
-    let isStopped = false;
+    let isCurrent = true; // false once the component has gone, or another scan has replaced this one
+    let isStopped = false; // true once the caller has called `stop`
     let data = { messages: [], after, scanned, skipped: false };
     const show = (more) => isCurrent && setState({ data, stop: () => (isStopped = true), ...more });
 
+    /** Returns a response, retrying transient errors. Returns null after any other error, or if not `isCurrent`. */
     async function get(parameters) {
       while (isCurrent) {
         try {
@@ -56,25 +58,30 @@ export function useScan(urlOf, { after, scanned }, isLive, key) {
       }
     }
 
+    /** Polls for the messages after `cursor`. `page.tail` is the cursor of the end, where new ones will arrive. */
     async function follow(cursor) {
       while (isCurrent) {
         const page = await get({ order: "tail", after: cursor, limit: TAIL_MESSAGES });
         if (!page) return;
         // Nobody can read a full page per poll, so a tail that falls behind skips to the end.
-        const isBehind = page.remaining > (page.messages.length === TAIL_MESSAGES ? TAIL_MESSAGES : TAIL_BEHIND_MAX);
+        const isFullPage = page.messages.length === TAIL_MESSAGES;
+        const isBehind = page.remaining > (isFullPage ? TAIL_MESSAGES : TAIL_BEHIND_MAX);
         const messages = [...page.messages.toReversed(), ...data.messages].slice(0, TAIL_MESSAGES);
         const { unavailable } = page;
         data = { messages, unavailable, scanned: data.scanned + page.scanned, skipped: data.skipped || isBehind };
         show();
-        const isWaiting = isBehind || !page.remaining || page.after === cursor;
+        const madeNoProgress = page.after === cursor;
+        const shouldPause = isBehind || !page.remaining || madeNoProgress;
         cursor = isBehind ? page.tail : page.after;
-        if (isBehind && page.messages.length === TAIL_MESSAGES) {
+        if (isBehind && isFullPage) {
+          // The messages just shown are already old, so start over with a fresh first page.
           data = { messages: [], scanned: data.scanned };
-          if (!(cursor = await fill())) return;
+          cursor = await fill();
+          if (!cursor) return;
           data.skipped = true;
           show();
         }
-        if (isWaiting) await pause();
+        if (shouldPause) await pause();
         while (document.hidden && isCurrent) await pause();
       }
     }
