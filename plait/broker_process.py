@@ -57,7 +57,7 @@ class BrokerProcess:
         self.http = ""  # stays empty if there is no HTTP listener
         self.node_id = 0
         self._port = port
-        """Fixed after the first start, so that clients can reconnect after a restart."""
+        """0 lets the first start pick a port. It is then kept, so that clients can reconnect after a restart."""
         self._launched_s = 0.0
         self._has_ended = True
         """True before the first launch, and after `stop` or `kill`. A crash alone does not set it."""

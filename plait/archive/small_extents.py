@@ -17,7 +17,7 @@ from plait.backup_protocol.pages import PAGE_BATCHES, PAGE_BYTES, PageBatch
 from plait.backup_protocol.tiers import Extent
 
 MERGED_EXTENTS_MIN = 4
-"""Fewer are not worth a merge. An extent is small if a page has room for this many like it."""
+"""The fewest extents that are worth a merge. An extent is small if a page has room for this many of its size."""
 
 _decode_batches = msgpack.Decoder(list[PageBatch]).decode
 _split_batches = msgpack.Decoder(list[Raw]).decode

@@ -39,8 +39,9 @@ ATTEMPTS = 5
 
 class _PartContents(NamedTuple):
     state: bytes
+    """The part's snapshot, joined from its chunks."""
     first_chunk: StateChunk
-    """Also has the part's message count and offsets."""
+    """The first of those chunks, which also has the part's message count and offsets."""
     batches: AsyncIterator[bytes]
     """The encoded message batches, which are fetched as they are iterated."""
 
@@ -69,7 +70,7 @@ async def _copy_cut(cluster: Cluster, cut: Cut, directory: Path) -> Manifest:
     counts = Counter(entry.type for entry in definitions)
     partitions = _parts(cut, "messages")
     sections = []
-    ends = {}  # the end offset, by name and partition
+    ends = {}  # maps (name, partition) to the partition's end offset
     with (directory / MESSAGES).open("wb") as file, Progress("partitions", len(partitions)) as progress:
         for part in partitions:
             start_bytes = file.tell()
@@ -114,7 +115,8 @@ def _parts(cut: Cut, kind: str) -> list[Part]:
 async def _copy_partition(cluster: Cluster, cut: Cut, part: Part, is_queue: bool, file: BinaryIO) -> StateChunk:
     """Write a partition's pages to the file. Return the chunk that has its message count and offsets."""
     contents = await _read(cluster, cut, part)
-    # A partition is stored as pages of batches, followed by its snapshot. `pages` fills in this empty one.
+    # A partition is stored as pages: first its batches, and then its snapshot. `pages` fills this empty template
+    # with the contents of each page in turn.
     template = Page(
         format=PAGE_FORMAT,
         export_id=token_hex(16),

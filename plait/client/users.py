@@ -60,12 +60,11 @@ async def put_user(
 ) -> None:
     if isinstance(tags, str):
         raise BadRequest(f"Expected a list of tags, got {tags!r:.100}; nothing was changed.")
-    # A password overrides `rabbitmq_hash`. An empty one leaves the hash empty, which disables password login.
-    if password:
+    if password:  # it overrides any `rabbitmq_hash`
         password_hash = await _hash(connection, password)
     elif password is None and rabbitmq_hash:
         password_hash = import_hash(*rabbitmq_hash)
-    else:
+    else:  # an empty hash disables password login, unless `keep_password` is set
         password_hash = ""
     keep_password = password is None and rabbitmq_hash is None
     await connection.request(lambda: PutUser(0, name, password_hash, keep_password, list(tags)), Empty)
@@ -104,6 +103,7 @@ async def hash_for_user(connection: Connection, name: str, password: str) -> str
         current = (await connection.request(lambda: PasswordSalt(0, name), Described)).description
     except NotFound:
         return await _hash(connection, password)
+    # `current` has the SHA-256 salt at its top level, and any SHA-512 salt nested under "sha512".
     sha512 = _salting(current["sha512"]) if "sha512" in current else None
     return await anyio.to_thread.run_sync(hash_pair, password, _salting(current), sha512)
 
@@ -171,7 +171,7 @@ async def grant(
     """Add permissions. `rights` are the read, write, configure, view, group and create patterns."""
     read, write, configure, view, group, create = map(_as_list, rights)
     namespace = connection.namespace if namespace is None else namespace
-    # This request has only three of the rights. The others need ChangeRights.
+    # GrantPermissions has only read, write and configure. The other rights need ChangeRights.
     request = GrantPermissions(0, user, namespace, read, write, configure)
     if view or group or create:
         request = ChangeRights(0, user, namespace, read, write, configure, view, group, create, remove=False)

@@ -3,8 +3,9 @@
 They are restored into a *staging queue*, from which a redrive moves each exactly once. The empty staging queue
 stays for a while, so that a repeated command finds it and adds nothing.
 
-A *redrive* is the broker's own job that moves messages between queues. The staging queue is first *loading*
-(`target.loading`). Its expiry is then *paused* (`target.paused`) until all its messages have moved.
+A *redrive* is the broker's own job that moves messages between queues. `restore.target` describes the live
+cluster. It lists the staging queue under `loading` while the restore fills it, and then under `paused`, which
+keeps it from expiring, until all its messages have moved.
 """
 
 from __future__ import annotations
@@ -53,7 +54,7 @@ class Merge:
         restore = self._restore
         queue = self._saved_queue(backup)
         restore.resumed = self.staging in restore.existing_topics
-        if restore.resumed and self.staging not in restore.target.loading:
+        if restore.resumed and self.staging not in restore.target.loading:  # an earlier run has filled it
             await self._check_staged(backup)
         else:
             await self._stage(backup, queue)
@@ -140,7 +141,10 @@ def _live_queue(restore: Restore, name: str) -> str:
 
 
 def _staging_name(name: str, into: str) -> str:
-    """Return a name in the namespace of `into`, which is the same in every run."""
+    """Return the staging queue's name, which is the same in every run.
+
+    It begins with `into`, so that it is in the same namespace.
+    """
     prefix = into.encode()[:STAGING_PREFIX_BYTES_MAX].decode(errors="ignore")
     digest = sha256(ascii((name, into)).encode()).hexdigest()[:8]
     return f"{prefix}-restored-{digest}"

@@ -19,9 +19,9 @@ def namespace_of(name: str) -> str:
 def meanings(name: str, definitions: Iterable[Entry]) -> list[str]:
     """Return the stored names that an operator's `name` may mean, the likeliest first.
 
-    A stored name is NAMESPACE.NAME. The operator may write VIRTUAL_HOST.NAME instead, because the operator
-    cannot look up the namespace of an AMQP virtual host that was deleted. The longest matching host comes first,
-    and the unchanged name last.
+    A stored name is NAMESPACE.NAME, and each AMQP virtual host has a namespace. The operator may write
+    VIRTUAL_HOST.NAME instead, because the namespace of a deleted virtual host can no longer be looked up. The
+    result has the longest matching virtual host first, and the unchanged name last.
     """
     namespaces = {}  # by virtual host
     for entry in definitions:
@@ -56,6 +56,7 @@ def select(
         raise BadRequest(f"--as renames one queue or topic, and --only selects {abridged(list(names))}")
     (name,) = names
     stored_names = meanings(new_name, [*backup.definitions, *existing])
+    # If the new name is ambiguous, prefer a meaning that keeps the queue or topic in its namespace.
     in_same_namespace = [stored for stored in stored_names if namespace_of(stored) == namespace_of(name)]
     candidates = in_same_namespace or stored_names
     return {name: candidates[0]}

@@ -82,7 +82,10 @@ class PlaitCluster(Controls):
             self._release_ports()
 
     def _reserve(self) -> str:
-        """Bind a port that a node can listen on, but that no other program gets while the node is down."""
+        """Reserve a free port, so that no other program gets it while its node is down.
+
+        The socket is bound but never listens. With SO_REUSEADDR, Linux then still lets the node listen there.
+        """
         reservation = socket.socket()
         self._reservations.append(reservation)
         reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

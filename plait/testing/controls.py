@@ -19,7 +19,7 @@ class Controls:
 
     def __init__(self, processes: list[BrokerProcess], namespace: str, seed: int) -> None:
         self.seed = seed
-        """Decides which messages and requests the faults hit."""
+        """The random seed that decides which messages and requests the faults hit."""
         self._processes = processes
         self._namespace = namespace
         self._fault_names: set[str] = set()
@@ -77,7 +77,7 @@ class Controls:
         return self._processes[0]
 
     def _serving(self) -> list[BrokerProcess]:
-        """Return the nodes for a request that needs no majority."""
+        """Return the nodes that serve clients, for a request that needs no majority, or else `_control_node`."""
         return [process for process in self._processes if process.is_serving] or [self._control_node()]
 
     def _call(self, method: str, *path: str, **body: object) -> Any:

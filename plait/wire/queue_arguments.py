@@ -126,7 +126,7 @@ class Declaration:
     def check_equivalent(self, kind: str, settings: Mapping[str, Any]) -> None:
         """Raise SettingInvalid if an existing queue or topic differs.
 
-        One that another protocol created only has to agree with the arguments that the declaration names.
+        If another protocol created it, only the arguments that this declaration names are compared.
         """
         declared = declared_arguments(settings)
         self._compare("durable", self.durable, declared.get("durable", self.durable))
@@ -137,7 +137,7 @@ class Declaration:
                 if name not in _NEVER_COMPARED and name != _NOT_COMPARED_FOR_TYPE.get(queue_type):
                     self._compare(name, self.arguments.get(name), declared.get(name))
             return
-        if kind != self.kind:  # the types then differ too, so this raises
+        if kind != self.kind:  # a topic is a stream and a queue is not, so this comparison always raises
             self._compare(
                 "x-queue-type", self.arguments["x-queue-type"], "stream" if kind == "topic" else "quorum"
             )
@@ -153,14 +153,14 @@ class Declaration:
         if received == current:
             return
         if received is None or current is None:
-            shown = [
+            shown_received, shown_current = [
                 "none" if value is None else f"the value '{_text(value)}' of type '{_type_name(value)}'"
                 for value in (received, current)
             ]
         else:
-            shown = [f"'{_text(value)}'" for value in (received, current)]
+            shown_received, shown_current = [f"'{_text(value)}'" for value in (received, current)]
         raise SettingInvalid(
-            f"inequivalent arg '{name}' for {self.label}: received {shown[0]} but current is {shown[1]}"
+            f"inequivalent arg '{name}' for {self.label}: received {shown_received} but current is {shown_current}"
         )
 
     def _stream_settings(self) -> dict[str, Any]:
@@ -182,7 +182,7 @@ class Declaration:
         if quorum and overflow == "reject-publish-dlx":  # which RabbitMQ accepts and ignores
             overflow = default_overflow
         drop_head_policy = "dead-letter" if has_dead_letter_exchange else "drop-oldest"
-        # A negative limit means no limit.
+        # RabbitMQ counts only the redeliveries, where Plait counts all deliveries. A negative limit means none.
         default_redeliveries = DELIVERY_LIMIT_DEFAULT if quorum and has_dead_letter_exchange else -1
         redeliveries = get("x-delivery-limit", default_redeliveries)
         ttl_ms = get("x-message-ttl")
@@ -204,6 +204,7 @@ class Declaration:
         }
 
     def _limit(self, name: str) -> int | None:
+        """Return a length limit, clamped to the range that Plait allows, or None if it was not declared."""
         value = self.arguments.get(name)
         return None if value is None else min(max(1, int(value)), QUANTITY_MAX)
 
@@ -257,8 +258,8 @@ def parse_declaration(
 
 def _encode_others(arguments: Mapping[str, Any], known: Mapping[str, Any]) -> str:
     """Return the value of the attribute OTHER_ARGUMENTS, or "" for none."""
-    # `settings` records x-dead-letter-strategy=at-most-once for a quorum queue even if it was not declared.
-    # A declared one is therefore kept here too, so that `given_arguments` can tell the two apart.
+    # Besides the unknown arguments, keep a declared x-dead-letter-strategy=at-most-once. `Declaration.settings`
+    # records that value for a quorum queue by default, so `given_arguments` needs this copy to know it was given.
     others = {key: value for key, value in arguments.items() if key not in known or known[key] == "at-most-once"}
     if not others:
         return ""
@@ -314,7 +315,8 @@ def inexact_settings(settings: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _is_approximated(argument: str, declared: Any, stored: Any) -> bool:
-    if type(declared) is bool or argument == "x-delivery-limit":  # 0 redeliveries are exactly 1 delivery
+    # These two are exact, but could match the test for 0 below: False equals 0, and 0 redeliveries are 1 delivery.
+    if type(declared) is bool or argument == "x-delivery-limit":
         return False
     if argument == "x-max-priority":
         return type(declared) is int and stored == PRIORITY_MAX and declared > PRIORITY_MAX
@@ -324,7 +326,7 @@ def _is_approximated(argument: str, declared: Any, stored: Any) -> bool:
 
 
 def _problem(name: str, value: Any) -> str:
-    """Return why an argument is invalid, or "" if it is valid."""
+    """Return why an argument is invalid, or "" if it is valid. Texts in braces imitate RabbitMQ's Erlang terms."""
     if name in _INTEGERS:
         low, high = _INTEGERS[name]
         if type(value) is not int:

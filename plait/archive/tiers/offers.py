@@ -1,12 +1,17 @@
 """Prepares the tiered partitions' offers before a checkpoint, and commits them after it.
 
-A *pack* is a stored object that holds many compressed *blobs*. An *extent* is a blob with the messages of one
-range of offsets. A partition's *tier* is its old records, which only the archive has. It is divided into *spans*,
-and each span has a stored *list* of its extents. An *offer* proposes new or replacement spans to a partition.
+A partition's old records can leave the nodes, so that only the archive (object storage) has them:
 
-A *checkpoint* is one numbered, incremental backup. It is made from a *cut*, a snapshot of the cluster with one
-*part* per Raft group, and its *index* has a `SavedPart` for each. A *borrowed* span is one that a restored topic
-still reads from the source cluster's folder.
+    tier            all of the partition's records that have left the nodes
+      span          a range of the tier's offsets, with a stored list of its extents
+        extent      a smaller range, whose messages are in one blob
+          blob      compressed bytes within a pack, which is one stored object
+
+An *offer* proposes new or replacement spans to a partition. A *borrowed* span is one that a restored topic still
+reads from the source cluster's folder.
+
+A *checkpoint* is one numbered, incremental backup. It is made from a *cut*, which is a snapshot of the cluster.
+The checkpoint's *index* maps each Raft group to a `SavedPart`, which says where that group's data is stored.
 
 A partition drops its records when it accepts an offer. So an offer is committed only after:
 
@@ -77,6 +82,7 @@ class Offers:
         for saved in without_offer:
             group = saved.part.group
             spans = copies.get(group, []) + merged.get(group, [])
+            # A copied or merged span may already replace the last span, which must not be replaced twice.
             spans += await self._extend(saved, cut.time_ms, may_replace_last=not spans)
             if spans:
                 offer = Offer(saved.tier.version, tuple(spans))
@@ -122,8 +128,11 @@ class Offers:
             last_span = saved.spans[-1]
             last_extents = self._lists.cached(last_span)
             if last_extents is not None and len(last_extents) < APPEND_EXTENTS:
+                # To replace the last span, the new one must begin at the same offset. It still leaves out the
+                # extents that retention has deleted since.
                 first_offset = last_span.first
-                extents = [extent for extent in last_extents if extent.end > saved.tier.start] + extents
+                retained = [extent for extent in last_extents if extent.end > saved.tier.start]
+                extents = retained + extents
         return await self._lists.write(first_offset, extents)
 
     async def _read_lists(self, offers: dict[int, Offer]) -> dict[Span, ReadOutcome]:
@@ -137,7 +146,8 @@ class Offers:
         intact = [span for span, outcome in lists.items() if not isinstance(outcome, DamagedObject)]
         if not intact:
             return ""
-        # Pack names sort by age. The newest list also exposes a node that reads an outdated copy of the archive.
+        # Use the newest list, because a node that reads an outdated copy of the archive would lack it. A newer
+        # pack has a name that sorts later.
         newest = max(intact, key=lambda span: span.blob.pack)
         return await self._cluster.run(FindUnreadable(newest))
 

@@ -137,19 +137,21 @@ class Suite:
         yield from self._restarts(waiting)
 
     def _speeds(self, waiting: int) -> Iterator[Measurement]:
-        """Compare median throughput at a short and a long backlog, alternating rounds to reduce noise."""
-        # The results of the rounds, by the length of the backlog.
-        done: dict[int, list[Result]] = {WORKLOAD.short_backlog: [], waiting: []}
+        """Compare median throughput at a short and a long backlog, alternating rounds to reduce noise.
+
+        In the scenario "hold", a producer refills the queue as it is consumed, so the backlog stays constant.
+        """
+        results_by_length: dict[int, list[Result]] = {WORKLOAD.short_backlog: [], waiting: []}
         records = self._records(WORKLOAD.hold)
         for _ in range(WORKLOAD.hold_rounds):
-            for length, results in done.items():
+            for length, results in results_by_length.items():
                 name = "long" if length == waiting else "short"
                 results.append(
                     self._load("hold", f"{length:,} waiting", name=name, records=records, waiting=length)
                 )
         median_runs = {
             length: sorted(results, key=lambda result: result.rate)[len(results) // 2]
-            for length, results in done.items()
+            for length, results in results_by_length.items()
         }
         for length, result in median_runs.items():
             yield Measurement(
@@ -209,7 +211,7 @@ class Suite:
         return memory_bytes(self._running().pid) / MB
 
     def _records(self, records: int) -> int:
-        """Apply --scale to a record count, and round it to whole sets of payloads."""
+        """Apply --scale to a record count, and round it to a multiple of the number of distinct payloads."""
         return max(WORKLOAD.values, round(records * self._scale / WORKLOAD.values) * WORKLOAD.values)
 
     def _name(self, what: str) -> str:

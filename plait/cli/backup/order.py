@@ -32,7 +32,8 @@ def sources_first(entries: list[Entry]) -> list[TopicEntry]:
     for entry in entries:
         for source, target in _edges(entry):
             targets[source].append(target)
-    # Patterns are not evaluated here, so every exchange may lead to a policy's alternate exchange.
+    # A policy can give an exchange an alternate exchange. The policies' patterns are not evaluated here, so assume
+    # that every policy applies to every exchange.
     alternates = [entry.definition.get(ALTERNATE_EXCHANGE) for entry in entries if isinstance(entry, PolicyEntry)]
     alternate_nodes = [("exchange", name) for name in alternates if name]
     for entry in entries:
@@ -44,7 +45,10 @@ def sources_first(entries: list[Entry]) -> list[TopicEntry]:
 
 
 def _postorder(roots: Iterator[Node], targets: dict[Node, list[Node]]) -> list[Node]:
-    """Search depth first, and list each node after those that it leads to. A chain may be too long to recurse."""
+    """Search depth first, and list each node after those that it leads to.
+
+    This keeps its own stack, because a chain of queues may be too long for recursion.
+    """
     seen: set[Node] = set()
     finished: list[Node] = []
     for root in roots:
@@ -88,7 +92,8 @@ def _dead_letter_edges(name: str, settings: dict[str, Any]) -> Iterator[tuple[No
         yield source, ("queue", settings["dead_letter"])
     if settings.get("dead_letter_exchange"):
         yield source, ("exchange", settings["dead_letter_exchange"])
-    elif routing_key:  # the default exchange, in the queue's namespace
-        # The part before a dot may or may not be a namespace, so both readings get an edge.
+    elif routing_key:
+        # The default exchange routes to the queue of that name in the same namespace. A queue named "shop.orders"
+        # may be in the namespace "shop" or in the default one, so both possible targets get an edge.
         yield source, ("queue", routing_key)
         yield source, ("queue", f"{name.partition('.')[0]}.{routing_key}")

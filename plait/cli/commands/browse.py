@@ -192,6 +192,7 @@ def history_gaps(history: Trace) -> list[str]:
     published_ms = history.published_ms or 0  # an unknown time counts as the oldest possible
     if published_ms < history.known_since_ms:
         return [f"history before {optional_time(history.known_since_ms)} is no longer available"]
+    # The broker discards acks sooner than other events. "gone" means that it no longer knows the outcome.
     if published_ms < history.acks_since_ms and history.state == "gone":
         return [f"acknowledgements before {optional_time(history.acks_since_ms)} are no longer available"]
     return []

@@ -89,9 +89,10 @@ async def run_claim(
 ) -> None:
     """Take over stalled consumers' messages with a temporary consumer, and requeue or acknowledge them.
 
-    `open_consumer` must use prefetch=0, so that it receives only the claimed messages.
+    `open_consumer` must use prefetch=0, so that it receives only the claimed messages. `label` is "queue NAME" or
+    "subscription NAME".
     """
-    _, _, name = label.partition(" ")  # "queue NAME" or "subscription NAME"
+    _, _, name = label.partition(" ")
     ack = flags.ack or flags.take
     async with await open_consumer(client) as consumer:  # closing requeues unacknowledged messages
         # `counts=False` keeps the claim from counting as a delivery.
@@ -174,7 +175,7 @@ async def _wait_for_redrive(queue: Queue, status: RedriveStatus) -> RedriveStatu
     previous_problem = ""
     with Progress(f"redrive {queue.name}", None) as progress:
         while status.state == "running":
-            if status.problem != previous_problem and status.problem:
+            if status.problem and status.problem != previous_problem:
                 exit_codes.print_error(f"blocked: {status.problem}")
             previous_problem = status.problem
             moved_before = status.moved

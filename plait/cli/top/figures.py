@@ -81,13 +81,16 @@ class Selection:
         matching = [row for row in rows if text in full_name(row).casefold()]
         if self.only_stuck:
             matching = [row for row in matching if is_stuck(row["stuck"])]
-        matching.sort(key=full_name)
+        matching.sort(key=full_name)  # the next sort is stable, so names decide between equal ranks
         if self.sort != "name":
             matching.sort(key=self._rank, reverse=True)
         return matching
 
     def _rank(self, row: Row) -> tuple[bool, float, bool, float]:
-        """Return the sort key, highest first: unknown figures, the chosen column, being stuck, traffic."""
+        """Return the key for sorting in descending order.
+
+        Rows with unknown figures come first. Then the chosen column decides, then being stuck, and then traffic.
+        """
         figure = row[SORT_FIELDS[self.sort]] or 0
         traffic = (row["publish_rate"] or 0) + (row["consume_rate"] or 0)
         return _is_unknown(row), figure, is_stuck(row["stuck"]), traffic

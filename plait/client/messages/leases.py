@@ -57,12 +57,12 @@ class Lease:
         self.open_records = count
         """The number of unsettled records: those from `first` to `last`, except any settled out of order."""
         self.ahead: list[int] | None = None
-        """Offsets that were settled out of order."""
+        """Offsets that were settled out of order, while an earlier one was still unsettled."""
         self.renewed_s = now_s
         self.incarnation = tracker.incarnation
         """The lease is void once this differs from the tracker's."""
         self.valid_until_s = 0.0
-        """The lease is certainly valid until this time. After it, the consumer checks with the broker first.
+        """The lease is certainly valid until this time. Later, the consumer asks the broker before relying on it.
 
         Setting it to 0 forces that check.
         """
@@ -179,7 +179,7 @@ class LeaseTracker:
         self.check_usable: Callable[[], None] = lambda: None
         """Raises if the client is closed, or belongs to another event loop or process."""
         self._dirty = dirty  # tells the consumer that it has work, such as settlements to send
-        self._leases: dict[Lease, None] = {}
+        self._leases: dict[Lease, None] = {}  # an ordered set, in the order of delivery
         self._settlements: dict[tuple[int, str, int, str], Settlement] = {}
         """The unsent settlements, by (partition, action, span_ms, error)."""
 
@@ -227,7 +227,8 @@ class LeaseTracker:
         settled = []
         for held in list(self._leases):  # in the order of delivery
             if held.partition == lease.partition:
-                for first, last in self._take_up_to(held, offset if held is lease else held.last):
+                up_to = offset if held is lease else held.last  # an earlier lease is settled completely
+                for first, last in self._take_up_to(held, up_to):
                     settlement.add(held.lease_id, first, last)
                     settled.append((first, last))
             if held is lease:
@@ -287,7 +288,7 @@ class LeaseTracker:
                 lease.ahead = []
             lease.ahead.append(offset)
         self.release(lease, 1)
-        # A consumer that the application has dropped cancels itself once it has no open record, so let it check.
+        # Wake the consumer. If the application has dropped it, it cancels itself once it has no open record.
         self._dirty()
 
     async def extend(self, lease: Lease, offset: int, span_ms: int) -> None:

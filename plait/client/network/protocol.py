@@ -146,13 +146,14 @@ class ConnectionCore(Generic[T]):
         for head, payload in self._reader.frames():
             response = parse_response(head, payload)
             if isinstance(response, Ok):
-                if self.welcome is None and self._uses_scram:
+                if self.welcome is None and self._uses_scram:  # a step of the login
                     events.append(response)
-                elif response.correlation:  # 0 marks a heartbeat, which can suggest another host
+                elif response.correlation:
                     events.append(ResponseReceived(self._token(response.correlation), response))
+                # Correlation id 0 marks a heartbeat. It causes no event unless it suggests another host.
                 elif SLOW_HOST in response.fields:
                     events.append(HostIsSlow())
-                elif NEARER_HOST in response.fields:
+                elif NEARER_HOST in response.fields:  # the last field is that host's address
                     events.append(NearerHost(response.fields[-1]))
             elif isinstance(response, (Deliver, ConsumerGone)):
                 events.append(response)
@@ -172,7 +173,7 @@ class ConnectionCore(Generic[T]):
     def _send(self, request: Request, payload: Sequence[Buffer]) -> None:
         head = request.head()
         frame = encode_frame(head, payload)
-        check_integers(head, frame[0])
+        check_integers(head, frame[0])  # the frame's first buffer contains the encoded head
         self._outgoing += frame
 
     def _on_welcome(self, response: Welcome) -> Welcome:

@@ -295,7 +295,7 @@ class Browsable:
             number, priority, offset = _parse_cursor(after)
         else:
             number = partition or 0
-            priority = PRIORITY_MAX
+            priority = PRIORITY_MAX  # a scan starts at the highest priority
             offset = from_offset
         last = self.partitions - 1 if partition is None else partition
         items: list[T] = []
@@ -309,7 +309,7 @@ class Browsable:
                 result = await self._connection.request(request, Described)
                 items += read(result.description, number)
                 cursor = result.description["after"]
-                if cursor is not None:
+                if cursor is not None:  # the broker has stopped before the partition's end
                     priority, offset = cursor
                     return Page(items, f"{number}:{priority}:{offset}", leaderless)
             # Before ending, check whether partitions have been added.

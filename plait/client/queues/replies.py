@@ -74,17 +74,19 @@ class Replies:
         self._requests += 1
         correlation_id = str(self._requests)
         namespace = self._connection.namespace
-        if namespace:
+        if namespace:  # the responder needs it to find the reply queue, whose name is relative to it
             message.headers = (*header_pairs(message.headers, {}), (NAMESPACE_HEADER, namespace.encode()))
         prefix = "" if namespace else namespace_prefix(queue.name)
         reply_queue = self._queues.get(prefix)
         if reply_queue is None:
             reply_queue = self._queues[prefix] = _ReplyQueue(self._connection, self._open_queue, prefix)
-        future = reply_queue.waiting[correlation_id] = Future()
+        future: Future[Received] = Future()
+        reply_queue.waiting[correlation_id] = future
         try:
             with anyio.move_on_after(timeout_s) as scope:
                 await reply_queue.start().wait()
                 await self._connection.wait_until_up(timeout_s)  # a buffered request would outlive its timeout
+                # The request expires when this call stops waiting for its reply.
                 ttl_s = max(0.001, scope.deadline - anyio.current_time())
                 message.delivery.update(
                     {"reply_to": reply_queue.name, "correlation_id": correlation_id, "ttl_s": ttl_s}
@@ -121,10 +123,10 @@ class Replies:
 
         Each requester has its own reply queue, so the targets would otherwise pile up.
         """
-        accumulators = self._accumulators.by_name
+        accumulators = self._accumulators.by_name  # each holds the producer state and batches for one queue
         for name in list(self._targets)[:-TARGETS_MAX]:
             if name in accumulators:
-                if accumulators[name].unacknowledged():
+                if accumulators[name].unacknowledged():  # a reply is still being published
                     continue
                 accumulators.pop(name).close()
             del self._targets[name]

@@ -54,9 +54,10 @@ def record_headers(delivery: Delivery, queue: str, queue_ttl_ms: int | None = No
     """
     properties = as_published(delivery.properties)
     packed = _translated(properties, delivery.exchange, delivery.routing_key, queue)
-    if _ARRIVAL.encode() not in properties:
+    if _ARRIVAL.encode() not in properties:  # the age is unknown
         return packed
     headers = dict(read_headers(packed))
+    # The message and its queue may each have a TTL, and the shorter one applies.
     ttls_ms = [int(ttl) for ttl in (headers.get(TTL), queue_ttl_ms) if ttl is not None]
     age_ms = _age_ms(headers_of(properties))
     # Ignore an age beyond the TTL. It must come from a wrong clock, or RabbitMQ would have expired the message.

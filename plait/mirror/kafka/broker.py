@@ -46,7 +46,8 @@ def results(futures: Mapping[K, Future[Any]], *ignored: int) -> dict[K, Any]:
         try:
             succeeded[key] = future.result()
         except KafkaException as error:
-            if error.args[0].code() not in ignored:
+            kafka_error = error.args[0]
+            if kafka_error.code() not in ignored:
                 raise
     return succeeded
 
@@ -57,6 +58,7 @@ class KafkaBroker:
         self.url = endpoint.url
         self._endpoint = endpoint
         self._errors: list[KafkaError] = []
+        # The job keeps the known addresses, so that they outlive this connection.
         self._addresses = context.job.discovered.setdefault(self.url, set())
         self._addresses.update(join_address(host, port) for host, port in endpoint.hosts)
         self.settings: dict[str, Any] = {

@@ -9,9 +9,12 @@ A partition's `ReturnPlan` maps the offsets. It lists anchors: pairs of an offse
 offset in the other broker. Both count up together until the next anchor, which follows a gap in Plait's offsets. A
 "step" is an update of the plan, with only the new anchors.
 
-A plan's `confirmed` is the offset in Plait below which the other broker has confirmed all records. `planned_end`
-is the end offset that the other broker will have once all that was sent has arrived. Up to `same_until`, both
-brokers have the same offsets. Plait is the "source", and the other broker the "target".
+Plait is the "source", and the other broker the "target". With the anchors (100, 100) and (110, 105), the source's
+offsets 100 to 104 keep their numbers, 105 to 109 are a gap, and 110 becomes the target's 105. A plan also has:
+
+- `confirmed`: the source's offset below which the target has confirmed all records.
+- `planned_end`: the end offset that the target will have once all that was sent has arrived.
+- `same_until`: the offset up to which both brokers have the same offsets.
 
 A `Task` is the work on one topic or stream. `link.guard(task)` catches a permanent error and stores it in
 `task.problem`, which stops only that task.
@@ -112,9 +115,12 @@ class OutboundLogs(LogCopier):
     def _first_difference(
         self, partition: Partition, plan: ReturnPlan, first: int, target: Bounds, tolerates_missing: bool
     ) -> str:
-        """Compare the records that both brokers should still have, from Plait's offset `first` on."""
+        """Compare the records that both brokers should still have, from Plait's offset `first` on.
+
+        Returns a description of the first difference, or "" if there is none.
+        """
         first = max(first, self._bounds[partition].start)
-        if to_target(plan, first) < target.start:
+        if to_target(plan, first) < target.start:  # the target has already deleted that record
             first = to_source(plan, target.start)
         in_plait = range(first, _position(plan, target.end))
         in_target = range(to_target(plan, first), min(target.end, plan.planned_end))
@@ -148,15 +154,16 @@ class OutboundLogs(LogCopier):
         plan = self._plans[partition]
         expected = to_source(plan, plan.planned_end)  # Plait's next offset, unless there is a gap
         anchors = []
-        for target, record in enumerate(chunk.records, plan.planned_end):
+        for target_offset, record in enumerate(chunk.records, plan.planned_end):
             if record.offset != expected:
-                anchors.append((record.offset, target))
+                anchors.append((record.offset, target_offset))
             expected = record.offset + 1
         planned_end = plan.planned_end + len(chunk.records)
         # The chunk can also end with a gap, such as a transaction marker.
         if chunk.end != expected:
             anchors.append((chunk.end, planned_end))
-        return ReturnPlan(plan.step + 1, plan.same_until, anchors, self._positions[partition], planned_end)
+        confirmed = self._positions[partition]  # the chunk begins here, and all earlier records have arrived
+        return ReturnPlan(plan.step + 1, plan.same_until, anchors, confirmed, planned_end)
 
     def _plan(self, steps: dict[Partition, ReturnPlan]) -> None:
         """Store the steps in Plait, and add them to the plans in memory."""
@@ -199,8 +206,11 @@ class OutboundLogs(LogCopier):
                 continue
             self._plans[partition] = plan
             first_source, first_target = plan.anchors[0]
-            findings = [self._first_difference(partition, plan, first_source, target, is_compacted)]
+            findings = [
+                self._first_difference(partition, plan, first_source, target, tolerates_missing=is_compacted)
+            ]
             has_all_anchors = len(plan.anchors) < ANCHORS_MAX  # a full plan forgets its oldest anchors
+            # The target's records between `same_until` and the plan's start never reached Plait.
             if first_target > plan.same_until and has_all_anchors:
                 findings.append(
                     f"offsets {plan.same_until} to {first_target - 1} of the other broker have no match"

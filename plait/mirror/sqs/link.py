@@ -78,7 +78,7 @@ class SqsLink(Link):
         listed = self._source.names()
         names = list(filter(self.context.wants, listed))
         if job.only:
-            for name in names:  # also visits the names that it appends
+            for name in names:  # the loop also visits appended names, so it follows chains of dead-letter queues
                 dlq = dead_letter_queue(self._source.attributes(name))
                 if dlq not in listed or dlq in names:
                     continue
@@ -149,9 +149,10 @@ class SqsLink(Link):
         return True
 
     def _check_region(self, name: str) -> None:
-        """Refuse a region other than Plait's --sqs-region, because Plait stores its queues under other names.
+        """Refuse to use Plait's gateway with a region other than its --sqs-region.
 
-        The URL of such a queue has REGION.ACCOUNT in place of the account.
+        Plait stores the queues of another region under prefixed names. The URL of such a queue gives it away,
+        because it has REGION.ACCOUNT in place of the account.
         """
         if f"/{self._gateway.region}." in urlsplit(self._gateway.url(name)).path:
             raise MirrorError("only Plait's --sqs-region can be mirrored; name it in --gateway, with ?region=")
@@ -181,10 +182,11 @@ class SqsLink(Link):
         for task, movers in self._movers.items():
             for number, mover in enumerate(movers):
                 # `held` has the messages that the mover has received, but the target has not yet taken.
+                # Mover 0 is always needed, and each later one only with enough backlog.
                 is_needed = mover.held or (task.lag or 0) >= number * BACKLOG_PER_MOVER
                 if is_needed and mover not in self._moving and time.monotonic() >= mover.due_s:
                     self._moving[mover] = self._pool.submit(mover.move)
-        if not self._moving:
+        if not self._moving:  # `wait` returns at once if it gets no futures
             time.sleep(POLL_S)
         wait(self._moving.values(), POLL_S, FIRST_COMPLETED)
         for mover in [mover for mover, moved in self._moving.items() if moved.done()]:
