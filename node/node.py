@@ -6,8 +6,8 @@ the gateways before the node.
 
 The *catalogue* is the cluster's replicated metadata. A *shard* is one of several nodes that a host may run.
 
-A node's *incarnation* is its start count. Commands are built with a time of 0 here, which is set when they are
-submitted.
+A node's *incarnation* is its start count. Catalogue commands are built here with `log_time_ms=0`, and get their
+real time when they are submitted. A service's `reconcile` makes it look at the current state again.
 
 The *founders* are the nodes that bootstrapped the cluster. `identity.founders` is empty until they have done so,
 and stays empty on a node that joined later.
@@ -298,6 +298,7 @@ class Node:
         self.peers.members_only = True
 
     def _has_peer_port(self) -> bool:
+        """Return whether this node advertises a peer address whose port is known."""
         if self._peer is None:
             return False
         _, port = self._peer
@@ -323,7 +324,10 @@ class Node:
         environment.tasks.spawn("clock", self.clock_monitor.run, self._on_tick)
 
     def _check_storage(self, identity: NodeIdentity | None) -> None:
-        """Raise StorageDamaged if data of unknown Raft groups was lost, and no other host has a copy."""
+        """Raise StorageDamaged if data is lost and no other host can have a copy.
+
+        This is about `unattributed_loss`: damage for which the store cannot tell which Raft groups it has hit.
+        """
         if identity is None:
             return
         nodes = {*identity.addresses, *(self._settings.initial or ())}
@@ -357,9 +361,14 @@ class Node:
         return replace(alone, cluster=alone.cluster_id)
 
     async def _take_initial_place(self, identity: NodeIdentity, initial: Mapping[int, Address]) -> NodeIdentity:
-        """Treat `initial` as a join list if this node replaces one of its members."""
+        """Handle a node that starts with `initial`, although its cluster may have been bootstrapped long ago.
+
+        If the node has no data, and the cluster has drained or removed its id, it joins under a new id. The other
+        addresses in `initial` then serve as `join`. Otherwise this changes nothing.
+        """
         others = [address for node, address in initial.items() if node != self._settings.node_id]
-        if others and identity.node_id == self._settings.node_id and not self.store.groups():
+        has_configured_id = identity.node_id == self._settings.node_id
+        if others and has_configured_id and not self.store.groups():
             join = self._join_request(identity)
             identity = await replace_initial_node(self._environment, identity, others, join, self._key)
         if identity.node_id > max(initial):  # the cluster has given this node a new id
@@ -430,6 +439,7 @@ class Node:
             self._peer_addresses.announce(
                 {node: join_address(*address) for node, address in settings.initial.items()}
             )
+        # Bootstrap if that is still to do. A replacement node has no founders either, but has joined a cluster.
         if (
             settings.initial is not None
             and not identity.founders
@@ -447,6 +457,7 @@ class Node:
         try:
             listening = await self.peers.listen(host, port)
         except OSError as error:
+            # A node that has founded its cluster alone can do without the peer port.
             if settings.peer_optional and list(self._identity.identity.founders) == [self.node_id]:
                 self._logger.warning("no node can join this one", address=f"{host}:{port}", why=error.strerror)
                 return
@@ -464,7 +475,7 @@ class Node:
     def _abort_startup(self, reason: str, error: type[PlaitError] = StorageDamaged) -> None:
         """Abort startup because a peer reports that this data directory is stale or that the node was removed."""
 
-        # This is called from a peer link. An error in a task of its own ends the whole node.
+        # Raising here would reach only the peer link that calls this. An error in a new task ends the whole node.
         async def end() -> None:
             raise error(f"{reason} [reported by another node]")
 
@@ -501,6 +512,7 @@ class Node:
         self.metadata = metadata
         self.health.metadata = metadata
         self.clock_monitor.voters = self._other_hosts
+        # Full WAL files may be kept as segments only from level 7 on, because older releases cannot read them.
         self.store.keep_wal_files(lambda: metadata.catalogue.features_used >= LEVEL_7)
         self.store.stagger_rotation(identity.node_id)
         self.store.throttle.delay_ms = self._background_delay_ms
@@ -547,8 +559,9 @@ class Node:
     def _record_peer_starts(self) -> None:
         """Give the links each peer's registered start count, so that they reject a stale data directory."""
         for node in self.metadata.catalogue.nodes():
-            # The links refuse a peer whose start count is below `later`. They accept the registered count itself,
-            # because a peer that was only cut off returns without a restart.
+            # `seen.number` is the last start of which this node has direct knowledge. If the catalogue knows a
+            # later one, it is stored as `later`, and the links refuse a peer whose start count is below it. They
+            # accept an equal count, because a peer that was only cut off returns without a restart.
             start = node.incarnation
             seen = self.peers.last_incarnation(node.node_id)
             if start > seen.number and node.node_id != self.node_id:
@@ -808,7 +821,7 @@ class Node:
         catalogue = self.metadata.catalogue
         if catalogue.features >= LEVEL_9:
             self.peers.hosts.set_hosts(catalogue.hosts_by_node())
-        if result is None or isinstance(result.value, ClusterNode):
+        if result is None or isinstance(result.value, ClusterNode):  # a node's record has changed
             self._peer_addresses.reconcile(self.metadata.catalogue)
             self._leader_balancer.reconcile()
             self._controller.reconcile()
@@ -859,11 +872,13 @@ class Node:
             self._announcements.forget(result.value.groups)
             # If this was a temporary queue, there is no more need to ask its node about it.
             self.broker.temporary.note_settled(result.value.name)
+        # Some queues behave differently depending on whether their dead-letter target exists.
         if result is None:
             self.replicas.on_target_changed(None)
         elif isinstance(result.command, CreateTopic | DeleteTopic) and isinstance(result.value, Topic):
             self.replicas.on_target_changed(result.value.name)
         self.replicas.on_catalogue_change(result)
+        # Check the logins after any change of an account, and after the catalogue's time was set back.
         if result is None or isinstance(result.command, AccountCommand | RewindTime):
             self.broker.auth.on_users_changed()
         if result is None or isinstance(result.command, ResizeTopic | DeleteTopic | SubscriptionCommand):
@@ -911,6 +926,7 @@ class Node:
 
     def _actor_failed(self, actor: Actor, error: Exception) -> None:
         """Take the replica whose actor raised out of service. The rest of the node keeps running."""
+        # The actor is either a Raft group itself, or may belong to one, as a partition does.
         group = actor if isinstance(actor, Group) else getattr(actor, "group", None)
         if isinstance(group, Group):
             group.fence(f"{actor.name} failed: {error!r}")

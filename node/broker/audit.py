@@ -1,6 +1,9 @@
 """A node's audit log: administrative requests and their outcomes, refused logins and denied permissions.
 
 A request is logged before it runs, so that a crash cannot hide it. Its outcome follows under the same number.
+
+A *refusal* is a refused login or a denied permission. Refusals are rate-limited separately for each *kind*: a
+user whose permissions are denied, or a client and the reason why its logins fail.
 """
 
 from __future__ import annotations
@@ -22,7 +25,7 @@ REFUSALS_LOGGED = 10
 """Maximum refusals of one kind logged in REFUSALS_WINDOW_S. A later entry says how many were left out."""
 REFUSALS_WINDOW_S = 10
 KINDS_MAX = 10_000
-"""Maximum kinds that are tracked. Denials have one kind per user, and failed logins one per client and reason."""
+"""Maximum kinds of refusals that are tracked."""
 REQUESTS_KEPT = 1_000
 REFUSALS_KEPT = 200
 """How many entries stay in memory for the console. Refusals have their own limit, so they displace no request."""
@@ -50,7 +53,10 @@ class AuditEntry(Struct):
 
 
 class AuditedRequest:
-    """Logs the outcome of the `with` block, or of the promise that it follows. A routine request has no entry."""
+    """Logs a request's outcome at the end of a `with` block, or when the promise passed to `follow` completes.
+
+    `entry` is None for a routine request (see `AuditLog.request`), whose outcome is not logged.
+    """
 
     def __init__(self, who: Principal, entry: AuditEntry | None, number: int) -> None:
         self._entry = entry
@@ -102,7 +108,8 @@ class AuditLog:
         self._numbers = itertools.count(1)
         self._requests: deque[AuditEntry] = deque(maxlen=REQUESTS_KEPT)
         self._refusals: deque[AuditEntry] = deque(maxlen=REFUSALS_KEPT)
-        self._windows: dict[object, tuple[int, int]] = {}  # by kind: (end of the window in ns, refusals in it)
+        self._windows: dict[object, tuple[int, int]] = {}
+        """Maps a kind of refusal to (the end of its rate limit's window in ns, its count in that window)."""
 
     def recent(self) -> list[AuditEntry]:
         return [*self._requests, *self._refusals]

@@ -1,9 +1,13 @@
 """Soft leases: kept only in the leader's memory, for queues with `leases="soft"` and share groups on topics.
 
-An acknowledgement of a soft lease is logged by offset (ACK_SOFT). The replicated state sees the records as
-unleased, so any other command is preceded by MAKE_DURABLE for the soft leases that it may affect, in the order in
-which they were granted. No soft lease is granted while a command other than a lease or settlement is in flight. A
-lease held for SOFT_MS also becomes durable, so only the state machine handles timeouts.
+A *lease* is a delivery that awaits its *settlement*, such as an ack. Normally it is written to the Raft log before
+the delivery. A soft lease saves that write, so the replicated state sees its records as unleased. Therefore:
+
+- Its ack names the records by offset (ACK_SOFT).
+- Before any other command that may affect it, it is written to the log (MAKE_DURABLE). Soft leases are written in
+  the order in which they were granted.
+- No soft lease is granted while a command other than a lease or settlement is in flight.
+- It also becomes durable once it is SOFT_MS old, so only the state machine handles timeouts.
 
 The leader confirms its leadership with ReadIndex, which needs no disk write, before delivering. Otherwise a
 deposed leader could deliver records that its successor's consumers have acknowledged.
@@ -12,6 +16,9 @@ A leader change loses the soft leases, and their records are redelivered. Lease 
 leader committed, so no other leader reuses them and a late settlement is reported as a lost lease.
 
 The records of a soft lease are *reserved* in the leader's memory, so that no other consumer gets them.
+
+A command is a list: its number, and then its arguments. Its *cost* is the number of stored ranges that it touches,
+and one log entry may cost ENTRY_RANGES_MAX.
 """
 
 from __future__ import annotations
@@ -90,7 +97,7 @@ class SoftLeases:
         self._unconfirmed: dict[int, list[SoftLease]] = {}  # by the id of the leadership check they wait for
         self._last_check_id = 0
         self.acking = 0
-        """The ranges in acks of soft leases that are not applied yet. Each may split a stored range."""
+        """The number of ranges in the soft acks that are in flight. Each may split a stored range."""
         self.clear()
 
     def clear(self) -> None:
@@ -113,8 +120,9 @@ class SoftLeases:
     @property
     def is_open(self) -> bool:
         """Whether new leases may be kept in memory for now, instead of being written to the log."""
-        # Each log entry owns LEASE_POSITIONS lease ids, of which its commands use at most the first
-        # ENTRY_RANGES_MAX. Soft leases take the rest of those of `entry`, except the last ENTRY_RANGES_MAX.
+        # Log entry N owns the LEASE_POSITIONS lease ids from N * LEASE_POSITIONS on. Its own commands use at most
+        # the first ENTRY_RANGES_MAX of them. Soft leases borrow the unused ids of `self.entry`, and stop
+        # ENTRY_RANGES_MAX before their end.
         ids_end = (self.entry + 1) * LEASE_POSITIONS
         has_room = self._ranges < SOFT_RANGES_MAX and self._last_id + ENTRY_RANGES_MAX < ids_end
         has_own_entry = self.entry > 0
@@ -193,7 +201,8 @@ class SoftLeases:
         last = self._due(log_time_ms)  # the soft leases up to this id must become durable
         for position, (command, waiter) in enumerate(commands):
             number = command[0]
-            if declaration_of(command).settles:  # it affects only the leases that it names
+            if declaration_of(command).settles:
+                # A settlement affects only the leases that it names. A soft ack needs none to be durable.
                 if self._held and number != lease_commands.ack_soft.number:
                     _, _, items, *_ = command
                     for lease_id, _, _ in items:
@@ -202,7 +211,7 @@ class SoftLeases:
                 continue
             # Any other command may affect every soft lease.
             last = self._last_id
-            if number != lease_commands.lease.number:
+            if number != lease_commands.lease.number:  # grant no soft lease until this command is applied
                 self._others += 1
                 commands[position] = command, partial(self._on_applied, waiter)
         if not self._held:
@@ -220,13 +229,14 @@ class SoftLeases:
     def split_item(self, item: LeaseItem) -> Sequence[LeaseItem]:
         """Split a (lease id, first, last) of a soft lease into parts that each fit one log entry.
 
-        Returns nothing for a replicated lease, which `SharedSubscription.split_item` splits.
+        Returns () for a replicated lease, which `SharedSubscription.split_item` splits instead.
         """
         lease_id, first, last = item
         lease = self._held.get(lease_id) or self._writing.get(lease_id)
         if lease is None:
             return ()
         parts = []
+        # The parts must cover first..last without holes, so each begins right after the one before.
         for chunk in self._chunks(lease, first, last):
             _, chunk_last = chunk[-1]
             parts.append((lease_id, first, chunk_last))
@@ -341,11 +351,11 @@ def _split_ranges(shared: SharedSubscription, ranges: list[Range]) -> Iterator[l
     chunk: list[Range] = []
     for first, last in ranges:
         while (cost := shared.cost(first, last)) > cost_left:
-            if chunk:
+            if chunk:  # the range does not fit in this chunk, so try a new one
                 yield chunk
                 chunk = []
                 cost_left = ENTRY_RANGES_MAX
-            elif (until := shared.chunk_end(first, cost_left)) <= last:
+            elif (until := shared.chunk_end(first, cost_left)) <= last:  # it is too large even for an empty chunk
                 yield [(first, until - 1)]
                 first = until
             else:  # the range cannot be cut any smaller

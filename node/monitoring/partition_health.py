@@ -23,7 +23,7 @@ PROBLEMS = (NO_LEADER, TOO_FEW_REPLICAS, MOVE_DEFERRED)
 """In order of severity."""
 
 CaughtUp = Sequence[Collection[int]]
-"""The nodes of a Raft group's caught-up voters, and those of its caught-up learners."""
+"""A pair of node lists: those with a Raft group's caught-up voters, and those with its caught-up learners."""
 Leaderships = Mapping[int, CaughtUp]
 """One node's report: the caught-up replicas of each Raft group that it leads with a majority."""
 
@@ -52,7 +52,10 @@ class PartitionHealth:
         local_replica: Callable[[int], Group | None],
         hung: Collection[int],
     ) -> None:
-        """`reports` is by node. It lacks the nodes that are up but run an older version or answered too late."""
+        """`reports` maps each node to its report. `hung` has the nodes whose disks hang.
+
+        A node that is up has no report if it runs an older version, or has answered too late.
+        """
         self._catalogue = catalogue
         self._up = set(up)
         self._replicating = self._up.difference(hung)
@@ -106,8 +109,10 @@ class PartitionHealth:
         return node in self._up
 
     def _has_leader(self, group: int, assignment: Assignment) -> bool:
+        # If a majority cannot write, the group counts as leaderless, although its leader has not noticed. This is
+        # judged only for a `settled` assignment, in which no replicas are moving.
         if self._stalled and assignment.settled and not assignment.has_majority_without(self._stalled):
-            return False  # a leader does not notice that a majority cannot write
+            return False
         return group in self._led or self._may_have_unreported_leader(group, assignment)
 
     def _reported_in_sync(self, group: int, assignment: Assignment, assigned: set[int]) -> set[int]:
@@ -118,7 +123,7 @@ class PartitionHealth:
         if group not in self._led:
             return assigned
         voters, learners = self._led[group]
-        if group == METADATA_GROUP or not learners:
+        if group == METADATA_GROUP or not learners:  # in the catalogue's own Raft group, only voters count
             return set(voters)
         intended_learners = set(learners).difference(assignment.voters.values())
         return intended_learners.union(voters)

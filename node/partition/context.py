@@ -1,4 +1,9 @@
-"""The node-wide dependencies of partitions."""
+"""The node-wide dependencies of partitions.
+
+The *catalogue* is the cluster's replicated metadata. A `Topic` is its record of a topic or a queue. A *shared
+subscription* consumes a topic like a queue. A *window* holds the delivery states of a queue's or subscription's
+unacknowledged messages.
+"""
 
 from __future__ import annotations
 
@@ -58,7 +63,7 @@ class DeadLetterRouter(Protocol):
         """Bring the catalogue up to date. Raises PlaitError."""
 
     async def current_route(self, queue: str) -> Route:
-        """Bring the catalogue up to date, and return the queue's settings. Raises PlaitError."""
+        """Bring the catalogue up to date, and return where the queue's dead letters go. Raises PlaitError."""
 
     async def match(self, queue: str, exchange: str, routing_keys: Sequence[str], headers: Headers) -> list[Topic]:
         """Route a message from an exchange in the queue's namespace."""
@@ -145,7 +150,8 @@ class PartitionContext:
     stream_cache: EntryCache = field(init=False)
     closed_traffic: TrafficCounters = field(default_factory=TrafficCounters)
     """The summed counters of closed partitions."""
-    # These are bound methods. Binding them once here saves an object in each of up to 100,000 partitions.
+    # These four hold the private methods of the same names, below. Each lookup of a method creates an object, so
+    # binding them once here saves that object in each of up to 100,000 partitions.
     has_spare_memory: Callable[[], bool] = field(init=False)
     count_full_window: Callable[[], None] = field(init=False)
     allows_large_windows: Callable[[], bool] = field(init=False)
@@ -176,12 +182,12 @@ class PartitionContext:
         self.pressure.limits_reached.update([WINDOW_LIMIT])
 
     def _allows_large_windows(self) -> bool:
-        """Return whether subscriptions may have LARGE_WINDOW_MAX messages in flight."""
+        """Return whether a window may grow beyond its normal limit, up to LARGE_WINDOW_MAX messages."""
         is_below_memory_limit = self.pressure.memory_percent < 100
         return is_below_memory_limit and self.features() >= LEVEL_7
 
     def _dead_letters_may_be_dropped(self, group: int) -> bool:
-        """Return whether the dead letters of a Raft group's queue are dropped by a full target, as in RabbitMQ."""
+        """Return whether a full target drops the dead letters that come from a Raft group, as in RabbitMQ."""
         router = self.dead_letter_router
         # This is a setting of the queue that sends the dead letters, not of their target.
         source = self.topic(router.queue_name(group)) if router is not None else None

@@ -7,13 +7,15 @@ A queue that rejects on overflow checks each batch before it is proposed. There 
 
 - A batch of at-most-once dead letters is stored whole, and those that do not fit are then dropped.
 - For other dead letters from an exchange, the refusal tells the sender how many would fit.
-- With `reject-publish-dlx`, the publisher's node resends rejected messages, to be stored and dead-lettered.
+- With `reject-publish-dlx`, the publisher's node resends rejected messages, to be stored and then dropped as dead
+  letters.
 
 A queue that evicts on overflow stores everything and offers it to the consumers. If it is then too long, for
 whatever reason, it evicts from the head of the delivery order. Rule: only ready messages are evicted, and only
 while the queue exceeds its limit.
 
-The queue's *window* holds the delivery states of its records, up to the offset `window.end`.
+The queue's *window* holds the delivery states of its records, up to the offset `window.end`. Later records have
+never been delivered. A `QueuedCommand` is a command to propose, with the callback for its result.
 
 A record is "reserved" once the leader has picked it for a lease or an eviction that the replicated state does not
 show yet. `end` is the offset after the last record to count, which may be uncommitted.
@@ -99,6 +101,7 @@ def length_limit_of(settings: Settings, features: int) -> LengthLimit | None:
         return None
 
     def limit(declared: int | None, setting: int | None) -> int | None:
+        """Return the setting's current value if the client declared this limit, and otherwise None."""
         if declared is None:
             return None
         return 0 if declared == 0 and setting == 1 else setting  # the settings store a declared 0 as 1
@@ -150,7 +153,7 @@ class LengthLimiter:
     def ready_records(self, end: int) -> int:
         """Count the ready records, given that the log will reach the offset `end`."""
         window = self._shared.window
-        waiting_in_window = window.counts[RETURNED]
+        waiting_in_window = window.counts[RETURNED]  # the state of the window's ready records
         never_delivered = max(0, end - window.end)
         return max(0, waiting_in_window + never_delivered - window.reserved.count)
 
@@ -165,6 +168,7 @@ class LengthLimiter:
 
     def _bytes_of(self, first: int, last: int) -> int:
         committed = self._state.next_offset
+        # The window has the sizes of the committed records, and `_proposed_sizes` those of the later ones.
         proposed = self._proposed_sizes.bytes_within(max(first, committed), last) if committed <= last else 0
         return proposed + self._shared.window.attributes.sizes.bytes_within(first, last)
 
@@ -182,7 +186,7 @@ class LengthLimiter:
         return [len(record.value or b"") for record in records_of(decompress_body(batch, header), header)]
 
     def rejected(self, count: int, sizes: Sequence[int], end: int, zero_ttl: Sequence[Range]) -> Iterator[int]:
-        """Yield the indexes of the records that RabbitMQ would reject, of a batch to be stored at `end`.
+        """For a batch of `count` records to be stored at `end`, yield the indexes that RabbitMQ would reject.
 
         `sizes` is the result of `measure`. The argument `zero_ttl` has the indexes of the batch's records with a
         TTL of 0, which need room to enter but do not occupy it. `self.zero_ttl` has such records of earlier
@@ -198,7 +202,7 @@ class LengthLimiter:
             credit = self.credit()  # how many records the consumers can take now
         spare_credit = credit - ready  # how many new records go straight to a consumer
 
-        # Count what occupies the queue once the consumers have taken all that they can.
+        # Count what occupies the queue once the consumers have taken all that they can, from its head.
         occupying = max(0, ready - credit)
         occupying_bytes = self._ready_bytes(end) - self._head_bytes(credit, end) if occupying else 0
         if occupying and self.zero_ttl.ranges:
@@ -223,13 +227,13 @@ class LengthLimiter:
             return
         expiring = {index for first, last in zero_ttl for index in range(first, last + 1)}
         for index, size in enumerate(sizes or repeat(0, count)):  # `sizes` is empty without a byte limit
-            if limit.is_quorum:  # it rejects only once it is over its limit
+            if limit.is_quorum:  # a quorum queue rejects only once it is already over its limit
                 is_full = limit.is_exceeded_by(occupying, occupying_bytes)
             else:  # a classic queue needs room for the message, even if a consumer is idle
                 is_full = limit.is_exceeded_by(occupying + 1, occupying_bytes + size)
             if is_full:
                 yield index
-            elif spare_credit > 0:
+            elif spare_credit > 0:  # a consumer takes it at once, so it occupies nothing
                 spare_credit -= 1
             elif index not in expiring:
                 occupying += 1
@@ -285,6 +289,8 @@ class LengthLimiter:
         self._proposed_sizes.remove(base_offset, HIGHEST_OFFSET - 1)  # sizes left by batches that were withdrawn
         if self._state.next_offset:
             self._proposed_sizes.remove(0, self._state.next_offset - 1)  # the window has the committed ones
+        # Each item of `attributes` describes a range of indexes in the batch. Records without one need a plain one
+        # for their size. Then each range is split wherever the size changes.
         uncovered = subtract([(0, len(sizes) - 1)], [(attrs.first, attrs.last) for attrs in attributes])
         plain = [RecordAttributes(first, last) for first, last in uncovered]
         sized = []
@@ -306,7 +312,10 @@ class LengthLimiter:
         return limit.is_exceeded_by(self.ready_records(end), self._ready_bytes(end))
 
     def evict_requeued(self, end: int) -> list[QueuedCommand]:
-        """Like `evict`, to be called before leasing: a classic queue evicts before it redelivers."""
+        """Call `evict` if messages were requeued into a classic queue, which evicts before it redelivers them.
+
+        Call this before leasing.
+        """
         if self.limit is None or self.limit.is_quorum or not self._shared.has_requeued:
             return []
         self._shared.has_requeued = False
@@ -357,7 +366,10 @@ class LengthLimiter:
         return commands
 
     def _expire_or_evict(self, reserved: list[Range], limit: LengthLimit) -> Iterator[QueuedCommand]:
-        """Remove records in order. One with a TTL of 0 expires, unless it exceeds the limit by itself."""
+        """Yield the commands that remove the `reserved` records, in order.
+
+        A record with a TTL of 0 counts as expired, unless it alone exceeds the limit. All others count as evicted.
+        """
         for expires, removals in groupby(self._split_by_reason(reserved, limit), key=attrgetter("expires")):
             ranges: list[Range] = []
             for removal in removals:

@@ -23,7 +23,7 @@ others does not expire.
 
 
 def zero_ttl_indexes(attributes: Iterable[RecordAttributes], log_time_ms: int) -> list[Range]:
-    """Return the records of a new batch that expire unless a consumer is waiting."""
+    """Return the index ranges of the records in a new batch that have a TTL of 0 and no delay."""
     return normalize(
         (attrs.first, attrs.last)
         for attrs in attributes
@@ -45,7 +45,7 @@ class ZeroTtlRecords:
         del self.ranges[RANGES_MAX:]
 
     def truncate(self, end: int) -> None:
-        """Forget the offsets from `end` on, which other records may get."""
+        """Forget the offsets from `end` on, because their batches were not stored and others may get them."""
         self.ranges = [(first, min(last, end - 1)) for first, last in self.ranges if first < end]
 
     def prune(self) -> None:

@@ -1,6 +1,7 @@
 """Reads the tenant of each record, from its key or a header.
 
-In a fair queue, tenants take turns to have their messages delivered. Its `fair_by` setting says where the name is.
+In a fair queue, tenants take turns to have their messages delivered. The queue's `fair_by` setting says where a
+record has its tenant's name: BY_KEY, or BY_HEADER followed by the name of a header.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ class TenantReader:
     def __init__(self, fair_by: str) -> None:
         self._is_by_key = fair_by == BY_KEY
         self._header = fair_by.removeprefix(BY_HEADER)
-        self._by_source: dict[bytes, bytes] = {}  # tenant names, by record key or encoded headers
+        self._by_source: dict[bytes, bytes] = {}  # maps a *source* (a key, or encoded headers) to its tenant
         self._names: dict[bytes, bytes] = {}  # the shared copy of each name
         self._cached_bytes = 0
 

@@ -2,6 +2,9 @@
 
 Small batches are checked inline and large ones in a thread. A client's later batches wait for its earlier ones.
 Results may therefore arrive late, and callbacks must recheck any state that they rely on.
+
+A large batch is decompressed and checked in *sections*. LEVEL_6 and LEVEL_7 are feature levels, which say what all
+nodes of the cluster can read.
 """
 
 from __future__ import annotations
@@ -61,15 +64,16 @@ def batch_limits(settings: Settings, node_limits: BatchLimits, size_bytes: int) 
         return node_limits
     record_bytes = node_limits.max_record_bytes
     batch_bytes = node_limits.max_batch_bytes
-    # A topic may have Kafka's max.message.bytes, which limits the compressed batch and may exceed the node's
-    # limits.
+    # A topic may have Kafka's config max.message.bytes. It limits the size of the compressed batch, and may exceed
+    # the node's limits.
     kafka_config_bytes = settings.rules.max_message_bytes or 0
     kafka_limit_bytes = min(kafka_config_bytes, RECORD_BYTES_MAX)
-    # That config also set `max_record_bytes`, either to its own value or capped at the node's limit. Any other
-    # value means that the setting was changed later, so the config no longer applies.
+    # Setting that config has also set `max_record_bytes`: to the same value, or to the node's limit if that is
+    # lower. Any other value means that `max_record_bytes` was changed later, and overrides the config.
     capped_config_bytes = min(kafka_config_bytes, record_bytes)
     kafka_config_applies = settings.max_record_bytes in (kafka_config_bytes, capped_config_bytes)
     if kafka_config_applies and size_bytes <= kafka_limit_bytes:
+        # Kafka would accept this batch, so raise the node's limits as far as the config allows.
         return BatchLimits(max(record_bytes, kafka_limit_bytes), max(batch_bytes, kafka_limit_bytes))
     return BatchLimits(record_limit_bytes(settings, record_bytes), batch_bytes)
 
@@ -98,8 +102,8 @@ def check_batch(
     """Check that every record of a published batch can be delivered. Run this through `BatchValidator.validate`.
 
     Returns the batch to store: a corrected copy if the header's highest timestamp is wrong, because searches by
-    time rely on it. Returns None if it needs a thread. `features` is the cluster's feature level. Raises
-    BatchInvalid or RecordTooLarge.
+    time rely on it. Returns None if the check is too slow for the event loop, and must be repeated in a thread.
+    `features` is the cluster's feature level. Raises BatchInvalid or RecordTooLarge.
     """
     max_bytes = (
         DECODED_BYTES_MAX if features >= LEVEL_7 else _limit_before_level_7(batch, header, limits, features)
@@ -113,7 +117,7 @@ def check_batch(
     first = 0  # the index in the batch of the section's first record
     for body, section in sections(batch, header, max_bytes):
         highest_ms = max(highest_ms, check_records(body, section, limits.max_record_bytes, max_headers, first))
-        # Each record needs a check only if there is a lower bound, or if the highest timestamp is invalid.
+        # Without a lower bound, a valid highest timestamp proves that all are valid. Otherwise check each record.
         if timestamps is not None and (timestamps.start > 0 or highest_ms not in timestamps):
             if is_on_event_loop and header.count > INLINE_PARSE_RECORDS:
                 return None
@@ -136,7 +140,8 @@ def _check_timestamps(records: Iterable[Record], valid: range, first: int, needs
     for index, record in enumerate(records, first):
         if needs_keys and record.key is None:
             continue  # the leader refuses it for the missing key, which Kafka reports first
-        if record.timestamp_ms >= 0 and record.timestamp_ms not in valid:
+        has_timestamp = record.timestamp_ms >= 0
+        if has_timestamp and record.timestamp_ms not in valid:
             raise BatchInvalid(
                 f"record {index} has the timestamp {record.timestamp_ms}, and the topic accepts {valid.start} to "
                 f"{valid.stop - 1}; nothing was stored: correct it, or change message.timestamp.*.max.ms",
@@ -168,8 +173,9 @@ class BatchValidator:
     ) -> Promise[T]:
         """Run `work` on a batch, and return a promise of its result or its PlaitError.
 
-        `work` receives the decompression limit and returns None if it needs a thread. `records` is the number of
-        records that it always visits. Each client's promises resolve in call order.
+        `work` receives the decompression limit and returns None if it needs a thread. `records` says how many
+        records it will have to visit: with too many, it runs in a thread at once. Each client's promises resolve
+        in call order.
         """
         promise: Promise[T] = Promise()
         if client not in self._queues and _run_inline(work, records, promise):

@@ -23,7 +23,7 @@ REPLY_BYTES_MAX = 64 << 20
 """Maximum size of the values that one operation returns."""
 READS = frozenset({"get", "stat"})
 GROWING = frozenset({"set", "add", "add_float"})
-"""The actions that are refused while the disks are full."""
+"""The actions that can create or enlarge a string. They are refused while the disks are full."""
 
 
 class Value(Struct, array_like=True, gc=False):
@@ -118,6 +118,7 @@ def encode_command(command: Command) -> list[bytes]:
     large: list[bytes] = []
 
     def reference(value: Value) -> Value:
+        """Return a small value as it is. Add a large one to `large`, and return its digest and size instead."""
         size_bytes = len(value.data)
         if size_bytes <= INLINE_BYTES_MAX:
             return value
@@ -140,7 +141,7 @@ def first_page(operations: Sequence[Operation]) -> list[Operation]:
     for count, operation in enumerate(operations):
         names += len(operation.names)
         size_bytes += len(operation.token) + sum(map(len, operation.values))
-        if count and (names > NAMES_MAX or size_bytes > PAGE_BYTES):
+        if count and (names > NAMES_MAX or size_bytes > PAGE_BYTES):  # the first one is always taken
             return list(operations[:count])
     return list(operations)
 

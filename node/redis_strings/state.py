@@ -1,10 +1,13 @@
 """The replicated state of Redis strings.
 
-A large value stays in its log entry, which takes one offset per KiB, because storage estimates the live bytes from
-the live offsets. Only a large `Value` has a `size_bytes` and an `offset`. Both are 0 for a small one.
+A small value is kept in memory, in the index. A large value stays in its log entry. Only a large `Value` has a
+`size_bytes` and an `offset`. Both are 0 for a small one.
 
-Rule: when the value is replaced, deleted or expired, and is not pinned, its offsets stop being live and storage
-reclaims it.
+Storage keeps the log offsets that are *live*, and estimates their bytes from their number. So a large value takes
+one offset per KiB.
+
+Rule: when a large value is replaced, deleted or expired, and is not pinned, its offsets stop being live and
+storage reclaims it.
 
 Values precede their command in the log, and are *staged* until it is applied. A large value that a write returns,
 as GETDEL does, is *pinned*: it stays live for a while, so that the response can still be loaded.
@@ -72,9 +75,9 @@ class StringState:
         self.is_written = False
         """Whether a client has written. From then on, imports of an older release's strings are ignored."""
         self.pinned: OrderedDict[int, tuple[int, int]] = OrderedDict()
-        """By offset: (when the pin ends, the bytes to free then).
+        """Maps a pinned value's offset to (when the pin ends, the bytes to free then).
 
-        The size is 0 while the value is in the index.
+        The bytes are 0 while a string still has the value, because then there is nothing to free.
         """
         self.due_ms: float = inf
         """No string expires before this time, except after a rewind. Not replicated."""
@@ -101,8 +104,8 @@ class StringState:
         # `unused` maps each staged value's first offset to its last. `_execute` takes out the values that it
         # stores, and the others are freed below.
         unused = dict(self._staged)
-        # The command's values are the last staged ones. Any earlier ones are from a leader that failed before
-        # their command was replicated.
+        # Give each large value of the command its offset. They are the last staged values, so match them from the
+        # end. Any earlier ones are from a leader that failed before their command was replicated.
         for operation in reversed(command.operations):
             for value in reversed(operation.values):
                 if not value.size_bytes:  # a small value, which is in the command itself
@@ -154,7 +157,7 @@ class StringState:
                 outcomes.items.append(Outcome(matched=0, values=[], refusal="too_large"))
                 continue
             size_bytes += returned_bytes
-            if outcomes.items and size_bytes > PAGE_BYTES:
+            if outcomes.items and size_bytes > PAGE_BYTES:  # the first operation always runs
                 break
             if pins:
                 for value in returned:
@@ -196,12 +199,12 @@ class StringState:
                 matched[name] = (
                     structs.replace(value, deadline_ms=stored_deadline(new_deadline_ms)) if is_kept else None
                 )
-            elif action == "set":
+            elif action == "set":  # a condition has failed, so nothing is set
                 return Outcome(0)
         for name, value in matched.items():
             self._put(name, value)
             if value is not None:
-                unused.pop(value.offset, None)
+                unused.pop(value.offset, None)  # a stored value must not be freed
         return Outcome(len(matched))
 
     def _add(self, operation: Operation, current: Value | None) -> Outcome:
@@ -226,6 +229,7 @@ class StringState:
 
     def _put(self, name: str, value: Value | None) -> None:
         previous = self.index.put(name, value)
+        # An "expire" stores the same value again, at the same offset, which must not be freed.
         if previous is not None and (value is None or value.offset != previous.offset):
             self._free(previous.offset, previous.size_bytes)
         if value is not None and value.deadline_ms is not None:
@@ -338,7 +342,7 @@ _SIZE = Struct("<I")
 def _encode_snapshot(fields: Sequence[int], index: StringIndex, tables: list[Raw]) -> Steps[bytes]:
     """Write chunks with their lengths: the head, then in turn the sizes of some buckets and their contents."""
     yield from index.finish_shifts()
-    without_buckets = [{}, index.earliest_ms, index.counts, index.size_bytes]
+    without_buckets = [{}, index.earliest_ms, index.counts, index.size_bytes]  # the arguments of `StringIndex`
     head = msgpack.encode([*fields, without_buckets, *tables])
     parts = [SNAPSHOT_MAGIC, _SIZE.pack(len(head)), head]
     items = iter(index.buckets.items())

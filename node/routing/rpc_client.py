@@ -4,7 +4,8 @@ The first attempt goes to the local replica if it leads, otherwise to the cached
 transient error, a task tries the hinted leader and each replica, with backoff, for up to SEARCH_MS.
 A long poll that is sent again waits only for the rest of its time.
 
-`error.unknown` says that the request may have been carried out. It is then retried only if it is idempotent.
+`error.unknown` says that a failed request may still have been carried out. Such a request is retried only if it
+is idempotent.
 """
 
 from __future__ import annotations
@@ -46,7 +47,11 @@ class RetryingPromise(Promise[T]):
         retry: Callable[[RetryingPromise[T], PlaitError], None],
         fallback: Callable[[RetryingPromise[T]], None] | None = None,
     ) -> None:
-        """`fallback`, if given, handles the first PlaitError of any kind. `retry` then handles the next error."""
+        """`retry` is called at most once, and must then complete the promise.
+
+        `fallback`, if given, comes before it: it runs on the first PlaitError, transient or not, and makes another
+        attempt. `retry` is then called only if that attempt fails too.
+        """
         super().__init__()
         self._retry: Callable[[RetryingPromise[T], PlaitError], None] | None = retry
         self._fallback = fallback
@@ -130,6 +135,7 @@ class RpcClient:
     def _call_leader(self, group: int, request: Rpc[T], promise: RetryingPromise[T]) -> None:
         if self._leads(group):
             if request.IS_TRAFFIC:
+                # Count it as coming from this node. The counts serve to move leaders near their clients.
                 self._replicas.traffic[group, self.leaders.node_id] += 1
             run_rpc(request, self._replicas, group, promise)
         else:
@@ -171,8 +177,9 @@ class RpcClient:
     ) -> None:
         """Try the possible leaders in turn until one answers, or SEARCH_MS has passed.
 
-        If an attempt may have changed state, `unknown_outcome` keeps its error. The caller then gets that in place
-        of a later retriable error, which would claim that nothing was done.
+        `error` is the error of the latest attempt. `unknown_outcome` is the error of the first attempt that may
+        have changed state. The caller gets it in place of a later retriable error, which would wrongly claim that
+        nothing was done.
         """
         clock = self._clock
         search = LeaderSearch()

@@ -102,7 +102,8 @@ async def _delete_strings(broker: Broker) -> None:
 async def _empty_default_namespace(broker: Broker) -> None:
     tables = broker.access.catalogue.definitions
     for exchange in await broker.exchanges.names("").wait():
-        if exchange.name and not exchange.name.startswith("amq."):  # which are built in
+        is_built_in = not exchange.name or exchange.name.startswith("amq.")
+        if not is_built_in:
             with suppress(NotFound):
                 await broker.exchanges.delete("", exchange.name, if_unused=False).wait()
     for policy in tables.policies.all(tables.hosts.name_of("")):

@@ -34,7 +34,7 @@ from replication.runtime.environment import NS_PER_MS, Environment
 POLL_MS = 20
 """The interval between checks of whether a queue is drained.
 
-It must be drained in two checks in a row, which gives a publish without a confirmation time to arrive.
+It must be drained in two checks in a row. That leaves time for unconfirmed publishes to arrive.
 """
 UNACKED_LISTED = 5
 """The most messages that `Controls.unacked` returns."""
@@ -90,7 +90,7 @@ class Controls:
             original_on_change(result)
 
         def record_temporary(key: str, create: Callable[[], Awaitable[None]]) -> bool:
-            self._names.append(key)  # it may never enter the catalogue
+            self._names.append(key)  # a temporary queue may never enter the catalogue, which `record_change` sees
             return original_defer(key, create)
 
         metadata.on_change = record_change
@@ -100,7 +100,8 @@ class Controls:
         self.faults.add(fault)
         # A reset forgets the recorded names, even of queues that it keeps. So record this one if it exists.
         with suppress(NotFound):
-            self._names.append(*self.find(fault.namespace, fault.name))
+            keys = self.find(fault.namespace, fault.name)
+            self._names.append(*keys)
 
     def before_apply(self, topic: Topic, partition: int, entry: Entry, transactions: Transactions) -> None:
         """Record a partition's log entry in the journal, and have the partition report aborted transactions."""
@@ -144,7 +145,8 @@ class Controls:
 
         def is_visible(group: int, offset: int) -> bool:
             transactions = transactions_by_group.get(group)
-            return transactions is None or offset not in transactions.held  # by an open transaction
+            # `held` has the offsets of open transactions. The journal itself leaves out the aborted ones.
+            return transactions is None or offset not in transactions.held
 
         return list(self.journal.records(key, is_visible))
 

@@ -37,7 +37,7 @@ class Faults:
     def __init__(self, log: EventLog) -> None:
         self._log = log
         self._active: list[Fault] = []
-        self._randoms: dict[tuple[int, str], Random] = {}
+        self._randoms: dict[tuple[int, str], Random] = {}  # by (index in `_active`, queue or topic name)
         self._notes: dict[str, Any] = {}
 
     @property
@@ -60,9 +60,10 @@ class Faults:
         return any(fault.kind == kind for fault in self.active)
 
     def strike(self, kind: Kind, *keys: str) -> Fault | None:
-        """Return the fault that hits the next event of the queues or topics named in `keys`, if any.
+        """Decide whether a fault of this kind hits the current operation. Return that fault, or None.
 
-        Each queue or topic has its own random sequence, so the traffic of the others does not change it.
+        `keys` names the operation's queues or topics, with their namespace's prefix. Each queue or topic has its
+        own random sequence, so the traffic of the others does not change it.
         """
         if not self.has(kind) or not self._candidates(kind, keys):
             return None
@@ -108,7 +109,8 @@ class Faults:
     def _candidates(self, kind: Kind, keys: Sequence[str]) -> list[tuple[int, str]]:
         """Return (fault number, queue or topic name) for each fault that may hit one of `keys`.
 
-        Names lack the test's namespace, which differs in each run and would change the random sequence.
+        The number is an index in `_active`. The names lack the test's namespace, because they seed the random
+        sequences, and the namespace differs in each run.
         """
         candidates = []
         for number, fault in enumerate(self._active):

@@ -66,7 +66,7 @@ class SessionBackup(GuardedService):
         """Begin the audit entry for an operation. Return None for the many that are only steps of another."""
         match operation:
             case TakeCut():
-                # A caller that has the definitions of an earlier cut is continuing a backup.
+                # A caller that knows a version of the definitions has taken a cut before, so this one is routine.
                 is_incremental = operation.known_version >= 0
                 return self._guard.log("back up the cluster", "", routine=is_incremental)
             case DescribeTarget(with_entries=True):
@@ -79,6 +79,7 @@ class SessionBackup(GuardedService):
             case MoveRestored(starts=True):
                 return self._guard.log("add restored messages", operation.into)
             case ClaimCheckpoint(claim) if claim.takes_over and not claim.earlier_claim:
+                # A claim with an `earlier_claim` only continues an earlier attempt.
                 return self._guard.log("take over an archive", claim.url)
             case ReportArchive(role="forgotten"):
                 return self._guard.log("forget an archive", operation.url)

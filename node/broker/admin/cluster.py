@@ -58,16 +58,20 @@ class ClusterAdmin(BrokerService):
         return {node.node_id for node in self._catalogue.nodes()} - present
 
     def _check_removal(self, node_id: int) -> None:
-        """Raise InUse if a running host cannot leave while another is down."""
+        """Raise InUse if a running host cannot leave yet, because its replicas cannot move while nodes are down.
+
+        `node_id` is the id of the host, which is that of its first node.
+        """
         catalogue = self._catalogue
         down = self._missing_nodes()
         node = catalogue.node(node_id)
         if node is None or node.state == "leaving" or node_id in down:
             return
+        # Plan where the replicas would go if this host were leaving.
         plans = ReplicaPlans(catalogue, lambda other_id: other_id not in down, leaving=node_id)
         for group, assignment in catalogue.assignments.items():
             is_here = node_id in map(catalogue.host_of, assignment.nodes)
-            # `settled`: no move is in progress. `is_deferred`: the move would have to wait for the missing nodes.
+            # A settled assignment has no move in progress. A deferred move must wait for the missing nodes.
             if assignment.settled and is_here and plans.is_deferred(group, assignment):
                 raise InUse(
                     f"{partition_name(catalogue, group)} needs its replica on node {node_id} while "

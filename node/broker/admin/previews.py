@@ -114,13 +114,14 @@ class Previews(BrokerService):
         return [] if old is new or old == new else [Change(topic, old, new)]
 
     async def _effect(self, topic: Topic, old: Settings, new: Settings | None) -> Effect:
+        """Compare the settings and count the messages that would go. `new` is None for a deletion."""
         before = _shown(old)
         after = _shown(new or old)
         changes = {name: (before[name], value) for name, value in after.items() if value != before[name]}
         with suppress(PlaitError):  # on an error, the last statement reports the topic as unavailable
             check_features(LEVEL_8, self._catalogue.features)
             request = ForecastRpc(settings_to_store(new or old))
-            counts = await self._ask_available(topic, request, len(topic.groups))
+            counts = await self._ask_available(topic, request, needed=len(topic.groups))  # all must answer
             stored = sum(forecast["stored"] for forecast in counts.values())
             removed = sum(forecast["removed"] for forecast in counts.values())
             is_estimate = any(forecast["estimated"] for forecast in counts.values())

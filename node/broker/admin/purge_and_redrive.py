@@ -33,9 +33,9 @@ class QueueAdmin(BrokerService):
     ) -> int:
         """Remove a queue's messages and return their count. Leased messages are removed only if `leased` is set.
 
-        `before` gives an end offset for each partition to purge, so that a retry spares newer messages. None means
-        the current ends. A nonzero `topic_id` must match, which protects a recreated queue.
-        Without `before`, it purges the partitions that have a leader, and then rejects if any had none.
+        `before` gives an end offset for each partition to purge, so that a retry spares newer messages. Without
+        it, the partitions that have a leader are purged to their current ends, and the call then rejects if any
+        had no leader. A nonzero `topic_id` must match, which protects a recreated queue.
         """
         queue = await self._queue(name)
         if topic_id not in (0, queue.topic_id):
@@ -52,7 +52,7 @@ class QueueAdmin(BrokerService):
             )
         purged = 0
         error = None
-        # One command purges only a part. These are the offsets at which the unfinished partitions continue.
+        # One command purges only so much. `cursors` maps each unfinished partition to the offset to continue at.
         cursors = dict.fromkeys(before, 0)
         while cursors:
             steps = {
@@ -62,7 +62,8 @@ class QueueAdmin(BrokerService):
             pending = {number: self._rpc.call(queue.groups[number], step) for number, step in steps.items()}
             for number, promise in pending.items():
                 try:
-                    records, cursors[number], done = await promise.wait()
+                    records, next_offset, done = await promise.wait()
+                    cursors[number] = next_offset
                     purged += records
                 except PlaitError as failure:
                     error = failure
@@ -97,7 +98,7 @@ class QueueAdmin(BrokerService):
         queue = await self._queue(name)
         if spec.target == queue.name:
             raise BadRequest(f"cannot redrive {name} into itself; name another queue")
-        # Without a target, each message returns to its source, so there is nothing to look up.
+        # Without a target, each message returns to its source. `queue` then stands in, to pass the next check.
         target = self._catalogue.topic(spec.target) if spec.target else queue
         if target is None or target.internal:
             raise NotFound(f"there is no queue or topic {spec.target!r}; nothing was moved")
@@ -151,7 +152,7 @@ class QueueAdmin(BrokerService):
         for group in queue.groups:
             if statuses:
                 # The previous partition may be about to hand the redrive over to this one. Run a redrive of no
-                # messages under the same token, so that this partition takes the handover for a retry.
+                # messages under the same token first. The handover then looks like a retry, and starts nothing.
                 empty_spec = RedriveSpec(statuses[0].token, limit=0)
                 empty_redrive = redrive.redrive(QUEUE_SUBSCRIPTION, empty_spec.to_list())
                 with suppress(InUse):

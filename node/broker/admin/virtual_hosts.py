@@ -7,6 +7,9 @@ such names *escaped*, with ESCAPE in front.
 Deleting a namespace deletes its queues only with `force`, and only after `check_delete` has passed.
 
 Clients can use a namespace before it is registered. Its keys then look like dotted names of the default namespace.
+
+A virtual host ("host" below) usually has the namespace of the same name. If that name is invalid or taken, it gets
+a derived one. A host in the state "deleted" remains only so that its escaped names are still recognized.
 """
 
 from __future__ import annotations
@@ -105,7 +108,8 @@ class HostAdmin(BrokerService):
         host = self._hosts.of_namespace(name)
         if host is not None and host.state != "deleted":
             return []
-        # If a virtual host with another namespace has this name, the command below fails with AlreadyExists.
+        # Skip this check if a virtual host with another namespace has this name, so that the caller gets the
+        # command's AlreadyExists instead.
         if not adopt and not self._hosts.named(name):
             check_new_namespace(self._catalogue, name)
         await self._submit(CreateVirtualHost(name, name, log_time_ms=0))
@@ -113,7 +117,7 @@ class HostAdmin(BrokerService):
 
     @spawned("put virtual host")
     async def put(self, vhost: str, fields: Mapping[str, Any], create: bool) -> bool:
-        """Change fields of a virtual host, and return whether it had to be created."""
+        """Change fields of a virtual host. With `create`, create it if it is missing, and return True if so."""
         VirtualHost(vhost, "").changed(fields)  # raises for invalid fields
         for attempt in range(ATTEMPTS):
             await self._metadata.read_barrier()
@@ -131,7 +135,8 @@ class HostAdmin(BrokerService):
                 # A command without a namespace only updates. If the host is missing, it fails with NotFound.
                 await self._submit(PutVirtualHost(vhost, "", fields, log_time_ms=0))
                 return False
-            # Create the host, with the namespace of its own name if that is free.
+            # Create the host, with the namespace of its own name if that is free, and otherwise a derived one. If
+            # neither works, the next attempt derives another.
             for namespace in (vhost.removeprefix("/"), _derived_namespace(vhost, attempt)):
                 with suppress(AlreadyExists, NameInvalid):
                     if await self._is_free(namespace):
@@ -149,6 +154,7 @@ class HostAdmin(BrokerService):
         users = [user.name for user in self._catalogue.definitions.users.all() if user.namespace == namespace]
         if users:
             raise InUse(f"{refused}: it is the default namespace of {_listing(users)}")
+        # Older nodes cannot keep a deleted host's record, without which its escaped names would not be found.
         if self._catalogue.features < LEVEL_8:
             escaped = [topic.name for topic in self.topics(ESCAPE + namespace)]
             if escaped:
@@ -191,8 +197,11 @@ class HostAdmin(BrokerService):
     async def _is_free(self, namespace: str) -> bool:
         """Return whether a new virtual host may have this namespace, without taking another host's queues.
 
-        Queues may already have the prefix of an unregistered namespace. It is free if clients created them all in
-        that namespace, and taken if they created them all in the default one. Any other case raises InUse.
+        An unregistered namespace "shop" may already have queues, such as "shop.orders". Clients created them as:
+
+        - "orders" in "shop", all of them: the namespace is free, because the queues belong to the new host.
+        - "shop.orders" in the default namespace, all of them: it is taken.
+        - A mix of both, or it is unknown how: this raises InUse.
         """
         _check_registrable(namespace)
         host = self._hosts.of_namespace(namespace)
@@ -202,10 +211,10 @@ class HostAdmin(BrokerService):
         origins = {self._origin(topic) for topic in self.topics(namespace)}
         if origins == {namespace}:  # clients have used the host before it was created
             return True
-        all_from_default = all(origin == "" for origin in origins)
+        all_from_default = all(origin == "" for origin in origins)  # also true if there are no queues
         if not all_from_default:
             raise _would_adopt(namespace, keys)
-        # The default namespace must not be using the prefix, for keys, escaped keys or groups.
+        # It is free only if the default namespace has no queue, escaped queue or consumer group with the prefix.
         return not (keys or self.topics(ESCAPE + namespace) or await self._has_groups(f"{namespace}."))
 
     def _origin(self, topic: Topic) -> str | None:
@@ -213,7 +222,8 @@ class HostAdmin(BrokerService):
         rules = topic.settings.rules
         if rules.declared_in is not None:
             return rules.declared_in
-        # It is taken to be the default one if logins are required, or a gateway other than AMQP made the queue.
+        # The queue has no record of it. Assume the default namespace if logins are required, or if a gateway other
+        # than AMQP made the queue. `attributes` has what a gateway's client declared.
         by_other_gateway = topic.declared.attributes and not rules.by_amqp
         return "" if by_other_gateway or self._catalogue.accounts.enabled else None
 

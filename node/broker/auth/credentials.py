@@ -18,6 +18,7 @@ if TYPE_CHECKING:
 
 class UsedPassword(NamedTuple):
     hashes: tuple[str, ...]
+    """The hashes of the password that was used. There can be two, if the login has upgraded the stored one."""
     mechanism: str = MECHANISM
 
 

@@ -1,7 +1,10 @@
 """Grants and revokes users' permissions in namespaces. The caller has checked that it may.
 
 Permissions are stored per virtual host in the *catalogue*, the cluster's replicated metadata. EVERYONE is Kafka's
-`User:*`. A grant registers its namespace, unless that would *adopt* existing queues whose names have its prefix.
+`User:*`.
+
+A grant also registers its namespace. It fails if that would *adopt* queues: registering "shop" would take the
+queue "shop.orders" away from the default namespace.
 """
 
 from __future__ import annotations
@@ -125,16 +128,17 @@ class PermissionAdmin(BrokerService):
             return await self._change(user, grant, remove=True)
         host = self._hosts.find(grant.namespace).name
         held = self.grant_in(user, host)
-        shared = self.grant_in(EVERYONE, host)
-        everyone_has_rights = shared is not None and bool(_allow_rules(shared.acls))
+        held_by_everyone = self.grant_in(EVERYONE, host)
+        everyone_has_rights = held_by_everyone is not None and bool(_allow_rules(held_by_everyone.acls))
         if held and everyone_has_rights and any(acl.startswith(DENY) for acl in held.acls):
             # Remove everything but the user's deny rules. Without them, it would gain what `User:*` may do.
-            return await self._change(user, replace(held, acls=_allow_rules(held.acls)), remove=True)
+            to_remove = replace(held, acls=_allow_rules(held.acls))
+            return await self._change(user, to_remove, remove=True)
         await self._metadata.submit_nowait(ClearPermissions(host, user, log_time_ms=0)).wait()
         return self.grants_of(user)
 
     def effects_on_others(self, user: str, grant: Grant, remove: bool, everything: bool = False) -> list[str]:
-        """Describe whom else a grant or a revocation would affect, from the local catalogue."""
+        """Describe how the consumer group rules in a grant or a revocation would affect other users."""
         if everything:
             grant = self.grant_in(user, self._catalogue.definitions.hosts.name_of(grant.namespace)) or grant
         rules = [*grant.group, *rules_from_acls(list(grant.acls), "group")]
@@ -167,9 +171,9 @@ class PermissionAdmin(BrokerService):
         host = self._hosts.find(grant.namespace).name
         patterns = grant.patterns()
         command: ChangeRights | ChangePermissions = ChangeRights(host, user, remove, patterns, log_time_ms=0)
-        older = ("configure", "write", "read")
-        if set(patterns).issubset(older):  # use the command that nodes below feature level 7 know
-            configure, write, read = (patterns.get(right, "") for right in older)
+        basic_rights = ("configure", "write", "read")
+        if set(patterns).issubset(basic_rights):  # use the command that nodes below feature level 7 know
+            configure, write, read = (patterns.get(right, "") for right in basic_rights)
             command = ChangePermissions(host, user, remove, configure, write, read, log_time_ms=0)
         await self._metadata.submit_nowait(command).wait()
         return self.grants_of(user)

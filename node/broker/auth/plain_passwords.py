@@ -1,7 +1,8 @@
 """Checks passwords that clients send in plain text, and uses them to upgrade the stored hashes.
 
 A password is accepted only if it matches one of the user's currently valid hashes. A stored hash may lack what
-SCRAM needs, as after an import from RabbitMQ. The *completed* hash has that, and replaces it in the background.
+SCRAM needs, as after an import from RabbitMQ. The plain password lets the node compute a *completed* hash, which
+SCRAM can use, and which replaces the stored one in the background.
 """
 
 from __future__ import annotations
@@ -31,14 +32,14 @@ class PlainPasswords(BrokerService):
     def __init__(self, context: BrokerContext) -> None:
         super().__init__(context)
         self.verified: dict[str, _Verified] = {}
-        """The passwords that have matched, by stored hash. This spares later logins the slow hash."""
+        """Maps a stored hash to the password that has matched it, so that later logins skip the slow hashing."""
         self._accounts = self._catalogue.accounts
         self._upgrading: set[str] = set()
 
     async def verify(self, user: str, password: str) -> tuple[str, ...]:
         """Return the user's stored hash of `password` and its completed hash, or () if the password is wrong."""
         accounts = self._accounts
-        # `decoy_key` serves here only as a secret key.
+        # Any secret would do as the key. `decoy_key` is one that the cluster has anyway, for unknown users' salts.
         digest = hmac.digest(accounts.decoy_key, password.encode(errors="surrogatepass"), "sha256")
         hashes = accounts.valid_hashes(user, self._clock.wall_ms())
         for stored in hashes:

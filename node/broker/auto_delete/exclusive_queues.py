@@ -1,9 +1,13 @@
 """Deletes exclusive queues when the connection that owns them closes.
 
-Each node handles its own connections, and the catalogue leader handles those of dead or restarted nodes. Pending
-dead letters get a limited time to drain, because a reconnecting client may need the queue's name. A queue whose
-only replica is on its owner's node is deleted once that node has exited or stays silent, because it would block
-publishers. All durable state is in the catalogue.
+Each node handles its own connections, and the catalogue leader handles those of dead or restarted nodes. All
+durable state is in the catalogue.
+
+A deletion waits for the queue's pending dead letters to drain. It waits only for a limited time, because a
+reconnecting client may need the queue's name.
+
+A *pinned* queue has its only replica on its owner's node, and blocks publishers while that node is unreachable.
+So it is deleted soon after the node has exited, or once the node has stayed silent for long.
 
 The *catalogue* is the cluster's replicated metadata. A queue's *owner* is the id of its connection,
 "NODE.INCARNATION.CLIENT", in which the incarnation counts the node's starts.
@@ -76,7 +80,10 @@ class ExclusiveQueues(Actor):
         self._in_flight: dict[int, None] = {}
         """The topic ids of the queues that are being deleted."""
         self._tried: dict[int, None] = {}
-        """Queues that have had their turn. They wait for all others, so a draining queue cannot starve those."""
+        """The topic ids of the queues whose deletion was tried in this round.
+
+        They are not tried again until all others have had a turn, so that draining queues cannot starve the rest.
+        """
 
     def owner_id(self, client: str) -> str:
         """Return the cluster-wide id of a client's connection."""
@@ -133,7 +140,6 @@ class ExclusiveQueues(Actor):
                     self._delete(owner, topic, self._submit)
         for owner, since_ns in list(self._unreachable.items()):
             owned = self._catalogue.exclusive_queues.get(owner, {}).values()
-            # A *pinned* queue has its only replica on its owner's node.
             pinned = [topic for topic in owned if pinned_node(topic.settings)]
             if not pinned or not self._leads() or self._is_up(node_of_owner(owner)):
                 del self._unreachable[owner]
@@ -141,7 +147,8 @@ class ExclusiveQueues(Actor):
             for topic in pinned:
                 if now_ns - since_ns >= self._grace_ms(topic.settings) * 1_000_000:
                     self._delete(owner, topic, self._submit)
-        if len(self._in_flight) < DELETES_MAX:  # every queue has had its turn, so the round is over
+        # If the limit was not reached, it has held no queue back. All have had their turn, so the round is over.
+        if len(self._in_flight) < DELETES_MAX:
             self._tried.clear()
         if (self._closed or self._unreachable) and not self.stopped:
             self.host.alarm(now_ns + RETRY_MS * 1_000_000, self, None)
@@ -181,7 +188,7 @@ class ExclusiveQueues(Actor):
         incarnation = int(incarnation_text)
         if (node, incarnation) == self._identity():
             is_closed = owner not in self._open
-        else:
+        else:  # a connection of another node, or of an earlier run of this one, is left to the catalogue leader
             is_closed = self._leads() and incarnation < self._min_live_incarnation(node)
         if is_closed and owner not in self._closed:
             self._closed[owner] = self.host.clock.monotonic_ns() + DRAIN_TIMEOUT_MS * 1_000_000

@@ -1,7 +1,8 @@
 """Saves the definitions, committed offsets and Redis strings for a backup (docs/reference/backup-format.md).
 
-Each function captures its state at once. Its `steps` generator encodes that later, yielding often so that the
-event loop is not blocked, and returns the bytes and the number of offsets or strings.
+Each function captures the state immediately. Its `steps` generator encodes the captured state later, and yields
+often so that the event loop is not blocked. It returns the bytes, and the number of offsets or strings in them (0
+for the definitions).
 """
 
 from __future__ import annotations
@@ -42,7 +43,8 @@ def save_definitions(catalogue: Catalogue) -> SavedState:
 def save_offsets(state: CoordinatorState, committed: Committed) -> SavedState:
     """Save a coordinator's offsets, including those staged by the `committed` transactions.
 
-    Those are given as (producer id, serial). A *serial* numbers one producer's transactions.
+    A transaction *stages* offsets, which take effect when it commits. `committed` has the transactions whose
+    commit is decided, as (producer id, serial). A *serial* numbers one producer's transactions.
     """
     positions_steps = state.positions.snapshot()
     staged_steps = state.transactions.staged.snapshot()
@@ -71,7 +73,7 @@ def save_offsets(state: CoordinatorState, committed: Committed) -> SavedState:
             for topic_id in store.topic_ids(name):
                 stored = stored_offsets(store, name, [topic_id], pending=True)
                 offsets = [(row.partition, row.offset, row.leader_epoch, row.metadata) for row in stored]
-                is_native = not store.expires(name)
+                is_native = not store.expires(name)  # only the offsets of pure Kafka groups expire
                 rows.append((name, topic_id, offsets, is_native, store.is_kafka_group(name)))
                 count += len(offsets)
                 yield
@@ -87,7 +89,8 @@ def save_strings(replica: StringReplica, key_of: Callable[[str], str]) -> SavedS
         buckets = []
         count = 0
         for _, values in index.scan(0):
-            # A large value stays in the log, and is saved as its offset there. A small one has the offset 0.
+            # A large value stays in the log, and is saved as its offset there. A small one has the offset 0, and
+            # is saved as its data.
             rows = [
                 (key_of(name), value.offset or value.data, value.deadline_ms) for name, value in values.items()
             ]

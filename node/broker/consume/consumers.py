@@ -80,10 +80,11 @@ class ConsumerService(BrokerService):
             return rejected(error)
         prefetch = min(options.prefetch, PREFETCH_RECORDS_MAX)
         lease_ms = NO_DEADLINE_MS if options.hold else options.lease_ms
-        # UNRANKED stands for the consumer's attach time, which the partition's leader fills in.
+        # A consumer's rank is the time at which it attached. It is UNRANKED until the partition's leader sets it.
         dispatch_options = DispatchOptions(options.priority, UNRANKED, options.exclusive)
 
         def create_proxy(partition: int, group: int, partition_count: int) -> ConsumerProxy:
+            # `attachment` is assigned below, before it first calls this function.
             return ConsumerProxy(
                 self.router,
                 group,
@@ -110,8 +111,9 @@ class ConsumerService(BrokerService):
     ) -> tuple[Topic, Subscription | None]:
         """Look up a queue or shared subscription, and check that it allows such a consumer. Raises PlaitError."""
         _check_lease(options.lease_ms)
-        topic = self._resolver.find(name, kind="queue" if subscription == QUEUE_SUBSCRIPTION else "")
-        shared = self._shared.find(topic, subscription) if subscription != QUEUE_SUBSCRIPTION else None
+        wants_queue = subscription == QUEUE_SUBSCRIPTION
+        topic = self._resolver.find(name, kind="queue" if wants_queue else "")  # "" accepts any kind
+        shared = None if wants_queue else self._shared.find(topic, subscription)
         self._check_options(topic, options)
         return topic, shared
 
@@ -120,6 +122,7 @@ class ConsumerService(BrokerService):
         if options.hold:
             check_features(LEVEL_6, self._catalogue.features)
         if isinstance(topic.settings, QueueSettings):
+            # The setting `exclusive` is the id of the connection that owns the queue, or None.
             if topic.settings.exclusive not in (None, self._exclusives.owner_id(options.client)):
                 raise InUse(
                     f"{topic.name} is an exclusive queue that belongs to another connection",

@@ -32,7 +32,10 @@ _Delete = tuple[Sequence[Item], Promise[Settled]]
 
 
 class RequestMerger(Actor):
-    """Holds requests until the node's actors run, which is after the turn has read all input."""
+    """Collects requests, and sends them in `handle`.
+
+    As an `Actor`, it has `handle` called after the current turn has read the input of all connections.
+    """
 
     __slots__ = ("_delete", "_deletes", "_receive", "_receives")
 
@@ -45,7 +48,7 @@ class RequestMerger(Actor):
         super().__init__(host, "request merger")
         self._receive = receive
         self._delete = delete
-        # By (name, subscription, max_records, lease_ms), which must be equal for receives to be merged.
+        # The key is (name, subscription, max_records, lease_ms). Only receives with the same key can be merged.
         self._receives: dict[tuple[str, str, int, int], list[_Receive]] = {}
         self._deletes: dict[Target, list[_Delete]] = {}
 
@@ -75,9 +78,9 @@ class RequestMerger(Actor):
                 part = waiting[at : at + MERGED_DELETES_MAX]
                 self._delete(target, _joined(part)).then(partial(_complete_all, part))
         for (name, subscription, max_records, _), requests in receives.items():
-            step = max(1, RECEIVE_RECORDS_MAX // max_records)
-            for at in range(0, len(requests), step):
-                self._receive_together(name, subscription, requests[at : at + step])
+            requests_per_merge = max(1, RECEIVE_RECORDS_MAX // max_records)
+            for at in range(0, len(requests), requests_per_merge):
+                self._receive_together(name, subscription, requests[at : at + requests_per_merge])
 
     def _receive_together(self, name: str, subscription: str, requests: list[_Receive]) -> None:
         first, promise = requests[0]
@@ -120,7 +123,7 @@ class RequestMerger(Actor):
             if not share.runs:
                 wait_ms = max(0, options.wait_ms - waited_ms)
                 self._receive_alone(name, subscription, replace(options, wait_ms=wait_ms), promise)
-            elif promise.abandoned:  # by the callback of an earlier share
+            elif promise.abandoned:  # its caller has left just now, in the callback of an earlier share's promise
                 share.release()
             else:
                 promise.resolve(share)

@@ -89,11 +89,12 @@ class TopicSubscriptions(BrokerService):
             await self._metadata.submit_nowait(Subscribe(name, subscription, dict(settings), log_time_ms=0)).wait()
             topic = await self._resolver.find_or_refresh(name, "topic")
             try:
-                groups = self._available_groups(topic)  # the others catch up when they return
+                # The Raft groups of the available partitions. The others learn of the subscription later.
+                groups = self._available_groups(topic)
                 if len(groups) < len(topic.groups) and settings.get("start") == "end":
-                    # A partition normally starts at its end when it learns of the subscription. If that is at
-                    # least LATE_START_MS after the request, it starts at the request's time instead. So after
-                    # this wait, no unavailable partition can skip a record that the caller goes on to publish.
+                    # An unavailable partition would start at whatever its end is when it learns of the
+                    # subscription, and could skip what the caller publishes until then. But a partition that
+                    # learns of it LATE_START_MS late starts at the time of the request. So wait that long.
                     await self._clock.sleep_ms(LATE_START_MS)
                 return await self._sync_partitions(topic, groups, subscription, settings.get("dead_letter"))
             except NotFound:  # its last consumer may just have cancelled, which deletes it
@@ -131,7 +132,7 @@ class TopicSubscriptions(BrokerService):
     ) -> list[tuple[int, int]]:
         """Move a subscription in one partition, or in all with -1, and return the new (partition, offset) pairs.
 
-        `start` is an offset, or names either end of the partition. `start_ms` seeks to a time instead.
+        `start` is an offset, "start" or "end". If `start_ms` is given, it seeks to that time instead.
         Leases in those partitions end, and all records from the new offsets are delivered again.
         """
         await self._metadata.read_barrier()
@@ -142,7 +143,7 @@ class TopicSubscriptions(BrokerService):
         numbers = range(len(topic.groups)) if seeks_all else [partition]
         if shared:
             request = SeekSharedRpc(subscription, self.find(topic, subscription).subscription_id, start, start_ms)
-            if seeks_all and start == "end":  # a purge
+            if seeks_all and start == "end":  # this is a purge, which goes ahead in the available partitions
                 moved = await self._ask_available(topic, request)
                 left_out = [number for number in numbers if number not in moved]
                 if left_out:
@@ -158,7 +159,7 @@ class TopicSubscriptions(BrokerService):
         elif start == "end":
             at = "end"
         else:
-            at = "start"  # also for a given offset, which needs only the bounds that every lookup returns
+            at = "start"  # also if `start` is an offset: that needs only the bounds, which every lookup returns
         lookups = [(number, self._rpc.call(topic.groups[number], FindOffsetRpc(at))) for number in numbers]
         positions = []
         for number, lookup in lookups:
@@ -263,8 +264,9 @@ class TopicSubscriptions(BrokerService):
     async def _position(self, name: str, subscription: str, known_epoch: int, wait_ms: int) -> Position:
         """Implement `position`, and rewind a reader whose topic has been recreated.
 
-        A seek epoch is the log index of the last seek. Before the first seek, it is NO_SEEK_BASE plus the topic's
-        id, so that the epoch of a deleted topic is recognized.
+        A seek epoch is the log index of the last seek. Before the first seek, the coordinator has 0, and clients
+        get NO_SEEK_BASE plus the topic's id, so that an epoch from a deleted topic can be recognized.
+        `resolve_seek_epoch` converts a client's epoch back.
         """
         if known_epoch > 0 and self._metadata.resolve(name) is None:  # a reader that has seen the topic before
             # This error is retriable, so that the reader is still watching if the topic is recreated.
@@ -280,7 +282,9 @@ class TopicSubscriptions(BrokerService):
             recreated = True
         request = WatchSeekRpc(subscription, topic.topic_id, last_seek, wait_ms)
         position = await self._rpc.call(coordinator, request).wait()
-        if recreated or position.seek_epoch < last_seek:  # the reader's offsets are of a deleted topic: rewind it
+        # A reader that knows a later seek than the coordinator does has also read a deleted topic of this name.
+        if recreated or position.seek_epoch < last_seek:
+            # Send it back to offset 0 in every partition that has no committed offset.
             offsets = dict.fromkeys(range(len(topic.groups)), 0) | dict(position.offsets)
             position = position._replace(offsets=list(offsets.items()))
         no_seek_epoch = NO_SEEK_BASE + topic.topic_id

@@ -96,9 +96,9 @@ class ClassicGroupService(BrokerService):
     @spawned("groups")
     async def coordinated_here(self) -> list[GroupReport]:
         """Report the groups whose coordinators this node leads. Fails if any coordinator is unavailable."""
-        # During a coordinator's election no node would report its groups, so first send it a probe, which waits
-        # for the new leader. Clients ask every node, so each probes only the coordinators that it has a replica
-        # of, and those whose nodes are down.
+        # A client lists all groups by asking every node. During a coordinator's election, no node would report its
+        # groups. So first probe the coordinators that have a replica here: a probe waits for the new leader. Also
+        # probe those whose nodes are down, so that the request fails instead of omitting their groups.
         groups = coordinator_groups(self._catalogue)  # Raft groups, not consumer groups
         unavailable = [groups[index] for index in self._metadata.outages.unavailable(groups)]
         asked = [
@@ -116,7 +116,7 @@ class ClassicGroupService(BrokerService):
 
     async def _report_all(self, coordinator: Coordinator) -> list[GroupReport]:
         pacer = Pacer(self._clock)
-        await pacer.admit(ITEMS_PER_CHECK)
+        await pacer.admit(ITEMS_PER_CHECK)  # gives other work a chance to run, as `pacer.each` does below
         state = coordinator.state
         tables = state.classic, state.groups, state.positions
         reports = []

@@ -6,7 +6,7 @@ keeps running across the restore commits its old epoch. Java consumers then igno
 epoch is lower. librdkafka reads, but commits nothing for records with a lower epoch.
 
 A consumer needs the epoch only to detect that records it has read were truncated, which Plait never does.
-So hiding one is always safe. Other topics return it as it was committed, as Kafka does.
+So hiding an epoch is always safe. Topics that were not restored return it as it was committed, as Kafka does.
 """
 
 from __future__ import annotations
@@ -48,7 +48,10 @@ class CommittedEpochs(BrokerService):
         calls: dict[int, Promise[bool]] = {}
         for topic_id in topic_ids:
             topic = self._catalogue.topic_by_id(topic_id)
-            if topic is not None and not topic.is_loading and 0 not in self._unavailable(topic):
+            if topic is None or topic.is_loading:  # deleted, or still being restored
+                continue
+            unavailable_partitions = self._unavailable(topic)
+            if 0 not in unavailable_partitions:
                 calls[topic_id] = self._rpc.call(topic.groups[0], WasRestoredRpc())
         with trio.move_on_after(ANSWER_S):
             await all_of(calls.values()).wait()

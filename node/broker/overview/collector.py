@@ -4,7 +4,10 @@ Names come from the local catalogue and figures from the leaders' memory, so no 
 
 The *catalogue* is the cluster's replicated metadata. A *destination* is a queue or topic, and its `groups` are its
 partitions' Raft groups. A `Stuck` is a reason why messages are not moving. A *stream* subscription is committed
-offsets without members.
+offsets without members. *Coordinators* are the internal partitions that store the consumer groups. A *silent* node
+is up, but has not responded.
+
+`paced` iterates with pauses, so that a long loop does not block the event loop.
 """
 
 from __future__ import annotations
@@ -52,7 +55,7 @@ from replication.runtime.promise import Promise, resolved
 
 T = TypeVar("T")
 Offsets = dict[int, set[int]]
-"""Committed offsets, by Raft group."""
+"""Maps a partition's Raft group to the offsets that consumer groups have committed in it."""
 CHANNEL = "overview"
 """Peer channel. A node of an older version refuses it, and is listed as missing."""
 PEER_TIMEOUT_MS = 2_000
@@ -60,7 +63,8 @@ CACHE_MS = 1_000
 CACHE_NS_PER_PARTITION = 600_000
 """The time for which an overview is cached, per partition. Collecting one takes about a tenth of that in CPU.
 
-A large cluster thus caches longer instead of working more. The peers' timeout for their reports grows by as much.
+A large cluster thus caches longer instead of working more. The same time per partition is added to the timeout
+for the peers' partition reports.
 """
 FALLBACK_MS = 90_000
 """How long an expired overview can stand in for one that is late. It covers a scrape interval of a minute."""
@@ -107,7 +111,7 @@ class _GroupSurvey(Struct):
     is_complete: bool
     """Whether every coordinator partition has reported."""
     readers: dict[int, list[GroupReport]]
-    """By topic id: the groups that read the topic."""
+    """Maps a topic's id to the consumer groups that read the topic."""
     offsets: Offsets
     unresponsive_nodes: set[int]
 
@@ -149,9 +153,10 @@ class ClusterOverview(BrokerService):
             return self._cached
 
     async def recent(self, wait_ms: int) -> tuple[Overview, int] | None:
-        """Return the overview and its age in milliseconds, or the previous one if it takes more than `wait_ms`.
+        """Return the overview and its age in milliseconds.
 
-        The collection then continues for the next caller. Returns None if the previous one is too old.
+        If collecting it takes more than `wait_ms`, return the previous overview, or None if that is too old. The
+        collection then continues for the next caller.
         """
         with trio.move_on_after(wait_ms / 1_000), suppress(PlaitError):
             await self.get().wait()
@@ -225,7 +230,7 @@ class ClusterOverview(BrokerService):
         return next((destination for destination in overview.destinations if destination.name == name), None)
 
     async def unread(self, topic: str) -> dict[str, list[Stuck]]:
-        """Return why the groups and stream subscriptions of a topic are not read, from a recent overview."""
+        """Map each group and stream subscription of a topic to why nothing reads it, from a recent overview."""
         destination = await self._recent_destination(topic)
         if destination is None:
             return {}
@@ -245,6 +250,7 @@ class ClusterOverview(BrokerService):
         return bool(nodes) and 2 * len(reachable) <= len(nodes)
 
     def _nodes(self, raft_group: int) -> list[int]:
+        """Return the nodes that have a replica of a Raft group. `_leaders.replicas` lists only the other nodes."""
         own = [self._node_id] if self._replicas.group(raft_group) is not None else []
         return [*self._leaders.replicas(raft_group), *own]
 
@@ -255,12 +261,13 @@ class ClusterOverview(BrokerService):
         survey = await self._survey_groups()
         time_ms = self.clock.wall_ms()
         partitions, silent = await self._survey_partitions(survey, up)
-        # For each queue that needs no consumer, a code for its purpose, such as "dead_letters".
+        # Maps each queue that is not expected to have consumers to its purpose, such as "dead_letters".
         purposes = await self.dead_letter_queues.codes()
         destinations = []
         traffic = {}
-        positions: defaultdict[str, list[GroupOffset]] = defaultdict(list)  # by consumer group
-        reasons: defaultdict[str, dict[str, Stuck]] = defaultdict(dict)  # by consumer group, by code
+        # These two collect each consumer group's offsets and its reasons for being stuck, over all its topics.
+        positions: defaultdict[str, list[GroupOffset]] = defaultdict(list)
+        reasons: defaultdict[str, dict[str, Stuck]] = defaultdict(dict)  # one reason per code
         listed = [topic for topic in catalogue.topics() if not topic.internal]
         async for topic in paced(self.clock, sorted(listed, key=lambda topic: topic.name)):
             outages = [self._outage(group, silent) for group in topic.groups if group not in partitions]
@@ -340,8 +347,7 @@ class ClusterOverview(BrokerService):
     def _outage(self, raft_group: int, silent: set[int]) -> str:
         """Return the code that says why a partition has no report.
 
-        It is "" if the partition may be healthy, because its leader may be a `silent` node: one that is up, but
-        has not responded.
+        It is "" if a `silent` node has a replica. That node may be the leader, so the partition may be healthy.
         """
         if self._lacks_quorum(raft_group):
             return "no_quorum"
@@ -362,7 +368,7 @@ class ClusterOverview(BrokerService):
     async def _offsets_by_node(self, offsets: Offsets, peers: list[int]) -> dict[int, Offsets]:
         """Split the offsets by the nodes that hold their partitions. Peers without any partition are left out."""
         replicas_on = self._catalogue.assignments.replicas_on
-        # Every node has a replica of the catalogue, so only a second replica is a partition.
+        # The count includes the replica of the catalogue, which every node has.
         holders = [node for node in peers if replicas_on(node) > 1]
         by_node: dict[int, Offsets] = {node: {} for node in (self._node_id, *holders)}
         async for raft_group, wanted in paced(self.clock, offsets.items()):

@@ -34,19 +34,19 @@ class QuotaUsage(BrokerService):
         self.clock = context.clock
         self.connections: Counter[Holder] = Counter()
         self.rates: dict[tuple[Holder, str], Rate] = {}
-        """By holder and name of the quota."""
+        """Maps (holder, name of a rate quota) to its rate limiter, in which a limit of 0 means none."""
         self.stored_bytes: Counter[Holder] = Counter()
         self.archived_bytes: Counter[Holder] = Counter()
         self.full: dict[Holder, int] = {}
-        """The limit of each holder whose stored bytes have reached it."""
+        """Maps each holder that has used up its storage quota to that quota, in bytes."""
         self.revision = 0
         """Rises when quotas or namespaces may have changed."""
         self._overview = overview
         self._limits_reached = limits_reached
-        self._applied: dict[Holder, dict[str, int]] = {}  # as of the last `reconcile`
-        self._sizes: dict[str, int] = {}  # by key
+        self._applied: dict[Holder, dict[str, int]] = {}  # the quotas as of the last `reconcile`
+        self._sizes: dict[str, int] = {}  # the last measured bytes, by key
         self._is_measuring = False
-        self._logs: dict[str, LimitLog] = {}  # by key
+        self._logs: dict[str, LimitLog] = {}  # the recently reached quotas, by key
         self._recorded: set[tuple[Holder, str, str]] = set()
         """The (holder, quota, key) of each slowdown that was recorded since `_recorded_ns`."""
         self._recorded_ns = 0
@@ -108,7 +108,10 @@ class QuotaUsage(BrokerService):
         return list(self._logs[key].recent().values()) if key in self._logs else []
 
     async def measure(self) -> None:
-        """Update `stored_bytes` and `full`. A queue or topic with an unavailable partition keeps its last size."""
+        """Update `stored_bytes` and `full`.
+
+        A queue or topic with an unavailable partition is reported too small, so it counts at least its last size.
+        """
         sizes: dict[str, int] = {}
         stored = Counter[Holder]()
         archived = Counter[Holder]()

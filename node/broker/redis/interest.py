@@ -7,7 +7,8 @@ Before a node confirms a subscription that sets a new bit, it makes its peers fo
 forgets a copy when the connection on which it arrived is lost. So a publish that begins after a subscription was
 confirmed reaches the subscriber.
 
-A link's `bulk_connections` counts the connections that it has opened, and so identifies the current one.
+A *link* leads to one peer. Its `bulk_connections` counts the connections that it has opened for requests, and so
+identifies the current one.
 """
 
 from __future__ import annotations
@@ -35,7 +36,10 @@ class ForgetInterest(Message):
 
 
 def bit_of(namespace: str, channel: bytes | None) -> int:
-    """Return a channel's position in the bitmap. The channel None stands for all patterns of the namespace."""
+    """Return a channel's position in the bitmap.
+
+    All pattern subscriptions (PSUBSCRIBE) of a namespace share one bit. Pass None as the channel to get it.
+    """
     return crc32(channel or b"", crc32(namespace.encode())) % BITS
 
 
@@ -44,7 +48,7 @@ class Interest:
 
     def __init__(self, peers: Peers) -> None:
         self._peers = peers
-        self._names: Counter[int] = Counter()  # the number of subscribed names, by bit
+        self._names: Counter[int] = Counter()  # how many subscribed channels and patterns have each bit
         self._bitmap = bytearray(BITS // 8)
         self._informed: set[int] = set()  # the peers that may have a copy
         self._revoking: dict[Promise[None], None] = {}  # the ForgetInterest requests in flight, as an ordered set
@@ -64,6 +68,7 @@ class Interest:
         self._informed.clear()
 
     def remove(self, bit: int) -> None:
+        """Undo `add`. The peers need not be told: a bit too many in their copies only costs a needless message."""
         self._names[bit] -= 1
         if not self._names[bit]:
             del self._names[bit]
@@ -98,7 +103,7 @@ class Interest:
         return interested
 
     async def _revoke(self, node: int) -> None:
-        """Retry until the peer confirms, or its connection is lost, and the copy with it."""
+        """Make a peer forget its copy. Retry until it confirms, or until a lost connection has the same effect."""
         if node not in self._peers.nodes_known():
             return
         link = self._peers.link(node)

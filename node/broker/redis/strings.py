@@ -6,6 +6,8 @@ first write at level 7 creates a Raft group for them, and moves them there. That
 
 Strings and topics share one key space, and a new topic deletes the string of its name. Call `KeyService.refresh`
 before an operation, and leave out the names that belong to topics.
+
+GROWING has the actions that can create a string or enlarge it: "set", "add" and "add_float".
 """
 
 from __future__ import annotations
@@ -63,7 +65,8 @@ class StringService(BrokerService):
     def key_of(self, name: str) -> str:
         """Return a string's name as the catalogue and backups have it. `name_of` does the reverse.
 
-        There, "shop.x" would mean "x" in the namespace "shop" if that is registered, so such a name is escaped.
+        The two differ only for a name such as "shop.x" while a namespace "shop" is registered. The catalogue would
+        take it for "x" in that namespace, so it gets ESCAPE in front.
         """
         return ESCAPE + name if collides(name, self._is_registered) else name
 
@@ -84,7 +87,8 @@ class StringService(BrokerService):
     async def run(self, operations: Sequence[Operation]) -> Outcomes:
         """Run as many of the operations as fit in one request, in order, and at least one.
 
-        The caller sends the rest again. A PlaitError applies to all that fit, which are `first_page(operations)`.
+        The caller must send the operations that have no outcome again. If this raises PlaitError, the error
+        applies to all of `first_page(operations)`.
         """
         operations = first_page(operations)
         is_read = all(operation.action in READS for operation in operations)
@@ -129,7 +133,7 @@ class StringService(BrokerService):
         if outcome.refusal:  # the values have grown meanwhile, so the caller asks for this page again
             return bucket, after, {}
         values = {name: value for name, value in zip(names, outcome.values, strict=True) if value}
-        if len(names) < len(positions):
+        if len(names) < len(positions):  # not all scanned names fit, so continue after the last one that did
             last_bucket, last_name = positions[len(names) - 1]
             return last_bucket, last_name, values
         next_bucket = -1 if next_cursor == 0 else next_cursor
@@ -150,7 +154,7 @@ class StringService(BrokerService):
     async def store(self, operations: list[Operation], is_import: bool = False) -> None:
         """Run all the operations, a page at a time. This needs feature level 7.
 
-        `is_import` marks the strings that `_move` copies. They bypass `run`, which would wait for that move.
+        `_move` sets `is_import`. Its writes bypass `run`, which would wait for that very move to end.
         """
         while operations:
             page = first_page(operations[:IMPORTS_PER_COMMAND])
@@ -174,7 +178,8 @@ class StringService(BrokerService):
         until_ns = clock.monotonic_ns() + PUBLISH_WAIT_MS * NS_PER_MS
         # A retry is safe: Overloaded means that nothing was written. An uncertain attempt raises another error.
         while True:
-            parts = encode_command(Command((self._incarnation, next(self._numbers)), operations, is_import))
+            request_id = self._incarnation, next(self._numbers)  # the incarnation identifies this process
+            parts = encode_command(Command(request_id, operations, is_import))
             try:
                 return await self._rpc.call(group, WriteStringsRpc(parts, grows)).wait()
             except Overloaded as error:
@@ -185,7 +190,7 @@ class StringService(BrokerService):
     # Strings in the catalogue
 
     async def _group(self) -> int | None:
-        """Return the strings' Raft group once it has them all, or None if they have not begun to move."""
+        """Return the strings' Raft group, or None if there is none yet. First finish any move that has begun."""
         topic = self._catalogue.topic(STRINGS_TOPIC)
         if topic is not None and self._catalogue.keys.strings:
             await self._move()
@@ -194,7 +199,9 @@ class StringService(BrokerService):
     async def _move(self) -> None:
         """Move the strings from the catalogue to their own Raft group.
 
-        Any node may do this at any time: the catalogue's copy is frozen first, and a late import is ignored.
+        Several nodes may do this at once. The first `MoveStrings` creates the Raft group and freezes the
+        catalogue's strings, and the second drops them. The group ignores a node's import that arrives after a
+        client has written.
         """
         async with self._moving:
             if self._catalogue.topic(STRINGS_TOPIC) is None:
@@ -245,7 +252,7 @@ class StringService(BrokerService):
     def reconcile(self, result: Result | None) -> None:
         """On the strings' leader, delete the strings whose names topics have taken.
 
-        `result` is that of the catalogue's latest command. With None, all topics are checked.
+        `result` describes the command that the catalogue has just applied. With None, all topics are checked.
         """
         replica = self._replicas.string_replica
         if replica is None or not replica.ready:
@@ -256,15 +263,20 @@ class StringService(BrokerService):
             self._tasks.spawn("strings/replaced", self._delete_replaced, [result.value])
 
     async def would_be_replaced(self, topic: str) -> bool:
-        """Return whether a string has the name of a topic or queue."""
+        """Return whether creating a topic or queue with this name would delete a string."""
         outcome = await self._run_one(Operation("stat", [self._string_name_of_topic(topic)]))
         return outcome.matched > 0
 
     def _string_name_of_topic(self, topic: str) -> str:
-        """Return the name of the string that has the same Redis key as a topic."""
+        """Return the name of the string that has the same Redis key as a topic.
+
+        If "shop" is a registered namespace:
+
+        - The topic "x" gives "x", and the topic ESCAPE + "shop.x" gives "shop.x". Both are in the default
+          namespace, and `key_of` turns the result back into the topic's name.
+        - The topic "shop.x" gives `string_prefix("shop")` + "x".
+        """
         name = self.name_of(topic)
-        # `key_of` spells a name of the default namespace. For "x" in the namespace "shop", it would escape
-        # "shop.x", and so differ from the topic's name.
         is_in_default_namespace = self.key_of(name) == topic
         if is_in_default_namespace:
             return name

@@ -97,6 +97,7 @@ class SavedState:
         if self._log is None:
             return batches, records, True
         while True:
+            # Skip ahead to the next live offset, in the first live range that ends at or after `offset`.
             position = bisect_left(live, offset, key=_last_offset)
             if position == len(live):
                 break
@@ -118,6 +119,7 @@ class SavedState:
                 if not count:
                     continue
                 size_bytes += len(entry.payload)
+                # The first batch is always taken, however large it is.
                 if batches and (size_bytes > PAGE_BYTES or len(batches) == PAGE_BATCHES):
                     return batches, records, False
                 batches.append(self._convert(entry))
@@ -129,7 +131,8 @@ def with_pinned(saved: Sequence[SavedState], live: Sequence[Range]) -> Sequence[
     """Return a replica's `live` offsets plus those that its `saved` states, listed oldest first, still need."""
     if not saved:
         return live
-    # Offsets never become live again. So below `oldest.end`, `oldest.live` includes whatever a later state needs.
+    # An offset that has stopped being live never becomes live again. So below `oldest.end`, `oldest.live` includes
+    # whatever a later state needs.
     oldest = saved[0]
     end = saved[-1].end
     pinned = oldest.live.copy()
@@ -191,9 +194,10 @@ def latest_of(batches: list[PageBatch]) -> tuple[int, int, bytes]:
 def _page_batch(queue_context: PartitionContext | None, entry: Entry) -> PageBatch:
     """Convert a log entry for a backup.
 
-    Its attributes and producers are left out, so that the largest batch fits in a frame. The snapshot has them.
+    An entry is a record batch in an *envelope* of broker data. The envelope's attributes and producers are left
+    out, so that the largest batch fits in a frame. The snapshot has them.
 
-    `queue_context` is None for a topic. In a queue, it serves to name the source of a dead-letter batch.
+    `queue_context` is None for a topic. A queue needs it to look up where a batch of dead letters came from.
     """
     envelope = read_envelope(entry.payload)
     payload = entry.payload

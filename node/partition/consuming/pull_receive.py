@@ -1,4 +1,6 @@
-"""Pull receive at the partition leader: each request is a consumer whose credit is used once.
+"""Serves receive requests, such as SQS's ReceiveMessage, at a partition's leader.
+
+Each request becomes a temporary consumer, whose prefetch ("credit") is used once.
 
 The leases belong to an anonymous owner named after the request. A retry therefore finds them in the replicated
 state, on any leader, and gets the same records again instead of new ones.
@@ -7,7 +9,7 @@ Only IDLE_RECEIVES_MAX idle long polls per subscription are examined in every tu
 aside until records arrive for them or they time out.
 
 A *lease* is a delivery that awaits its ack, and a *run* is a range of consecutive records. A *turn* is one pass
-over the partition's pending work.
+over the partition's pending work. `shared` is the delivery state of the queue, or of a topic's subscription.
 """
 
 from __future__ import annotations
@@ -59,8 +61,9 @@ class LeaseTimes(NamedTuple):
 class ReceiveResult(NamedTuple):
     runs: list[LeasedRun]
     available: bool = False
-    """Whether records are available although none was leased: `max_records` was 0, or deliveries wait for an
-    upgrade of the stored priorities.
+    """Whether records are available although none was leased.
+
+    That happens if `max_records` was 0, or while deliveries wait for the stored priorities to be upgraded.
     """
     ready: int = 0
     """The number of records that are left in the partition and not leased."""
@@ -108,8 +111,8 @@ class _Waiting(Struct):
     @property
     def is_leasing(self) -> bool:
         """Whether records were assigned to the request, and their lease has not begun yet."""
-        # `reserved` counts the assigned records whose lease is not replicated. Of those, `soft_records` were
-        # already delivered, under a lease that only the leader's memory has.
+        # `reserved` counts the assigned records whose lease is not replicated yet. It includes `soft_records`,
+        # whose lease has already begun, in the leader's memory only. Any others still wait for their lease.
         return self.consumer.reserved > self.consumer.soft_records
 
     def collect(self, runs: list[LeasedRun]) -> None:
@@ -122,13 +125,14 @@ class _Waiting(Struct):
             elif room >= len(run.body):
                 count = run.count
             else:
-                starts = positions(run.body)
+                starts = positions(run.body)  # the byte at which each record begins
                 count = bisect_left(starts, room)  # the records that begin within the room
                 leased = leased._replace(run=replace(run, count=count, body=run.body[: starts[count]]))
             if count:
                 state = self.shared.window.states.get(run.first_offset) or UNDELIVERED
-                # A record in its last attempts is delivered alone. `isolation_ms` keeps the other partitions from
-                # adding to the response.
+                # A record that is close to its delivery limit may be a poison message, so it is delivered alone.
+                # `isolation_ms` keeps the other partitions from adding to the response. A `batch_records_max` of
+                # 0 means that this request is exempt.
                 may_be_poison = leased.deliveries > 1 and self.consumer.batch_records_max != 0
                 if may_be_poison and not leased.isolation_ms:
                     failures = leased.deliveries - 1 - state.excused  # the earlier deliveries that count
@@ -161,8 +165,10 @@ class ReceiveHandler:
         self._schedule_turn = schedule_turn
         self._waiting: dict[str, _Waiting] = {}  # by owner, oldest first
         self._parked: ParkedReceives[_Waiting] = ParkedReceives()
-        self._releasing: dict[str, Promise[Any]] = {}  # by owner; the last command that requeues its records
-        self._attempts: dict[str, int] = {}  # by owner; the lowest attempt that is still valid
+        self._releasing: dict[str, Promise[Any]] = {}
+        """Maps an owner whose records are being requeued to the result of the last command that does so."""
+        self._attempts: dict[str, int] = {}
+        """Maps an owner to the lowest attempt of its request that is still valid."""
         self.next_ms: int | None = None
         """The log time at which `respond` must run again."""
 
@@ -180,7 +186,7 @@ class ReceiveHandler:
             return
         self._remember(owner, request.attempt)
         self._unpark(owner)
-        if (earlier := self._waiting.pop(owner, None)) is not None:
+        if (earlier := self._waiting.pop(owner, None)) is not None:  # this is a retry, which replaces it
             earlier.request.promise.reject(_ended_error())
         deliver = partial(self._deliver, owner)
         on_closed = partial(self._on_closed, request)
@@ -217,7 +223,8 @@ class ReceiveHandler:
         for owner, waiting in list(self._waiting.items()):
             if waiting.request.promise.abandoned:
                 self._abort(owner, _ended_error())
-            elif self._policy.single and not is_node_owner(owner):  # AMQP's basic.get is exempt
+            elif self._policy.single and not is_node_owner(owner):
+                # A queue with a single active consumer refuses receives, except AMQP's basic.get (a "node owner").
                 self._abort(owner, single_active_error("the queue"))
             else:
                 waiting.consumer.prefetch = 0 if _has_records(waiting) else waiting.request.max_records
@@ -245,11 +252,13 @@ class ReceiveHandler:
             if waiting.runs:
                 self._finish(waiting)
                 continue
-            # A request without records ends empty, is parked, or keeps waiting.
+            # A request without records ends empty, is parked, or keeps waiting. A pause or a rate limit lowers the
+            # `allowance`, and so what is available.
             available = self._dispatcher.available(request.subscription, self._state.next_offset)
             available = min(available, self._policy.allowance()) if available else 0
             timed_out = now_ms >= waiting.deadline_ms
-            # A request for 0 records only waits to hear that there are some. Wake one such request per record.
+            # A request for 0 records only waits to hear that there are some. Wake one such request per record, but
+            # let one that has timed out report them even if others were already woken for them.
             claimed_by_woken = 0 if timed_out else woken[request.subscription]
             if request.max_records == 0 and available > claimed_by_woken:
                 woken[request.subscription] += 1
@@ -260,7 +269,7 @@ class ReceiveHandler:
                 else:
                     self._finish(waiting, available=available > 0 and self._policy.awaits_priorities)
             elif not available and not _has_records(waiting) and idle[request.subscription] >= IDLE_RECEIVES_MAX:
-                waiting.consumer.throttled = True
+                waiting.consumer.throttled = True  # a parked poll gets no records
                 self._parked.add(owner, request.subscription, waiting.deadline_ms, self._waiting.pop(owner))
             else:
                 idle[request.subscription] += 1
@@ -336,12 +345,13 @@ class ReceiveHandler:
         if waiting is not None:
             self._remove(waiting)
             waiting.request.promise.reject(error)
+        # The owner may have records in three ways: assigned to it, leased in memory only, or leased in the log.
         if (
             (waiting and waiting.consumer.reserved)
             or owner in self._dispatcher.soft.holders()
             or any(shared.leased_by(owner) for shared in self._state.shared.values())
         ):
-            # A command is a list. The appended loss says which deliveries count.
+            # A command is a list, and `_UNSEEN` is appended as its last argument.
             command = [*lease_expiry.consumer_gone(owner), list(_UNSEEN)]
             self._release(owner, command)
 

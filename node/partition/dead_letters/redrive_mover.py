@@ -184,7 +184,8 @@ class RedriveMover:
         shared = self._state.shared[QUEUE_SUBSCRIPTION]
         if not redrive.is_scanning or redrive.waiting >= WAITING_RECORDS_MAX:
             return
-        # The window tracks the records' delivery states in a limited number of ranges. Each pick may split one.
+        # The window tracks the records' delivery states in a limited number of ranges, and each selected record
+        # may split one. So it must have room for MOVE_RECORDS more.
         if shared.window.free_range_capacity(self._context.allows_large_windows()) < MOVE_RECORDS:
             raise Overloaded(
                 "the skipped messages form too many separate ranges: consume or purge some of them",
@@ -214,7 +215,7 @@ class RedriveMover:
                 continue
             if spec.subscription and spec.subscription != letter.subscription:
                 continue
-            if not records_left:
+            if not records_left:  # the limit is used up, so the next step continues at this record
                 scan_end = offset
                 break
             target, reason = self._route(spec, letter)
@@ -223,7 +224,8 @@ class RedriveMover:
                 continue
             extend(picks.setdefault(target, []), offset, offset)
             records_left -= 1
-            if sum(map(len, picks.values())) == SELECT_RANGES_MAX:
+            picked_ranges = sum(map(len, picks.values()))
+            if picked_ranges == SELECT_RANGES_MAX:
                 scan_end = offset + 1
                 break
         if spec.rate_per_s and self._bucket is not None:
@@ -273,6 +275,7 @@ class RedriveMover:
         return partition_for_key(letter.key, len(target.groups))
 
     def _keeps_schedule(self, spec: RedriveSpec, headers: Headers, producer_id: int) -> bool:
+        """Return whether a message keeps its delay, TTL and partition. A real dead letter never does."""
         is_restored = bool(self._state.imported.export_id)
         return spec.keeps_schedule and not is_dead_letter(headers, producer_id, is_restored=is_restored)
 
@@ -280,7 +283,7 @@ class RedriveMover:
         """Like `_route`, for a message whose headers say that a topic's subscription dead-lettered it.
 
         A client could forge those headers, but not the batch's producer id, which is from a range reserved for the
-        broker. That id encodes the subscription and the partition's Raft group.
+        broker. So the subscription's id and the Raft group of the topic's partition are decoded from that id.
         """
         topic = self._context.topic(letter.origins[0])
         subscription_id, group = subscription_of(letter.producer_id)
@@ -300,15 +303,16 @@ class RedriveMover:
     def _choose_target(self, spec: RedriveSpec, origins: Sequence[str]) -> tuple[Topic | None, str]:
         """Return a message's target queue, or None and the reason to skip it.
 
-        `origins` lists the queues that dead-lettered the message, newest first, and the newest is tried first. If
-        the message has been in this queue before, the queue that it came from then is tried next. Raises NotFound
-        if an explicit target has been deleted.
+        Without an explicit target, the message returns to one of its `origins`: the queues that dead-lettered it,
+        newest first. The newest is tried first. Next come the queues that sent it to this queue on earlier visits.
+        For example, with the origins [retry, this queue, orders], it tries retry and then orders.
         """
+        # Only an SQS move task has a `target_group`. If its target is deleted, it skips the remaining messages.
         if spec.target_group and self._context.is_deleted(spec.target_group):
             return None, TARGET_DELETED
         if spec.target:
             target = self._context.topic(spec.target)
-            if target is None:
+            if target is None:  # any other redrive is blocked by this error, and keeps retrying
                 raise NotFound(f"the redrive target {spec.target} no longer exists")
             return target, ""
         first_reason = ""
@@ -348,7 +352,7 @@ class RedriveMover:
         number = redrive.number
         group = self._origin.group
         name, partition_or_subscription, target_group = target.rsplit("/", 2)
-        if self._context.is_deleted(int(target_group)):  # its records stay in this queue
+        if self._context.is_deleted(int(target_group)):  # return the outbox's records to this queue
             if term == self._term:
                 await self._submit(redrive_commands.redrive_back(QUEUE_SUBSCRIPTION, number, target)).wait()
             return

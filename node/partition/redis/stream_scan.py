@@ -1,8 +1,10 @@
 """Finds and reads a stream's entries in the log.
 
 IDs rise with offsets and every batch holds its own, so the log is the index: a lookup is a binary search over
-batches. A bounded table of positions seen earlier narrows it, and serves a reader that resumes. The entries that
-were read stay in the node's cache.
+batches. `Positions` remembers some (ID, offset) pairs. They narrow the search, and spare it for a reader that
+continues where it stopped. The entries that were read stay in the node's cache.
+
+Each stream ID is packed into one integer, so `id + 1` is the next possible ID.
 
 An offset is "live" unless its entry was deleted, trimmed or aborted. An `Entry` is a Raft log entry. It holds a
 batch of records, each of which is one `StreamEntry`. A "block" is a cached list of consecutive stream entries.
@@ -70,9 +72,9 @@ class Positions:
 
     def narrow(self, target: int, low: int, high: int, stream: StreamState) -> tuple[int, int]:
         """Return tighter bounds (low, high) for the offset of the first entry whose ID is at least `target`."""
-        del self._pairs[: bisect_left(self._pairs, low, key=attrgetter("offset"))]
+        del self._pairs[: bisect_left(self._pairs, low, key=attrgetter("offset"))]  # those were trimmed
         for pair in self._live_neighbours(target, stream):
-            if pair.entry_id == target - 1:
+            if pair.entry_id == target - 1:  # no ID fits in between, so the answer is the very next offset
                 return pair.offset + 1, pair.offset + 1
             if pair.entry_id == target:
                 return pair.offset, pair.offset
@@ -96,7 +98,7 @@ class Positions:
                 if not stream.is_live(pair.offset):
                     del pairs[index]
                     break
-            else:
+            else:  # all of them are live
                 return around
 
 
@@ -133,7 +135,8 @@ class StreamScan:
         if target <= 1:  # 0-1 is the lowest possible ID
             return low
         low, high = self._positions.narrow(target, low, high, stream)
-        # Offsets below `tier.end` are in the archive, and its last span has the highest archived ID.
+        # Offsets below `tier.end` have moved to object storage (the archive), in ranges called spans. If `target`
+        # is above the last ID there, skip them all.
         if low < state.tier.end and target > int.from_bytes(state.tier.spans[-1].last_id):
             low = min(high, state.tier.end)  # a search for a recent entry must not need the archive
         while low < high:
@@ -142,7 +145,7 @@ class StreamScan:
             if not live_ranges:
                 high = middle
                 continue
-            probe, _ = live_ranges[0]
+            probe, _ = live_ranges[0]  # the first live offset from `middle` on
             if state.time_index.bytes_between(low, high) < READ_BYTES:  # one read serves the rest of the search
                 entry = await self._batch(probe, read_from=low, read_bytes=READ_BYTES)
             else:
@@ -152,7 +155,7 @@ class StreamScan:
             ids = BatchIds(entry)
             batch_end = entry.base_offset + entry.record_count
             boundary = ids.seek(target)  # the batch's first offset with an ID of at least `target`, or its end
-            # With both sides of the boundary known, the next search for `target` reads nothing.
+            # Remember the IDs on both sides of the boundary, so that the next search for `target` reads nothing.
             for offset in (probe, boundary - 1, boundary):
                 if entry.base_offset <= offset < batch_end:
                     entry_id = ids.between(offset, offset)[0]
@@ -185,7 +188,8 @@ class StreamScan:
                 entries = await self._log.read_from_offset(offset, ONE_BATCH)
             if (entry := _containing(entries, offset)) is not None:
                 return BatchIds(entry).between(offset, offset)[0] - 1
-            if offset == state.last_stable_offset:  # if the transaction ended during the read, try again
+            # A missing record is damage, unless its transaction ended during the read. Then the loop tries again.
+            if offset == state.last_stable_offset:
                 raise StorageDamaged(f"the record at offset {offset} is missing from disk; nothing was read")
         return self._stream.last_id
 
@@ -198,7 +202,7 @@ class StreamScan:
             live_ranges = self._stream.live(first, end)
             if not live_ranges:
                 break
-            low, high = live_ranges[-1] if reverse else live_ranges[0]
+            low, high = live_ranges[-1] if reverse else live_ranges[0]  # both inclusive
             block = self._cache.find(self._blocks, high if reverse else low)
             if not block:
                 block = await self._load(low, high, wanted, reverse)
@@ -240,6 +244,7 @@ class StreamScan:
             ahead = 0
             if before is not None and before.end == low:  # a sequential reader, so decode ahead
                 fitting = AHEAD_BYTES // max(1, self._state.mean_record_bytes())
+                # Adding the previous block's length makes each block longer than the one before.
                 ahead = min(len(before.entries), AHEAD_ENTRIES, fitting, high - last)
             try:
                 entries = await self._decode_range(low, last + ahead, reverse)
@@ -262,8 +267,8 @@ class StreamScan:
         read_from = high + 1 - read_records if reverse else low
         # Read twice the estimated size, because these records may be larger than the mean.
         log_entry = await self._batch(start, read_from, read_bytes=2 * read_records * mean_bytes)
-        if log_entry is None or self._stream.count(low, high + 1) < high - low + 1:  # removed during the read
-            return []
+        if log_entry is None or self._stream.count(low, high + 1) < high - low + 1:
+            return []  # not all of low..high are live any more: some were removed during the read
         entries = await self._entries(log_entry, low, high, start)
         parts = [entries]
         size_bytes = 0
@@ -288,7 +293,10 @@ class StreamScan:
         return [stream_entry for part in parts for stream_entry in part]
 
     async def _entries(self, entry: Entry, first: int, last: int, start: int) -> list[StreamEntry]:
-        """Decode the entries first..last of a batch. In a large one, decode only the section with `start`."""
+        """Decode those of the entries first..last that are in a batch.
+
+        A large batch is decoded in *sections*, and this returns only the section that has the offset `start`.
+        """
         batch = self._decoded
         if batch is None or not batch.first <= start <= batch.last:
             # If `start` is in a later section of the same batch, decompression resumes where it stopped.
@@ -321,7 +329,7 @@ class StreamScan:
         # A read from an earlier offset may end before `offset`, and is then followed by a direct one.
         starts = (offset,) if read_from == offset else (read_from, offset)
         for start in starts:
-            end = self._state.next_offset  # later entries may be overwritten
+            end = self._state.next_offset  # entries from here on may be uncommitted, and so be overwritten
             entries = await self._log.read_from_offset(start, read_bytes)
             self._last_disk_read = [batch for batch in entries if batch.base_offset < end]
             if not self._stream.is_live(offset):

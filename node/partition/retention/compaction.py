@@ -78,7 +78,7 @@ class Chunk(NamedTuple):
 
     entries: Sequence[Entry]
     kept: Sequence[Range]
-    """The offsets in the chunk that have not been compacted away."""
+    """The offsets in the chunk that have not been compacted away. `entries` may still contain the others."""
     end: int
     """The offset after the chunk."""
     aborted: list[Range]
@@ -112,7 +112,8 @@ class OffsetMap:
             number = crc32(digest) % len(buckets)
             bucket = buckets[number]
             offset = record.offset.to_bytes(OFFSET_BYTES)
-            # Replace the offset after the digest. For a new key, `head` is the whole bucket, so this appends.
+            # Cut the bucket at the key's digest, and join it again with the new offset in place of the old one.
+            # For a new key, `head` is the whole bucket and `rest` is empty, so the join appends an entry.
             head, existing_digest, rest = bucket.partition(digest)
             if not existing_digest:
                 if not self._room:
@@ -123,7 +124,7 @@ class OffsetMap:
         return min(chunk.end, before)
 
     def sweep(self, chunk: Chunk, before: int, expired_before: int) -> SweepResult:
-        """Find superseded records below `before` and tombstones below `expired_before`. Blocking."""
+        """Find superseded records below the offset `before`, and tombstones below `expired_before`. Blocking."""
         removable: list[Range] = []
         tombstones = 0
         buckets = self._buckets
@@ -156,6 +157,7 @@ def _kept_bytes(entries: Sequence[Entry], kept: Sequence[Range]) -> int:
 def _records(chunk: Chunk, before: int) -> Iterator[tuple[Record, bytes]]:
     """Yield the chunk's keyed records below offset `before` that are not compacted away, with their digests."""
     kept = iter(chunk.kept)
+    # first..last is the current kept range. -1 makes the first record advance to a real one.
     first = -1
     last = -1
     new_hash = blake2b(digest_size=DIGEST_BYTES).copy  # twice as fast as the constructor
@@ -215,10 +217,10 @@ class LogCleaner:
         self._limits = limits
         self._post = post
         self._done = done
-        self._term = 0
+        self._term = 0  # 0 while this replica does not lead
         self._running = False
-        self._not_before_ms = 0
-        self._lift_not_before_ms = 0
+        self._not_before_ms = 0  # the earliest log time for the next pass
+        self._lift_not_before_ms = 0  # the earliest log time for the next attempt to lift the gap limit
         self._work_percent = WORK_PERCENT
         self._tombstones_removed_before = 0  # tombstones below this offset have been removed
         self._submitted: Promise[Any] | None = None  # the result of the last submitted command
@@ -269,7 +271,8 @@ class LogCleaner:
         Such gaps come from before an upgrade, or from deleted Redis stream entries.
         """
         compacted = self._state.compaction
-        return compacted.end > 0 and not compacted.is_unlimited and self._features() >= LEVEL_7
+        has_had_gaps = compacted.end > 0
+        return has_had_gaps and not compacted.is_unlimited and self._features() >= LEVEL_7
 
     def _pass_due_ms(self, log_time_ms: int) -> int | None:
         """Return the log time at which a pass is next due, or None if one is running or there is no work."""
@@ -277,7 +280,7 @@ class LogCleaner:
             return None
         state = self._state
         compacted = self._state.compaction
-        times: list[int] = []
+        times: list[int] = []  # one for each reason to start a pass; the earliest counts
         # Earlier passes have compacted the log up to `compacted.until`. The records from there on are dirty.
         first = max(compacted.until, state.start_offset)
         lag_ms = self._settings.compact_lag_ms
@@ -288,7 +291,8 @@ class LogCleaner:
             if dirty * 100 >= (state.backlog_records() or 1) * DIRTY_PERCENT:
                 times.append(log_time_ms)
             else:
-                # Too few are dirty. Wait for the longest interval, and until the first is older than the lag.
+                # Too few are dirty. A pass is still due once PASS_INTERVAL_MAX_MS has passed since the last one,
+                # and the first dirty record is older than the lag.
                 last_pass_ms = 0
                 if compacted.passes:
                     _, last_pass_ms = compacted.passes[-1]
@@ -297,7 +301,7 @@ class LogCleaner:
                 )
                 if lag_ms:  # records become cleanable as they age, so check again
                     times.append(log_time_ms + max(lag_ms // _CHECKS_PER_LAG, PASS_INTERVAL_MS))
-        if compacted.tombstones:
+        if compacted.tombstones:  # a pass is also due when the oldest of them may be removed
             for until, pass_ms in compacted.passes:
                 if until > self._tombstones_removed_before:  # the oldest pass whose tombstones remain
                     times.append(pass_ms + self._settings.tombstone_ms)
@@ -328,7 +332,7 @@ class LogCleaner:
         return min(state.time_index.trim_point(log_time_ms, lag_ms, None), state.last_stable_offset)
 
     async def _run(self, term: int, log_time_ms: int) -> None:
-        delay_ms = PASS_INTERVAL_MAX_MS
+        delay_ms = PASS_INTERVAL_MAX_MS  # until the next pass, if this one fails or is incomplete
         try:
             async with self._lock:
                 if await self._pass(term, log_time_ms):
@@ -337,7 +341,8 @@ class LogCleaner:
             _logger.info("compaction ended", partition=self._name, reason=str(error))
         finally:
             self._running = False
-            self._not_before_ms = log_time_ms + delay_ms if self._term == term else 0
+            is_same_term = self._term == term  # a new term starts without a delay
+            self._not_before_ms = log_time_ms + delay_ms if is_same_term else 0
             self._done()
 
     async def _pass(self, term: int, log_time_ms: int) -> bool:
@@ -352,7 +357,7 @@ class LogCleaner:
         offset_map, until = await self._build_offset_map(term, self._cleanable_end(log_time_ms))
         offset = state.start_offset
         tombstones = 0
-        skipped = 0
+        skipped = 0  # the ranges that the gap limit has kept from being removed
         while (chunk := await self._read(term, offset, until)) is not None:
             offset = chunk.end
             swept = await self._run_throttled(offset_map.sweep, chunk, until, min(expired_before, last_offset))
@@ -384,6 +389,7 @@ class LogCleaner:
         state = self._state
         limit_bytes = pass_settings.retention_bytes
         rules = self._rules
+        # This is only for a topic that emulates Kafka's segments, and that both compacts and deletes by size.
         if rules is None or limit_bytes is None or pass_settings.cleanup == "compact":
             return
         limit_bytes += rules.segment_bytes  # Kafka removes only whole segments, so it may keep one more
@@ -396,7 +402,8 @@ class LogCleaner:
             offset = chunk.end
             sizes.append((offset, await self._run_throttled(_kept_bytes, chunk.entries, chunk.kept)))
         # Trim the oldest chunks for as long as what remains still reaches the limit.
-        rest_bytes = sum(size for _, size in sizes) + state.time_index.bytes_between(offset, state.next_offset)
+        uncompacted_bytes = state.time_index.bytes_between(offset, state.next_offset)
+        rest_bytes = sum(size for _, size in sizes) + uncompacted_bytes
         for end, size_bytes in sizes:
             rest_bytes -= size_bytes
             if rest_bytes >= limit_bytes:
@@ -476,6 +483,7 @@ class LogCleaner:
         room = GAPS_MAX - self._state.compaction.gaps
         if len(candidates) <= room or self._features() >= LEVEL_7:
             return candidates
+        # There is a gap between each two kept ranges. These are the offsets that touch one.
         after_gap = {first for first, _ in kept[1:]}
         before_gap = {last for _, last in kept[:-1]}
         widening: list[Range] = []  # these only make an existing gap longer

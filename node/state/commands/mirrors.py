@@ -4,6 +4,7 @@ Offsets that the source lacks become compaction gaps, which every reader skips. 
 and never lies beyond the end of the log.
 
 A mirror is a client that copies a partition from another broker, or back to it. A newer one has a higher epoch.
+`copied_end` is the offset up to which mirrors have filled the log.
 
 Each handler takes (state, lease id, log time, *arguments), and `since` is its feature level; see declaration.py.
 """
@@ -22,15 +23,15 @@ from plait.mirror_protocol.plans import extended
 
 @command(340, since=9)
 def claim(state: State, _: int, log_time_ms: int, epoch: int, locks: bool, /) -> None:
-    """Make `epoch` the partition's mirror.
+    """Give the partition to the mirror that has `epoch`.
 
-    A mirror that copies into the partition sets `locks`, which refuses publishes and drops any plan for copying in
-    the other direction.
+    A mirror that copies into the partition sets `locks`. The partition then refuses other clients' publishes, and
+    drops any plan for copying it back to the other broker (see `plan_return`).
     """
     plan = None if locks else state.mirror.plan
     state.mirror = MirrorState(epoch, is_locked=locks, copied_end=state.mirror.copied_end, plan=plan)
     if locks:
-        state.compaction.is_unlimited = True  # the source may have any number of gaps
+        state.compaction.is_unlimited = True  # lift the limit on gaps, since the source may have any number
 
 
 @command(341, since=9)

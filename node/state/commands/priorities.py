@@ -19,10 +19,11 @@ def set_priorities(state: State, _: int, log_time_ms: int, runs: Ranges, /) -> N
     window = state.shared[QUEUE_SUBSCRIPTION].window
     lowest, _, _ = runs[0]
     _, highest, _ = runs[-1]
-    # Only records inside the in-flight window can have a priority, so extend it over all of these.
+    # The window holds the records' delivery states, up to `window.end`. Only records inside it can have a
+    # priority, so extend it to include `highest`.
     window.fill_to(highest + 1)
     window.end = max(window.end, highest + 1)
-    attributes = window.own_attributes()  # a writable index, in place of any shared empty one
+    attributes = window.own_attributes()  # the records' priorities and other attributes, for writing
     # The ready set is ordered by priority, so take lowest..highest out of it, and let `offer` put it back. That is
     # cheap, because the runs lie close together.
     old_levels = {level for _, _, level in attributes.priority_runs(lowest, highest)}
