@@ -39,9 +39,9 @@ Key = tuple[str, ...]
 class Sample(NamedTuple):
     time_ms: int
     rows: dict[Key, int]
-    """Each key's index in the columns. Consecutive samples share this while no name changes."""
+    """Maps each key to its index in the columns. Consecutive samples with the same keys share one dict."""
     columns: list[array[int]]
-    """One for each of FIGURES."""
+    """One array for each of FIGURES. So `columns[0][rows[key]]` is the figure "published" of `key`."""
 
 
 class History:
@@ -82,7 +82,7 @@ class History:
             for number in range(len(FIGURES))
         ]
         if samples and samples[-1].rows == rows:
-            rows = samples[-1].rows
+            rows = samples[-1].rows  # share the dict, to save memory
         samples.append(Sample(overview.time_ms, rows, columns))
         while samples and (samples[0].time_ms < overview.time_ms - KEPT_MS or self.size_bytes > BYTES_MAX):
             samples.popleft()
@@ -103,13 +103,14 @@ class History:
     ) -> list[dict[str, int | None]]:
         """Return a point for each sample since `since_ms`.
 
-        `sums` maps each field of a point to (one of FIGURES, the keys over which to sum it).
+        `sums` maps each field of a point to (one of FIGURES, the keys over which to sum it). For example,
+        {"lag": ("backlog", [("group", "billing")])} gives points such as {"time_ms": ..., "lag": 12}.
         """
         points = []
         rows = None
         indexes = {}
         for sample in [sample for sample in self._samples if sample.time_ms >= since_ms]:
-            if sample.rows is not rows:
+            if sample.rows is not rows:  # look up the keys again only when they have changed
                 rows = sample.rows
                 indexes = {name: [rows[key] for key in keys if key in rows] for name, (_, keys) in sums.items()}
             point: dict[str, int | None] = {"time_ms": sample.time_ms}
@@ -117,7 +118,7 @@ class History:
                 column = sample.columns[FIGURES.index(figure)]
                 values = [column[index] for index in indexes[name]]
                 point[name] = None if UNKNOWN in values else sum(values)
-            if any(indexes.values()):
+            if any(indexes.values()):  # leave out the samples that have none of the keys
                 points.append(point)
             await self._clock.sleep_ms(0)  # let other tasks run
         return points

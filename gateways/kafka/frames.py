@@ -28,6 +28,7 @@ SIZE = struct.Struct(">i")
 REQUEST_HEADER = struct.Struct(">hhih")
 """API key, version, correlation id and the length of the client id."""
 _RESPONSE_HEADER = struct.Struct(">ii")
+"""The length prefix and the correlation id."""
 _TINY_READ_BYTES = 64
 _SMALL_CHUNK_BYTES = 4096
 
@@ -38,8 +39,9 @@ class FrameSplitter:
     def __init__(self, frame_bytes_max: int) -> None:
         self.frame_bytes_max = frame_bytes_max
         self.pending_bytes = 0
-        self._chunks: list[Buffer] = []
+        self._chunks: list[Buffer] = []  # the start of an incomplete frame, with `pending_bytes` in total
         self._needed_bytes = SIZE.size
+        """The size of that frame with its length prefix. Until the prefix has arrived, only the prefix's size."""
 
     def split(self, data: bytes, frames: deque[memoryview]) -> None:
         """Append the frames that `data` completes, without their length prefixes. Raises Malformed."""
@@ -95,7 +97,7 @@ def _read_header(api: Api, version: int, frame: memoryview) -> tuple[str, int]:
 def encode_response(api: Api, version: int, correlation_id: int, response: Mapping[str, Any]) -> list[Buffer]:
     # A client must be able to read the ApiVersions header before it knows the broker's versions.
     has_tags = version in api.flexible and api.key != API_VERSIONS_KEY
-    tags_bytes = 1 if has_tags else 0  # a count of 0
+    tags_bytes = 1 if has_tags else 0  # one zero byte, which says that there are no tagged fields
     header = bytearray(_RESPONSE_HEADER.size + tags_bytes)
     # `header` becomes the first of the parts, and is filled in once their size is known.
     parts = _response_encoder(api, version)(response, header)

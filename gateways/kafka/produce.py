@@ -26,6 +26,7 @@ BATCHES_MAX = 10_000
 """Maximum batches in one request, which bounds the time that it blocks the event loop."""
 TOPIC_IDS_SINCE = 13
 _RETRIED = (Code.NOT_ENOUGH_REPLICAS, Code.NOT_LEADER_OR_FOLLOWER, Code.REQUEST_TIMED_OUT)
+"""The errors after which clients send the batch again."""
 
 
 class _Producer:
@@ -82,7 +83,8 @@ class _Produce:
                 self._pending += 1
                 self._producer.batches_pending += 1
                 self._submit(key, partition.index, partition.records or b"", result)
-        if body.acks:  # without acks, a client may disconnect as soon as it has sent its last request
+        # With acks=0, a client may disconnect right after its last request, and its batches must still be stored.
+        if body.acks:
             self.response.when_abandoned(self._producer.on_disconnect)
         self._count_down()
 
@@ -117,33 +119,33 @@ class _Produce:
             topic = self._topics.find(key, "write")
             self._topics.check_leader(topic, partition)
             # `is_added` means that the client has already sent AddPartitionsToTxn for this partition.
-            joined = self._request.broker.producers.join_partition(
+            preparing = self._request.broker.producers.join_partition(
                 transaction, topic.name, partition, is_added=not self._adds_partitions
             )
         except (KafkaError, PlaitError) as error:
             return rejected(error)
-        if joined is None:  # the transaction is already open in this partition
+        if preparing is None:  # nothing to prepare: the transaction is certainly open in this partition
             return publish()
         promise: Promise[Published] = Promise()
 
         def on_published(published: Promise[Published]) -> None:
-            # `joined` resolves to True if the transaction may not be open here yet, as after a change of leader.
-            # Then TransactionAborted may be wrong, so the client gets a retriable error instead.
-            may_not_be_open = joined.value
-            if may_not_be_open and isinstance(published.error, TransactionAborted):
+            # The preparation's result says whether it may have been lost, as in a change of leader. In that case
+            # TransactionAborted may be wrong, so the client gets a retriable error instead.
+            resend_if_refused = preparing.value
+            if resend_if_refused and isinstance(published.error, TransactionAborted):
                 promise.reject(NotLeader("the transaction could not open here; nothing was stored; try again"))
             else:
                 promise.complete_from(published)
 
-        def on_joined(_: Promise[bool]) -> None:
-            if joined.error is not None:
-                promise.reject(joined.error)
+        def on_prepared(_: Promise[bool]) -> None:
+            if preparing.error is not None:
+                promise.reject(preparing.error)
             elif not promise.abandoned:
                 published = publish()
                 promise.when_abandoned(published.abandon)
                 published.then(on_published)
 
-        joined.then(on_joined)
+        preparing.then(on_prepared)
         return promise
 
     def _publish(
@@ -197,14 +199,16 @@ class _Produce:
         else:
             result["error_code"] = self._code(promise.error, batch)
             result["error_message"] = self._last_error_message = self._request.message(promise.error)
-            if result["error_code"] in _RETRIED and read_header(batch).producer_id < 0:
-                # The producer is not idempotent, so its unread requests would overtake its retry. After a
-                # disconnect, it resends them all in order.
-                self._request.session.close_after_responses()
-            elif result["error_code"] in HINTED:
-                # Name the new leader (KIP-951). That is safe only for an idempotent producer, whose later batches
-                # cannot overtake those still in flight here.
-                add_hint(self._request, self._response_body, key, result["index"], result)
+            if result["error_code"] in _RETRIED:
+                is_idempotent = read_header(batch).producer_id >= 0
+                if not is_idempotent:
+                    # The producer's unread requests would overtake its retry. After a disconnect, it resends them
+                    # all in order.
+                    self._request.session.close_after_responses()
+                elif result["error_code"] in HINTED:
+                    # Name the new leader (KIP-951). That is safe for an idempotent producer, whose later batches
+                    # cannot overtake those still in flight here.
+                    add_hint(self._request, self._response_body, key, result["index"], result)
         self._count_down()
 
     def _code(self, error: Exception, batch: memoryview | bytes) -> Code:
@@ -228,6 +232,7 @@ class _Produce:
             self._response_body["throttle_time_ms"] = self._throttle_ms
             self.response.resolve(self._response_body)
             return
+        # With acks=0, there is no response in which to report an error.
         if self._last_error_message and session.closing:
             _logger.warning(
                 "records with acks=0 were dropped", client=session.client, error=self._last_error_message

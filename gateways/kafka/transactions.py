@@ -88,6 +88,7 @@ async def end_txn(request: Request) -> Response:
         given = await request.broker.producers.end_epoch(_key(body), body.committed)
     except errors.PlaitError as error:
         return {"error_code": _code(request, error)}
+    # `given` has the id and epoch for the next transaction, or is None if they stay the same.
     return {"producer_id": given.producer_id, "producer_epoch": given.epoch} if given else {}
 
 
@@ -106,7 +107,7 @@ async def txn_offset_commit(request: Request) -> Response:
             if not code and len(metadata.encode()) > METADATA_BYTES_MAX:
                 code = Code.OFFSET_METADATA_TOO_LARGE
             rows.append({"partition_index": number, "error_code": code})
-            if not code and not isinstance(view, Code):
+            if not code and not isinstance(view, Code):  # the second test only narrows the type
                 accepted.append(rows[-1])
                 offsets.append(
                     GroupOffset(
@@ -140,8 +141,10 @@ async def _find(request: Request, transactional_id: str, name: str, right: Right
     except (errors.PlaitError, KafkaError) as error:
         code = request.code(error, Scope.TOPIC)
         return Code.COORDINATOR_NOT_AVAILABLE if code == Code.LEADER_NOT_AVAILABLE else code
-    # Only an offset commit needs the right "read", and a queue has no committed offsets.
-    return Code.INVALID_TOPIC_EXCEPTION if right == "read" and topic.kind != "topic" else topic
+    is_offset_commit = right == "read"
+    if is_offset_commit and topic.kind != "topic":  # a queue has no committed offsets
+        return Code.INVALID_TOPIC_EXCEPTION
+    return topic
 
 
 def _partition_code(view: TopicView | Code, number: int) -> Code:

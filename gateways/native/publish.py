@@ -77,6 +77,7 @@ class PublishPipeline:
         if size_bytes * PINNED_BYTES_FACTOR < len(batch.obj):  # type: ignore[arg-type]  # `obj` is always bytes
             batch = memoryview(bytes(batch))
         try:
+            # With no other publish pending (`is_alone`), the broker may merge this one with other clients'.
             promise = self._session.broker.publisher.publish(
                 name, partition, batch, self._client, wait_ms, is_alone=not self.pending
             )

@@ -1,4 +1,8 @@
-"""Queue tags, each of which is one of the queue's attributes."""
+"""TagQueue, UntagQueue and ListQueueTags.
+
+Each tag is stored in the `attributes` of the queue's settings, under ATTRIBUTE_PREFIX + "tag." + its key.
+`with_attributes` adds the first of these prefixes itself.
+"""
 
 from __future__ import annotations
 

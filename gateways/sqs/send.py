@@ -128,12 +128,13 @@ def _prepare(request: Request, queue: SqsQueue, content: Content) -> Outgoing:
         reason = f"Message must be shorter than {queue.max_message_bytes} bytes."
         raise invalid_parameter(SQS, f"One or more parameters are invalid. Reason: {reason}")
     headers = headers_of(message)
-    # For a standard queue, this only validates the ids, and adds no headers.
+    # For a standard queue, `_ordering_headers` only validates the ids, and returns no headers.
     if queue.fifo or content.message_group_id is not None or message.dedup_id:
         headers += _ordering_headers(queue, content, body)
     if queue.topic and content.delay_seconds:
         raise invalid_parameter(SQS, f"{queue.name} is a topic, which cannot delay messages. Omit DelaySeconds.")
-    # An explicit 0 also needs the header, to override the queue's own delay.
+    # An explicit 0 also needs the header, to override the queue's own delay. FIFO queues and topics have no
+    # per-message delays.
     if content.delay_seconds is not None and not (queue.fifo or queue.topic):
         headers.append((DELAY, b"%d" % (content.delay_seconds * 1_000)))
     return Outgoing(body, headers, result)
@@ -157,10 +158,11 @@ def _store(
 ) -> Pending:
     """Publish the messages.
 
-    If a FIFO queue's DeduplicationScope may just have changed, a retried message first gets the deduplication id
-    that its original had under the old scope. Otherwise it would be stored twice.
+    A FIFO message's stored deduplication id depends on the queue's DeduplicationScope. If that may just have
+    changed, a retried message must first get the id that its original has, or it would be stored twice.
     """
-    if not (queue.fifo and queue.changed_in_dedup_window(request.env.clock.wall_ms())):
+    scope_may_have_changed = queue.fifo and queue.changed_in_dedup_window(request.env.clock.wall_ms())
+    if not scope_may_have_changed:
         return _publish(request, queue, messages, respond)
 
     async def after_matching() -> Result:
@@ -181,7 +183,7 @@ def _publish(
     publish = request.broker.exchanges.publish
     client = f"sqs/{request.http.peer_host}"
     # Publishing goes through the default exchange (""), and gives the number of copies stored: 1, or 0 if the
-    # queue is gone.
+    # queue is gone. `copies` has one promise per message, and that of an invalid message has already failed.
     copies: list[Promise[int]] = [
         rejected(message)
         if isinstance(message, AwsError)
@@ -192,7 +194,7 @@ def _publish(
         return when_done(copies, lambda: respond(list(map(_outcome, messages, copies))))
 
     async def respond_with_originals() -> Result:
-        """Look up the ids to report, since a duplicate must get those of the message that it repeats."""
+        """Respond with the stored MessageId and SequenceNumber: a duplicate must get those of its original."""
         await when_done(copies, dict).wait()  # waits for all publishes; `dict` builds a dummy response
         stored = [
             message

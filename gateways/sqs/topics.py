@@ -1,7 +1,7 @@
-"""Plait topics under queue names. Clients send to TOPIC, and receive from the shared subscription TOPIC:NAME.
+"""Presents Plait's topics to SQS clients as queues. They send to TOPIC, and receive from TOPIC:NAME.
 
-A *shared subscription* delivers a topic's records like a queue. If a queue or topic is itself named "TOPIC:NAME",
-the name refers to that instead. The rights on the topic apply to its subscriptions.
+TOPIC:NAME is the topic's *shared subscription* NAME, which delivers its records like a queue. But a real queue or
+topic that is named "TOPIC:NAME" takes precedence. The rights on the topic apply to its subscriptions.
 """
 
 from __future__ import annotations
@@ -57,7 +57,10 @@ async def find_any(session: BrokerSession, name: str, current: bool = False) -> 
 
 
 def parent_topic(session: BrokerSession, name: str) -> tuple[TopicView, str] | None:
-    """Split TOPIC:NAME. Return None if the user cannot see TOPIC, or sees a queue or topic with the whole name."""
+    """Split TOPIC:NAME into the topic and the subscription's name.
+
+    Return None if the user cannot see such a topic, or sees a queue or topic that has the whole name.
+    """
     topic_name, _, subscription = name.rpartition(SEPARATOR)
     if not (topic_name and subscription) or _visible(session, name):
         return None
@@ -78,7 +81,9 @@ def check_can_receive(queue: SqsQueue) -> None:
 
 def _visible(session: BrokerSession, name: str) -> TopicView | None:
     """Look up a queue or topic. One that the user may not see gives None, and not PermissionDenied."""
-    return session.topology.topic(name) if session.topology.rights(name) else session.topology.listed(name)
+    if session.topology.rights(name):
+        return session.topology.topic(name)
+    return session.topology.listed(name)  # unlike `topic`, this does not raise for a user without rights
 
 
 def _settings(topic: TopicView) -> TopicSettings:

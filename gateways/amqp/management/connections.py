@@ -1,4 +1,8 @@
-"""The AMQP connections of all nodes, with their channels and consumers."""
+"""The routes of RabbitMQ's management API for the AMQP connections of all nodes, and their channels and consumers.
+
+A `Call` is one HTTP request. `selector(call)` returns a function that keeps only the columns that it asks for.
+`lazy_listing(call, items, name_of, row_of)` returns a listing of the items.
+"""
 
 from __future__ import annotations
 
@@ -89,7 +93,7 @@ async def search_consumers(call: Call, vhost: str | None = None) -> object:
 
 
 async def consumers_by_queue(call: Call, vhost: str | None) -> dict[str, list[Consumer]]:
-    """Return the consumers by the key of their queue or stream."""
+    """Group the consumers by the key of their queue or stream, which is its name with the namespace's prefix."""
     by_queue: dict[str, list[Consumer]] = {}
     async for consumer in paced(call.env.clock, _consumers(await find_all(call, vhost))):
         by_queue.setdefault(consumer.details["key"], []).append(consumer)
@@ -103,7 +107,7 @@ async def _find(call: Call, name: str) -> ConnectionDetails:
 async def _list_channels(call: Call, connections: list[ConnectionDetails]) -> object:
     channels = [(connection, channel) for connection in connections for channel in connection.details["channels"]]
     return await lazy_listing(
-        call, channels, lambda channel: _channel_name(*channel), lambda channel: _channel_row(call, *channel)
+        call, channels, lambda pair: _channel_name(*pair), lambda pair: _channel_row(call, *pair)
     )
 
 
@@ -160,6 +164,7 @@ def _channel_row(call: Call, connection: ConnectionDetails, channel: Json) -> Js
 
 def consumer_row(call: Call, connection: ConnectionDetails, channel: Json, consumer: Json) -> Json:
     """Describe a consumer. If its queue has a single active consumer, the queue's statistics say which one."""
+    # "key" (the queue's full name) and "ids" (the broker's ids for the consumer) serve only for this lookup.
     figures = call.rates.latest.get(consumer["key"])
     active_id = figures.traffic.active_consumer if figures else None
     if active_id is None:

@@ -1,4 +1,8 @@
-"""Samples the overview's counters in the background, so that the first request already has rates."""
+"""Computes the message rates for RabbitMQ's management API, from the counters in the cluster's overview.
+
+The counters are also sampled in the background, so that the first request already has rates. A *key* is the name
+of a queue or topic with its namespace's prefix.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +41,8 @@ class Figures(NamedTuple):
     rates: tuple[float, ...] | None
     """The change of `counts` per second, in the same order.
 
-    A new leader restarts every counter but `publish`, so after a change of leader this has only that rate.
+    It is None if there is no earlier sample to compare with. After a change of leader it has only the rate of
+    `publish`, because a new leader restarts the other counters.
     """
 
 

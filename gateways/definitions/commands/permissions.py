@@ -1,4 +1,8 @@
-"""Commands that replace the permissions of several users in one namespace."""
+"""Turns the permissions in a definitions file into commands that replace those of several users in one namespace.
+
+A user has several *rights*, such as "read" or "acls". Each is a list of rules, which is stored as one string with
+a rule per line. A `Place` is the position of an entry in the file, and a `host` is a namespace's virtual host.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +44,7 @@ def parse_permissions(state: State, place: Place, body: Any) -> Permissions | No
         elif rules and place.name == EVERY_USER:
             raise BadRequest(f"'{EVERY_USER}' stands for every Kafka user, and takes only `acls`")
         kept = [rule for rule in split_rules(getattr(old, right)) if rule in rules]
-        patterns[right] = join_rules(kept + rules)  # drops the repeats
+        patterns[right] = join_rules(kept + rules)  # it drops duplicates, so only the new rules follow `kept`
     new = Permissions(**patterns)
     check_lengths(new)
     if place.name == EVERY_USER and not new.acls:
@@ -76,7 +80,7 @@ def _put_gradually(state: State, host: str, user: str, new: Permissions) -> Iter
 
     if new.acls:
         yield ChangeAcls(host, user, remove=False, acls=new.acls, log_time_ms=0)
-    if user != EVERYONE:  # the stored name of the file's EVERY_USER, which has only ACLs
+    if user != EVERYONE:  # EVERYONE is how the file's EVERY_USER is stored. It has only ACLs.
         wanted = {right: getattr(new, right) for right in _EXTRA_RIGHTS}
         yield ChangeRights(host, user, remove=False, patterns=wanted, log_time_ms=0)
         yield SetPermissions(host, user, new.configure, new.write, new.read, log_time_ms=0)
@@ -84,6 +88,6 @@ def _put_gradually(state: State, host: str, user: str, new: Permissions) -> Iter
         yield ChangeRights(host, user, remove=True, patterns=unwanted, log_time_ms=0)
     if removed("acls"):
         yield ChangeAcls(host, user, remove=True, acls=removed("acls"), log_time_ms=0)
-    # The file lists the user without rules. Removing the last rule has removed its entry, so add an empty one.
+    # A user that the file lists without rules must keep an entry. Removing its last rule has removed that too.
     if new == NO_PERMISSIONS:
         yield SetPermissions(host, user, configure="", write="", read="", log_time_ms=0)

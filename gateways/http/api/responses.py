@@ -1,4 +1,8 @@
-"""The types of the responses that handlers assemble from the broker's results, for the OpenAPI description."""
+"""The types of the HTTP API's responses, from which its OpenAPI description is generated.
+
+Handlers assemble most responses from the broker's result types. So `_variant` and `_merged` derive the response
+types from those, by adding and removing fields. A field whose default is UNSET may be missing from a response.
+"""
 
 from __future__ import annotations
 
@@ -19,13 +23,13 @@ T = TypeVar("T")
 def _variant(name: str, base: Any, without: tuple[str, ...] = (), **more: Any) -> Any:
     """Return a struct type with the fields of `base`, minus those in `without`, plus `more` (name=type).
 
-    Only a field whose default is UNSET can be missing from a response, so all other fields become required.
+    Defaults other than UNSET are dropped, which makes those fields required: a response always has them.
     """
     kept: list[Any] = []
     for field in fields(base):
         if field.name in without or field.name in more:
             continue
-        json_name = field.name.removesuffix("_")
+        json_name = field.name.removesuffix("_")  # such as `from_`, which avoids a Python keyword
         if field.default is UNSET:
             kept.append((json_name, field.type, UNSET))
         else:
@@ -202,7 +206,7 @@ class Record(Struct):
 
 
 def _merged(name: str, *bases: Any) -> Any:
-    """Return a struct with the fields of all `bases`. Of two with one name, the last counts."""
+    """Return a struct type with the fields of all `bases`. If several have the same field, the last one wins."""
     by_name = {field.name: (field.name, field.type, field.default) for base in bases for field in fields(base)}
     return defstruct(name, [*by_name.values()], kw_only=True, module=__name__)
 
@@ -214,6 +218,7 @@ def _struct_with_list(name: str, field: str, item: Any, **more: Any) -> Any:
 
 
 Message = _merged("Message", results.PeekedMessage, Record, Holder)
+# The fields that every page of a scan through messages has.
 _SCAN: dict[str, Any] = {
     "after": str | None,  # the cursor of the next page
     "scanned": int,  # the messages that this request looked at

@@ -38,7 +38,7 @@ class Binding(Params, frozen=True):
 
 class Bindings(Struct, frozen=True):
     bindings: list[BindingInfo]
-    unbind_denied: list[str]
+    unbind_denied: list[str]  # for each binding, why the user may not remove it, or ""
 
 
 class PolicyKind(Params, frozen=True):
@@ -77,10 +77,10 @@ async def unbind(call: Call) -> Json:
     """
     given = BindingInfo(**fields_of(call.body(Binding)))
     stored = call.broker.exchanges.find_bindings(given.source, given.to, given.destination)
-    same = [binding for binding in stored if to_json(binding) == to_json(given)]
+    shown_alike = [binding for binding in stored if to_json(binding) == to_json(given)]
     binding = given
-    if same and given not in same:  # prefer an exact match
-        binding = same[0]
+    if shown_alike and given not in shown_alike:  # no stored binding is exactly `given`
+        binding = shown_alike[0]
     await call.broker.exchanges.unbind(binding).wait()
     return {}
 

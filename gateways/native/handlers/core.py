@@ -1,4 +1,8 @@
-"""Handlers for topics, queues, the cluster, publishing, fetching, consumers and consumer groups."""
+"""Handlers for topics, queues, the cluster, publishing, fetching, consumers and consumer groups.
+
+Each gets the session, the decoded request and the frame's payload. `session.reply` and its variants send the
+response once a promise completes.
+"""
 
 from __future__ import annotations
 
@@ -32,6 +36,7 @@ def create(session: Session, request: core.Create, _: memoryview) -> None:
     if settings.get("exclusive") is True:  # the stored setting is the id of the owning connection
         settings = {**settings, "exclusive": session.register_owner()}
     promise = session.broker.admin.create(request.kind, request.name, settings)
+    # Tell `plait apply` which settings this client relies on.
     session.broker.note_declaration(request.name, subscription="", settings=settings, outcome=promise)
     session.reply(request.correlation, promise)
 
@@ -131,7 +136,7 @@ def fetch(session: Session, request: core.Fetch | FetchMatching, _: memoryview) 
     limit_bytes = min(request.max_bytes, limits.fetch_bytes_max, session.broker.limits.max_batch_bytes)
     wait_ms_min = 0
     # With many long polls open, wait longer than asked, so that only about IDLE_FETCHES_PER_S of them time out in
-    # each second.
+    # each second. A fetch that asks for a short wait is exempt.
     if request.wait_ms >= IDLE_FETCH_MS:
         wait_ms_min = session.counters.long_polls_now * 1_000 // IDLE_FETCHES_PER_S
     wait_ms = min(max(request.wait_ms, wait_ms_min), limits.fetch_wait_ms_max)

@@ -12,11 +12,16 @@ export function WhyDisabled({ actions, target }) {
 }
 
 /**
- * An action is { id, name, Form, destructive }. Its button is disabled if the API's `target.denied` has a reason
- * under `id`, which can be a function of the target.
- * The form gets the API path and the object that it acts on, and reports its result to `onDone`.
- * Returns `button(action, path, target)`, `column(actions, path, identity, denied)` for the rows of a table, and
- * `outlet`, which shows the dialog and the result. `identity` lists the fields that tell the rows apart.
+ * An action is { id, name, Form, destructive }. Its button opens the dialog `Form`, which gets the API `path` and
+ * the `target` (the object to act on), and reports its result to `onDone`.
+ *
+ * The button is disabled if the API gives a reason in `target.denied[id]`. `id` can be a function of the target.
+ *
+ * Returns:
+ * - `button(action, path, target)`, which renders one button
+ * - `column(actions, path, identity, denied)`, a table column with buttons whose target is the row. `identity`
+ *   lists the fields that tell the rows apart, and `denied` applies to the rows that have none of their own.
+ * - `outlet`, the element that shows the open dialog and the last result
  */
 export function useActions() {
   const [open, setOpen] = useState(null);
@@ -25,7 +30,8 @@ export function useActions() {
     const reason = whyDenied(action, target);
     function start() {
       setResult(null);
-      setOpen({ Form: action.Form, path, target }); // A refresh must not put another row behind the dialog.
+      // Keep the target as it is now, so that the dialog still acts on it if a refresh reorders the rows.
+      setOpen({ Form: action.Form, path, target });
     }
     return html`
       <button
@@ -40,7 +46,7 @@ export function useActions() {
   }
   const column = (actions, path, identity, denied) => ({
     title: "Actions",
-    number: true,
+    number: true, // aligns it like a column of numbers
     keyOf: (row) => JSON.stringify(identity.map((field) => row[field])),
     cell: (row) => actions.map((action) => button(action, path, { denied, ...row }, "link")),
   });

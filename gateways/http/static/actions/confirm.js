@@ -20,13 +20,18 @@ export function TypeToConfirm({ verb, name, action, onClose, children }) {
   `;
 }
 
-/** The action that deletes a page's object and returns to its list. `loses(target)` says what is lost. */
+/**
+ * The action that deletes a page's object and returns to its list. `loses(target)` returns a sentence on what is
+ * lost, and `query(target)` the query parameters of the request.
+ */
 export function deletion(loses, query = () => ({})) {
   function Form({ path, target, onClose }) {
     async function send() {
       const { hash } = location;
       await actAndAwaitFigures(apiUrl(path, query(target)), undefined, "DELETE");
-      if (location.hash === hash) location.assign(href([path.at(-2)]));
+      const isStillOnPage = location.hash === hash;
+      const list = path.at(-2); // such as "queues" in ["queues", name]
+      if (isStillOnPage) location.assign(href([list]));
     }
     return html`
       <${TypeToConfirm} verb="Delete" name=${target.name} action=${send} onClose=${onClose}>

@@ -17,6 +17,7 @@ export const argumentsColumn = {
   cell: (row) =>
     Object.keys(row.arguments ?? {}).length ? html`<code>${JSON.stringify(row.arguments)}</code>` : text(null),
 };
+/** The fields that tell bindings apart. `to` is the kind of the destination: "queue" or "exchange". */
 const IDENTITY = ["source", "destination", "to", "routing_key", "arguments"];
 const SOURCE = [{ title: "Exchange", cell: (row) => html`<${Link} to=${["exchanges", row.source]} />` }];
 const DESTINATION = [
@@ -33,6 +34,7 @@ function Bind({ target: { fixed }, onClose }) {
   `;
 }
 
+/** `denied` is unused. It is named only to keep it out of `binding`, which is sent to the API. */
 function Unbind({ target: { denied, ...binding }, onClose }) {
   async function send() {
     await act(["bindings", "delete"], binding);
@@ -48,11 +50,16 @@ function Unbind({ target: { denied, ...binding }, onClose }) {
   `;
 }
 
-/** `fixed` has the binding's fields that name the page's object. */
+/**
+ * `fixed` has the fields that all these bindings share: `source` on an exchange's page, or else `destination` and
+ * `to`. `denied.bind` says why the user may not add a binding, and `unbind_denied[i]` why it may not remove
+ * `bindings[i]`.
+ */
 export function Bindings({ bindings, fixed, denied, unbind_denied }) {
   const { button, column, outlet } = useActions();
-  const add = button({ name: "Add binding", Form: Bind, id: "bind" }, [], { fixed, denied }, "push");
-  const remove = column([{ name: "Unbind", Form: Unbind, id: "unbind", destructive: true }], [], IDENTITY);
+  const noPath = []; // Both forms have their own API paths.
+  const add = button({ name: "Add binding", Form: Bind, id: "bind" }, noPath, { fixed, denied }, "push");
+  const remove = column([{ name: "Unbind", Form: Unbind, id: "unbind", destructive: true }], noPath, IDENTITY);
   return html`
     ${outlet}
     <${Card} title="Bindings" tools=${add}>

@@ -13,6 +13,7 @@ import { MessageDialog } from "./message.js";
 import { useScan } from "./scan.js";
 
 const PREVIEW_BYTES = 256;
+/** Where a page starts: `after` is the API's cursor, and `scanned` counts the messages scanned before it. */
 const FIRST_PAGE = { after: null, scanned: 0 };
 
 function messageLink({ partition, offset }) {
@@ -21,7 +22,7 @@ function messageLink({ partition, offset }) {
   return html`<a href=${href(path, { ...query, message: id })}>${id}</a>`;
 }
 
-/** A Redis entry can be all fields. */
+/** False if the row's fields are its whole content, as in a Redis entry. A `packed` value only encodes them. */
 const hasBody = (row) => row.fields.length === 0 || (row.value && !row.packed);
 
 /** Python ends a traceback with the exception; other languages begin with it. */
@@ -30,7 +31,10 @@ function errorLine(error) {
   return lines[0].startsWith("Traceback") ? lines.at(-1) : lines[0];
 }
 
-/** A column with `shows` is left out unless that is true for some row. An error takes the room of lesser columns. */
+/**
+ * A column with `shows(row)` appears only if that is true for some row. Rows with an error do not ask for Headers
+ * and Size, to leave room for the Error column.
+ */
 const COLUMNS = [
   { title: "Partition:offset", cell: messageLink },
   { title: "Timestamp", cell: (row) => exactTime(row.timestamp_ms) },
@@ -80,21 +84,27 @@ export function MessageBrowser({ source, isTopic }) {
   const filters = { state, key, header, text, partition, ...range, max_bytes: PREVIEW_BYTES };
   const urlOf = (parameters) => apiUrl([...source, "messages"], { ...filters, ...parameters });
 
-  // Cursors stay out of the address: with thousands of partitions they are long.
+  // The paging state is not kept in the address, because with thousands of partitions a cursor is long. It has:
+  // - `starts`: where each page begins, from the first up to the one that is shown
+  // - `search`: the filters to which `starts` belongs. With any others, the first page is shown.
+  // - `loads`: a counter, which is raised to load the page again
   const search = `${isLive} ${urlOf()}`;
   const [paging, setPaging] = useState({ loads: 0 });
   const starts = paging.search === search ? paging.starts : [FIRST_PAGE];
   const turnTo = (starts) => setPaging(({ loads }) => ({ search, starts, loads: loads + 1 }));
   useEffect(() => {
+    // This drops `search`, so a reload returns to the first page.
     const reload = () => setPaging(({ loads }) => ({ loads: loads + 1 }));
     addEventListener(DATA_CHANGED, reload);
     return () => removeEventListener(DATA_CHANGED, reload);
   }, []);
-  const scan = useScan(urlOf, starts.at(-1), isLive, `${paging.loads} ${search}`);
+  const restartKey = `${paging.loads} ${search}`; // The scan starts again whenever this changes.
+  const scan = useScan(urlOf, starts.at(-1), isLive, restartKey);
 
   const emptyText = ({ after }) => {
     if (scan.isBusy) return "Searching…";
-    return isLive ? "No messages yet." : after ? "No matches so far." : "No messages found.";
+    if (isLive) return "No messages yet.";
+    return after ? "No matches so far." : "No messages found.";
   };
   const buttons = ({ after, scanned, messages }) => html`
     ${scan.isBusy && html`<button onClick=${scan.stop}>Stop</button>`}

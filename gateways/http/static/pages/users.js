@@ -1,4 +1,4 @@
-// The list of users, and one user with its permissions.
+// The list of users, and one user with its permissions. On a user's page, `path` is ["users", name].
 import { ActionHeader, useActions } from "../actions/actions.js";
 import { creation } from "../actions/configure.js";
 import { deletion } from "../actions/confirm.js";
@@ -67,9 +67,13 @@ function Edit({ path, target, onDone, onClose }) {
 function Grant({ path, target, onClose }) {
   const { namespace } = target;
   const isNew = namespace === undefined;
-  /** The request replaces all rights, and somebody else may have changed the other ones meanwhile. */
+  /**
+   * `body` has only the edited rights, but the request replaces all of them. So fill in the others from a fresh
+   * copy of the user, because another administrator may have changed them since the page was loaded.
+   */
   async function send(body) {
-    const { permissions } = await request("GET", apiUrl(path.slice(0, -1)));
+    const userPath = path.slice(0, -1); // without the final "permissions"
+    const { permissions } = await request("GET", apiUrl(userPath));
     const current = isNew ? {} : permissions.find((each) => each.namespace === namespace);
     const rights = RIGHTS.map((right) => [right, body[right] ?? current?.[right]]);
     await act(path, { ...body, ...Object.fromEntries(rights) }, "PUT");
@@ -91,7 +95,7 @@ function Grant({ path, target, onClose }) {
 }
 
 function Revoke({ path, target, onClose }) {
-  const send = () => act(path, { namespace: target.namespace }, "PUT");
+  const send = () => act(path, { namespace: target.namespace }, "PUT"); // Setting no rights revokes all.
   return html`
     <${FormDialog} title="Revoke the permissions?" verb="Revoke" destructive action=${send} onClose=${onClose}>
       <p>${path[1]} loses all access to the namespace ${namespaceOf(target)}, and its consumers there end.</p>
