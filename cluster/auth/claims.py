@@ -1,4 +1,4 @@
-"""Reads the claims of a token."""
+"""Reads the claims of a login token (a JWT)."""
 
 from __future__ import annotations
 
@@ -14,14 +14,18 @@ SHOWN_CHARACTERS_MAX = 256
 
 
 def can_expand(name: str) -> bool:
-    """Return whether `Issuer.expand_claim` affects a claim: it is a nested path or a list of scopes."""
+    """Return whether a claim's name is a nested path or one of SCOPES.
+
+    Such a claim is followed, or split into words, only if the token's issuer has the option `expand_claim`.
+    """
     return "." in name or name in SCOPES
 
 
 def nested_claim(claims: Claims, path: str) -> object:
     """Follow a path such as `realm_access.roles`, or return None.
 
-    Names may contain dots, as in `kubernetes.io.namespace`. At each level, the longest name that fits counts.
+    A name may itself contain dots: `kubernetes.io.namespace` finds `claims["kubernetes.io"]["namespace"]`. At
+    each level, this follows the longest name with which the path begins.
     """
     while path not in claims:
         prefixes = [name for name in claims if path.startswith(f"{name}.")]

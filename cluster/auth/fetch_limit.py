@@ -1,13 +1,16 @@
-"""Decides which unverifiable tokens make a node fetch an issuer's keys. Anyone can send such tokens.
+"""Limits how often a token that cannot be verified makes a node fetch its issuer's keys again.
 
 An issuer is an identity provider that signs login tokens. When it changes its keys, valid tokens fail until the
-node fetches them.
+node fetches the new ones. But anyone can send a token that fails, so not every failure may cause a fetch.
 """
 
 from __future__ import annotations
 
 UNKNOWN_KEYS_MAX = 3
-"""How many unknown keys cause a fetch in one window. With only one, a stale client could delay a key rotation."""
+"""How many different unknown keys may each cause a fetch in one window.
+
+If it were 1, a client with an old key could use up the window's fetch, and so delay logins with a new key.
+"""
 UNKNOWN_KEYS_WINDOW_MS = 30_000
 WRONG_SIGNATURE_INTERVAL_MS = 10_000
 """How often a wrong signature causes a fetch. The provider may have replaced a key and kept its id."""

@@ -1,4 +1,6 @@
-"""The catalogue's table of Redis keys: when streams (topics) expire, and the strings of older clusters.
+"""The table of Redis keys in the catalogue, which is the cluster's replicated metadata.
+
+It has the times at which streams expire. A stream is stored as a topic. In older clusters, it has the strings too.
 
 From feature level 7 on, the strings move to a Raft group of their own. Strings share their names with topics and
 queues. Creating a topic or queue replaces a string of the same name.
@@ -47,7 +49,8 @@ class Keys:
         self.restore(b"")  # defines the other attributes
 
     def __bool__(self) -> bool:
-        # `strings` needs no test: setting one stores an outcome, and the newest outcome is never dropped.
+        """Return whether the table has any contents."""
+        # A table with strings always has outcomes: setting a string stores one, and the newest is never dropped.
         return bool(self._outcomes or self.deadlines)
 
     def is_expired(self, name: str, now_ms: int) -> bool:
@@ -85,7 +88,7 @@ class Keys:
                 self._put(name, command.value, deadlines[name])
             elif command.action == "delete":
                 self.remove(name)
-            else:
+            else:  # "expire"
                 self._set_deadline(name, deadlines[name])
         self._remember(request, KeyOutcome(len(matched), previous))
         return True
@@ -109,7 +112,8 @@ class Keys:
         """Rename the strings that a namespace's registration or deletion would hide.
 
         All strings are in the default namespace. While the namespace `shop` is registered, the name `shop.a`
-        belongs to it, so a string of that name is stored with the prefix ESCAPE.
+        belongs to it, so a string of that name is stored with the prefix ESCAPE. A name that already begins with
+        ESCAPE gets one more, which is why the search ignores them all, but a rename adds or removes only one.
         """
         names = [name for name in self.strings if name.lstrip(ESCAPE).startswith(f"{namespace}.")]
         moved = [(name, self.strings[name], self.deadlines.get(name, inf)) for name in names]
@@ -117,7 +121,7 @@ class Keys:
             self.remove(name)
         for name, value, deadline in moved:
             renamed = ESCAPE + name if is_registered else name.removeprefix(ESCAPE)
-            if self._topics.get(renamed) is None:
+            if self._topics.get(renamed) is None:  # otherwise the topic replaces the string
                 self._put(renamed, value, deadline)
 
     def _put(self, name: str, value: bytes, deadline: float) -> None:

@@ -29,7 +29,7 @@ from plait.wire.native.requests.exchanges import ALTERNATE_EXCHANGE, POLICY_ALTE
 from replication.machine.interface import Steps
 
 LEVEL_7_SCALE = 4
-"""The factor on the cluster's limits of exchanges, bindings and their attributes from LEVEL_7 on."""
+"""From feature level 7 on, the limits on exchanges, bindings and their attributes are this many times higher."""
 EXCHANGES_MAX = 10_000
 """Maximum client-declared exchanges per cluster, across all virtual hosts."""
 DELAYED_TYPE = "x-delayed-message"
@@ -58,7 +58,7 @@ class Exchange(Struct, frozen=True):
     @property
     def alternate(self) -> str:
         """The exchange that receives unroutable messages, or an empty string if there is none."""
-        # An earlier version stored the value of an imported RabbitMQ policy as this argument.
+        # Earlier versions stored the alternate exchange of an imported RabbitMQ policy as a special argument.
         imported = self.arguments.get(POLICY_ALTERNATE_EXCHANGE, "")
         return self.declared_alternate or self.policy_alternate or str(imported)
 
@@ -82,7 +82,7 @@ class Exchanges:
         self.bindings = Bindings()
         self.attributes = RoutingAttributes()
         self.scale = 1
-        """The factor on the limits, which the catalogue sets before each command."""
+        """Multiplies the limits. The catalogue sets it to 1 or LEVEL_7_SCALE before each command."""
         self.policy_of: Callable[[str, str], Arguments] = lambda host, name: {}
         """Returns the definition of the policies that apply to an exchange of a virtual host."""
 
@@ -223,17 +223,18 @@ class Exchanges:
             if queue and not self.bindings.has(binding):
                 raise NotFound(f"queue {queue!r} is not bound to exchange {name!r}; nothing was changed")
             changed = values != self.attributes.get(attributes_key)
-        # A request to create something that already exists leaves its attributes as they are.
+        # For a `create` of something that already exists, `changed` is false, so its attributes stay as they are.
         if changed:
             self.attributes.put(attributes_key, values)
         return changed
 
     def drop_queue(self, name: str) -> None:
-        """Remove the bindings to a deleted queue or topic, except SNS subscriptions: those with attributes."""
+        """Remove the bindings to a deleted queue or topic. SNS subscriptions stay, as they do in AWS."""
         to_remove = self.bindings.keyed_to(name)
         plain = {key: binding for key, binding in to_remove.items() if binding.is_plain}
         for key, binding in plain.items():
-            if self.attributes.get((binding.host, binding.source, name)):
+            is_sns_subscription = bool(self.attributes.get((binding.host, binding.source, name)))
+            if is_sns_subscription:
                 del to_remove[key]
         unused_exchanges = self._remove_bindings(to_remove)
         self._remove_cascading(unused_exchanges)
@@ -269,7 +270,7 @@ class Exchanges:
         self._encoded[key] = cbor2.dumps(row, canonical=True)
 
     def _remove_exchange(self, exchange: Exchange) -> None:
-        """Remove an exchange with its bindings. The caller must remove those that lead to it."""
+        """Remove an exchange and the bindings from it. The caller must remove the bindings to it."""
         key = exchange.host, exchange.name
         del self._declared[key], self._encoded[key]
         self.attributes.drop((*key, ""))  # the exchange's own attributes
@@ -310,7 +311,7 @@ class Exchanges:
         return parts
 
     def swap(self, other: Exchanges) -> None:
-        """Exchange the contents with another table's. Each keeps its `policy_of`."""
+        """Swap the contents of this table and another. Each keeps its `policy_of`."""
         swap_contents(self, other, "policy_of")
 
     def load(

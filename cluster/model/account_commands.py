@@ -1,4 +1,4 @@
-"""Catalogue commands that turn authentication on and manage user accounts.
+"""Commands to the catalogue (the cluster's replicated metadata) that turn authentication on and manage accounts.
 
 From feature level 9, a command that sets a user's password has two hashes in `password_hash`: for SCRAM-SHA-256
 and for SCRAM-SHA-512 (see plait/wire/passwords.py).
@@ -109,7 +109,7 @@ class UpgradePassword(SecretCommand, frozen=True):
 
     name: str
     imported_hash: str
-    """A hash from RabbitMQ, or a verifier that does not cover the password both with and without SASLprep."""
+    """A hash from RabbitMQ, or a verifier for only one form of the password: with SASLprep, or without it."""
     password_hash: str
     log_time_ms: int
 
@@ -128,7 +128,10 @@ class ChangeRights(Struct, frozen=True):
 
 @command(CATALOGUE, 390, since=8)
 class ChangeAcls(Struct, frozen=True):
-    """Add or remove ACLs of a user or of EVERYONE. Adding creates a missing user, without a password."""
+    """Add or remove Kafka ACLs of a user, or of EVERYONE (`User:*`).
+
+    Adding ACLs for a missing user creates that user, without a password.
+    """
 
     host: str
     user: str

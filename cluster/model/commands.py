@@ -1,5 +1,7 @@
 """Catalogue commands for nodes, topics and placement, and the union of all catalogue commands.
 
+The *catalogue* is the cluster's metadata, which a Raft group replicates as a log of these commands.
+
 `@command` takes the number under which a command is logged, and in `since` the feature level that it needs. A
 *host* is a server, which runs one node or several as its *shards*.
 """
@@ -146,9 +148,10 @@ class CreateOwnedTopic(CreateTopic, frozen=True):
 
 @command(CATALOGUE, 430, since=9)
 class CreateLocalTopic(CreateOwnedTopic, frozen=True):
-    """Create a topic or queue whose partitions are led near its client, or else spread evenly over the hosts.
+    """Create a topic or queue whose partitions may be led near its client.
 
-    With `home`, the host of the declaring client, that host gets a replica of each partition and leads it.
+    `home` is the host of the declaring client, which gets a replica of each partition and leads it. With 0, the
+    partitions are spread evenly over the hosts.
     """
 
     home: int = 0
@@ -313,6 +316,8 @@ class ActivateFeatures(Struct, frozen=True):
 
 @command(CATALOGUE, 435, since=9)
 class ChangeMirrors(Struct, frozen=True):
+    """Change the records of the mirrors, which copy queues and topics from or to another broker."""
+
     change: bytes
     """A `Change` of plait/mirror_protocol/registry.py."""
     log_time_ms: int
@@ -364,7 +369,7 @@ def feature_of(command: Command) -> int:
 def _feature_of_settings(command: Command) -> int:
     if isinstance(command, CreateTopic):
         return feature_of_settings(command.kind, command.settings)
-    if isinstance(command, ChangeTopic):  # it does not say whether it is for a topic or a queue
+    if isinstance(command, ChangeTopic):  # the command does not say if it is for a topic or a queue, so try both
         return max(feature_of_settings(kind, command.settings) for kind in KINDS)
     if isinstance(command, ResizeTopic):
         return feature_of_partitions(command.partitions)

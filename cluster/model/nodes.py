@@ -53,7 +53,7 @@ class Node(Struct, frozen=True):
     dead: bool = False
     """Whether the node has been unreachable long enough for its replicas to be reassigned."""
     host: int = 0
-    """The id of the host's first shard, or 0 for that shard itself."""
+    """The id of the host's first shard, or 0 if this node is that shard. `host_id` covers both cases."""
     shard: int = 0
     """The node's number within its host. The first shard has 0."""
     shards: int = 1
@@ -144,7 +144,8 @@ class Nodes:
         if first.shard != 0 or first.state == "leaving" or not 0 < command.shard < first.shards:
             raise NotFound(f"host {command.host} takes no shard {command.shard}; it was not added")
         self.put(replace(node, host=first.node_id, shard=command.shard))
-        self.put_host(first)  # gives the new shard its state, and makes one that it replaces leave
+        # This gives the new shard the host's state, and marks an older shard with the same number as leaving.
+        self.put_host(first)
         return self._nodes[node.node_id]
 
     def _check_room(self, *, is_host: bool) -> None:
@@ -171,7 +172,7 @@ class Nodes:
         if existing is None:
             self._check_room(is_host=True)
         incarnation = existing.incarnation if existing else 0
-        has_start_count = command.start > 0  # without one, `register` adds one to the incarnation
+        has_start_count = command.start > 0  # with 0, `register` just increments the incarnation
         if existing is not None and has_start_count and command.start == incarnation:
             return existing
         if has_start_count and command.start < incarnation:
@@ -237,7 +238,10 @@ class Nodes:
         return replace(first, shards=command.shards, shared_native=command.shared_native[:ADDRESS_CHARACTERS_MAX])
 
     def put_host(self, first: Node) -> Node:
-        """Store a host's first shard, and give the others its state. Surplus and replaced shards are leaving."""
+        """Store a host's first shard, and copy its state and shard count to the host's other shards.
+
+        A shard is marked as leaving instead if its number is beyond that count, or a newer node has replaced it.
+        """
         self.put(first)
         shards = self.of_host(first.node_id)
         # Two nodes have the same shard number while one replaces the other. The one that joined last stays.

@@ -2,7 +2,10 @@
 
 A set of positions is an integer, in which bit i stands for the position before character i. Each part of the
 pattern (structure.py) turns the set where it may start into the set where it can end. For example, in "aba" the
-atom `a` occurs at 0b101. From the starts 0b011, it ends at (0b011 & 0b101) << 1, which is position 1.
+atom `a` occurs at the positions 0 and 2 (0b101). If it may start at 0 or 1 (0b011), it can end only at 1:
+(0b011 & 0b101) << 1 is 0b010.
+
+A lookaround is a part of the kind "choice", whose `text` is its opening, such as "(?<!".
 
 With `forward` false, a part is matched from right to left, so it turns its ends into its starts.
 
@@ -28,7 +31,7 @@ class _Occurrences(NamedTuple):
     positions: int
     """Where an atom or a lookaround matches."""
     width: int
-    """The characters that it takes: 1, or 0 for an assertion."""
+    """How many characters it consumes: 1, or 0 for an assertion."""
 
 
 class Positions:
@@ -39,7 +42,7 @@ class Positions:
         self._steps = 0
         self._end_of_name = 1 << len(name)
         self._all = _positions_between(0, len(name) + 1)
-        self._known: dict[Part | str, _Occurrences] = {}  # by lookaround, or by an atom's text
+        self._known: dict[Part | str, _Occurrences] = {}  # a cache; the key is a lookaround, or an atom's text
 
     def matches(self, root: Part, whole: bool) -> bool:
         """Search the name, or match the `whole` name. Raises TimeoutError after STEPS_MAX steps."""
@@ -79,7 +82,7 @@ class Positions:
             if not reached:
                 return 0
         if repeat.high == math.inf and self._width(body) == 1:
-            return self._after_run(body, reached, forward)
+            return self._after_run(body, reached, forward)  # a shortcut for repeats such as `.*`
         newly_reached = reached
         rounds = repeat.low
         while newly_reached and rounds < repeat.high:
@@ -91,14 +94,15 @@ class Positions:
     def _after_run(self, part: Part, starts: int, forward: bool) -> int:
         """Return where any number of repetitions of a one-character part can end.
 
-        For speed, it advances by 1, 2, 4 and so on characters, whose sums give every distance.
+        Instead of one round per character, the rounds try jumps over 1, 2, 4, 8... matching characters. Each jump
+        is optional, so together they cover every distance: 5 is the jump of 1 and the jump of 4.
         """
         advance = operator.lshift if forward else operator.rshift
         reached = starts
         length = 1
         run_ends = self._after(part, self._all, forward)  # where `length` matching characters in a row end
         while run_ends:
-            reached |= run_ends & advance(reached, length)
+            reached |= run_ends & advance(reached, length)  # keep the jumps that pass only matching characters
             run_ends &= advance(run_ends, length)  # two adjacent runs make one of twice the length
             length *= 2
         return reached
@@ -113,7 +117,8 @@ class Positions:
             return self._occurrences(part).width
         widths = [self._width(inner) for inner in part.parts]
         if part.kind == "choice":
-            return widths[0] if len(set(widths)) == 1 else math.nan
+            branches_agree = len(set(widths)) == 1
+            return widths[0] if branches_agree else math.nan
         if part.kind == "sequence":
             return sum(widths)
         # The part is a repeat.
@@ -132,6 +137,7 @@ class Positions:
         return self._known[key]
 
     def _find_atom(self, atom: Part) -> _Occurrences:
+        """Find where an atom matches. One search result covers a whole run of adjacent matches."""
         positions = 0
         width = 0
         for run in _runs_of(atom.text).finditer(self._name, concurrent=False):
@@ -145,7 +151,8 @@ class Positions:
         return _Occurrences(positions, width)
 
     def _find_lookaround(self, lookaround: Part) -> _Occurrences:
-        # A lookbehind holds where its contents can end, and a lookahead where they can start.
+        # A lookbehind holds where its contents can end, which matching forward finds. A lookahead holds where its
+        # contents can start, which matching backward finds.
         is_lookbehind = "<" in lookaround.text
         is_negative = "!" in lookaround.text
         positions = self._after_any(lookaround, self._all, forward=is_lookbehind)

@@ -1,4 +1,4 @@
-"""Spreads each topic over the hosts and their shards, whatever else they hold.
+"""Spreads each topic's partitions evenly over the hosts and their shards, regardless of the other topics there.
 
 A host is a server, and its shards are the nodes that it runs.
 """
@@ -51,11 +51,11 @@ def spread_topic(
 ) -> Steps[dict[int, list[Placement]]]:
     """Place a topic's new Raft groups, and return the replicas of each, with its leader first.
 
-    `candidates` has the nodes that each new group may use, one on each host. `existing` has the topic's earlier
-    groups. Each `yield` ends a step, after which the caller may let other work run.
+    `candidates` maps each new group to the nodes that it may use, one on each host. `existing` has the topic's
+    earlier groups. Each `yield` ends a step, after which the caller may let other work run.
 
-    All leaders are placed first, so that they are exactly even. The groups that have the same candidates are
-    placed in a row, which keeps both the shards and the hosts even.
+    All leaders are placed first, so that they are spread exactly evenly. Groups that have the same candidates are
+    placed one after another, which keeps the counts even on both the shards and the hosts.
     """
     by_candidates: dict[tuple[int, ...], list[int]] = {}
     for group, nodes in candidates.items():
@@ -64,22 +64,24 @@ def spread_topic(
     placed: dict[int, list[Placement]] = {group: [] for group in candidates}
 
     def add_replica(group: int, load: NodeLoad) -> None:
-        placed[group].append(Placement(load.node, votes=len(placed[group]) < voters))
+        is_voter = len(placed[group]) < voters  # the first replicas vote, and the others are learners
+        placed[group].append(Placement(load.node, votes=is_voter))
         load.replicas += 1
         counts.add(load.node)
         counts.copy_to([load])
         has_more_hosts_than_replicas = len(candidates[group]) > voters + learners
         if has_more_hosts_than_replicas:
-            # The lot breaks ties between nodes. Draw a new one, so that the same nodes are not always together.
+            # A node's `lot` is a pseudo-random number that breaks ties. Draw a new one, so that the same nodes
+            # are not always picked together.
             load.lot = draw_lot(group, load.node)
 
-    # Place the leaders. So far, `counts` has only leaders.
+    # Place the leaders. So far, `counts` has only the preferred leaders of the topic's groups.
     for nodes, groups in by_candidates.items():
         choices = [loads[node] for node in nodes]
         counts.copy_to(choices)
         for group in groups:
             leader = pick_leader(choices)
-            leader.preferred += 1
+            leader.preferred += 1  # the number of groups whose preferred leader it is
             add_replica(group, leader)
             yield
 

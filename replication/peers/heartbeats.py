@@ -1,6 +1,7 @@
 """Node heartbeats, which show liveness and detect groups that are quiesced on one side only.
 
-A *quiesced* Raft group is idle, and has stopped its own heartbeats. Groups are divided into *buckets* by their id.
+A *quiesced* Raft group is idle, and has stopped its own heartbeats. To *wake* it is to resume them. Groups are
+divided into *buckets* by their id.
 
 Each heartbeat summarizes the quiesced groups that the sender leads and the receiver follows, as a count and digest
 per bucket. A digest is the order-independent sum of 64-bit hashes of (group, term). Only changed buckets are sent,
@@ -51,8 +52,9 @@ class NodeHeartbeat(Struct, frozen=True):
     wants_heartbeats: bool = True
     """Whether the sender wants heartbeats to go on. Once neither side does, they stop."""
     doubts: list[int] | None = None
-    """The nodes that the sender finds late or down (host_watch.py). With None, neither this nor
-    `wants_heartbeats` is sent, because both need feature level 9.
+    """The nodes that the sender finds late or down (host_watch.py).
+
+    Only nodes with feature level 9 can read this field and `wants_heartbeats`. With None, both are left out.
     """
 
     def to_fields(self) -> list[Any]:
@@ -66,7 +68,7 @@ def read_heartbeat(fields: Any) -> NodeHeartbeat:
         case [int(sequence), bool(full), bool(needs_full), [*wake], [*quiesced], *rest]:
             if _is_valid(sequence, wake, quiesced):
                 match rest:
-                    case []:
+                    case []:  # the form without the fields of feature level 9
                         return NodeHeartbeat(sequence, full, needs_full, wake, quiesced)
                     case [bool(wants_heartbeats), [*doubts]]:
                         doubt_types = set(map(type, doubts))
@@ -132,17 +134,17 @@ class HeartbeatState:
         self._mismatch_beats = mismatch_beats
         self._sequence = 0
         self._received_sequence = 0  # highest sequence received
-        self._needs_full = False  # a heartbeat was missed; skip comparisons until a full one arrives
-        self._send_full = True
-        # The next three have a (count, digest) per bucket: as sent, as received, and of the groups followed here.
-        self._sent = [(0, 0)] * BUCKETS
-        self._theirs = [(0, 0)] * BUCKETS
-        self._mine = [(0, 0)] * BUCKETS  # as of the last comparison
+        self._needs_full = False  # this node missed a heartbeat, and skips comparisons until a full one arrives
+        self._send_full = True  # the peer needs a full heartbeat
+        # The next three have a (count, digest) per bucket. `_theirs` and `_mine` should be equal.
+        self._sent = [(0, 0)] * BUCKETS  # `_led`, as last sent to the peer
+        self._theirs = [(0, 0)] * BUCKETS  # the groups that the peer leads, as it last reported them
+        self._mine = [(0, 0)] * BUCKETS  # `_followed`, as of the last comparison
         self._mismatch_streaks = [0] * BUCKETS  # consecutive mismatches with neither side changing
-        # The two change counters as of the last scan of all buckets. -1 forces the first scan.
+        # `changes` of `_led` and of `_followed` when all their buckets were last scanned. -1 forces a first scan.
         self._led_changes_seen = -1
         self._followed_changes_seen = -1
-        self._wake_buckets: list[int] = []
+        self._wake_buckets: list[int] = []  # the next heartbeat asks the peer to wake these
 
     @property
     def is_settled(self) -> bool:
@@ -158,7 +160,7 @@ class HeartbeatState:
         self._sequence += 1
         full = self._send_full
         self._send_full = False
-        if full:
+        if full:  # forget what was sent, so that every bucket with groups counts as changed
             self._sent = [(0, 0)] * BUCKETS
         quiesced = self._changed_buckets() if full or self._led_changes_seen != self._led.changes else []
         wake = self._wake_buckets
@@ -212,9 +214,10 @@ class HeartbeatState:
         for bucket, mine in enumerate(zip(self._followed.counts, self._followed.digests, strict=True)):
             either_changed = mine != self._mine[bucket] or theirs_before[bucket] != self._theirs[bucket]
             self._mine[bucket] = mine
-            if either_changed or mine == self._theirs[bucket]:
+            differs = mine != self._theirs[bucket]
+            if either_changed or not differs:  # after a change, a mismatch begins a new streak
                 self._mismatch_streaks[bucket] = 0
-            if mine != self._theirs[bucket]:
+            if differs:
                 self._mismatch_streaks[bucket] += 1
             if self._mismatch_streaks[bucket] >= self._mismatch_beats:
                 self._mismatch_streaks[bucket] = 0

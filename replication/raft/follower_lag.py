@@ -45,6 +45,7 @@ def followers(core: RaftCore, now_ns: int) -> list[FollowerStatus]:
             caught_up=_caught_up(core, progress, now_ns),
             lag_entries=max(0, core.commit - progress.match),
             index=progress.match,
+            # `heartbeat_index` is where the leader's log ended at the last heartbeat.
             has_backlog=progress.next <= min(core.commit, core.heartbeat_index),
         )
         for _, progress in sorted(core.progress.items())

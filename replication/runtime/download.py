@@ -64,7 +64,10 @@ def _get_from_kubernetes(path: str) -> bytes:
 
 
 def _get(url: str, headers: dict[str, str], *, ca_file: str | None, uses_proxy: bool) -> bytes:
-    """Send a GET request. Redirects are refused: one could lead to plaintext, or take `headers` elsewhere."""
+    """Send a GET request.
+
+    The opener has no handler for redirects, on purpose: one could lead to plaintext, or take `headers` elsewhere.
+    """
     from http.client import HTTPException
     from urllib import request
 

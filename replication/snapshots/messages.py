@@ -1,4 +1,8 @@
-"""The requests with which a replica pulls a snapshot from another node, and their responses."""
+"""The requests with which a replica pulls a snapshot from another node, and their responses.
+
+A snapshot has two parts: the state machine's *state*, and the log *entries* that this state still refers to. In a
+request, `size_bytes` is the size of the chunk that is wanted.
+"""
 
 from __future__ import annotations
 
@@ -62,6 +66,6 @@ class Wait(Message):
 
 
 class Hurry(Message):
-    """Asks the sender to exempt its transfers from the disk budget for a while."""
+    """Asks the snapshot's sender to stop throttling the disk reads of its transfers for a while."""
 
     TAG = "hurry"

@@ -1,4 +1,8 @@
-"""Encoding, settings and concurrency limits for snapshot transfers. Does no I/O."""
+"""Encoding, settings and concurrency limits for snapshot transfers. Does no I/O.
+
+A snapshot has two parts: the state machine's *state*, and the log *entries* that this state still refers to. The
+receiver requests both from the sender, in chunks.
+"""
 
 from __future__ import annotations
 
@@ -119,11 +123,14 @@ class TransferSlots:
         self._waiting_max = waiting_max
         self._idle_timeout_ns = idle_timeout_ns
         self.active: dict[tuple[int, int], int | None] = {}
-        """Time of each holder's last response, or None while a request is being served."""
+        """Maps each transfer that holds a slot to the time of its last response, or None during a request."""
         self._waiting: dict[tuple[int, int], int] = {}  # time of each waiter's last request
 
     def try_acquire(self, key: tuple[int, int], now_ns: int) -> bool:
-        """Try to take a slot for a request, which ends with `mark_idle`. Raises Overloaded if too many wait."""
+        """Return whether a transfer's request may be served now. Raises Overloaded if too many transfers wait.
+
+        After True, call `mark_idle` once the request is served. The transfer keeps its slot between requests.
+        """
         if key in self.active:
             self.active[key] = None
             return True
@@ -134,7 +141,7 @@ class TransferSlots:
                     del times_by_key[other]
         if key not in self._waiting and len(self._waiting) >= self._waiting_max:
             raise Overloaded(f"too many snapshot transfers are queued (limit {self._waiting_max}); try again")
-        self._waiting[key] = now_ns
+        self._waiting[key] = now_ns  # a key that is already waiting keeps its place in the dict's order
         free_slots = self._active_max - len(self.active)
         waiters_ahead = list(self._waiting).index(key)
         if waiters_ahead >= free_slots:
@@ -155,10 +162,12 @@ class TransferSlots:
 def parse_ranges(skip: list[Any]) -> list[Range]:
     """Parse the index ranges that a receiver already has. Raises BadRequest."""
     ranges: list[Range] = []
+    previous_last: int | None = None
     for item in skip:
         match item:
-            case [int(first), int(last)] if first <= last and (not ranges or first > ranges[-1][1]):
+            case [int(first), int(last)] if first <= last and (previous_last is None or first > previous_last):
                 ranges.append((first, last))
+                previous_last = last
             case _:
                 raise BadRequest("invalid snapshot request: the skip list must contain sorted, disjoint ranges")
     return ranges
