@@ -43,7 +43,7 @@ CLIENT_VARIABLES = (
     "TLS_CLIENT_KEY",
 )
 _CONTROLS = pytest.StashKey[list[Controls]]()
-"""A test's broker, cluster or both."""
+"""The stash key for the list of what a test uses: its `PlaitBroker`, its `PlaitCluster` or both."""
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -85,7 +85,8 @@ def plait_broker(plait_broker_process: BrokerProcess, request: pytest.FixtureReq
     request.node.stash.setdefault(_CONTROLS, []).append(broker)
     with _variables(broker.address, broker.namespace):
         yield broker
-    if request.session.exitstatus != pytest.ExitCode.INTERRUPTED:  # Ctrl-C may have come during a restart
+    # Skip the cleanup after Ctrl-C, which may have interrupted a restart and left the broker down.
+    if request.session.exitstatus != pytest.ExitCode.INTERRUPTED:
         process.assert_runs()
         process.call("POST", "testing", "reset", namespaces=sorted(broker.used_namespaces))
 
@@ -199,7 +200,7 @@ def _janitor(fixture: str) -> Iterator[tuple[Path, int]]:
             folder = Path(parent, output_fields[1])
             yield folder, group_id
     finally:
-        _, errors = process.communicate("done")
+        _, errors = process.communicate("done")  # tells the helper to clean up, and waits for it
     if not output_fields:
         pytest.fail(f"the {fixture} fixture could not create a directory in {parent}:\n{errors}", pytrace=False)
 

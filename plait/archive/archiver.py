@@ -81,8 +81,8 @@ class Archiver:
             with suppress(Fenced):
                 await self.write()
                 return
-            self._opened = None
-        await self.write()
+            self._opened = None  # after Fenced, open the archive again to find its new last checkpoint
+        await self.write()  # the last attempt, whose Fenced is raised
 
     async def write(self) -> None:
         """Write one checkpoint, and then do some upkeep."""
@@ -134,6 +134,7 @@ async def report(cluster: Cluster, status: ReportArchive, error: str, checkpoint
 
 def is_final(error: PlaitError) -> bool:
     """Return whether a retry cannot mend an error."""
-    if isinstance(error, Damaged):  # a subclass of BackupInvalid, but the next attempt may do without the object
+    # Damaged is a subclass of BackupInvalid, but is not final: the next attempt may not need the damaged object.
+    if isinstance(error, Damaged):
         return False
     return isinstance(error, BackupInvalid | AuthenticationFailed | PermissionDenied | Closed)

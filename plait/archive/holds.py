@@ -1,11 +1,12 @@
-"""Holds: small objects that forbid the deletion of tiered records which another copy of the cluster still reads.
+"""Holds: small objects that forbid the deletion of archived records which another copy of the cluster still reads.
+
+An *archive* is a series of numbered, incremental backups (*checkpoints*) in object storage. With tiered storage,
+its *tier packs* are the only copy of a cluster's old records. Each pack has the number of the checkpoint that
+wrote it.
 
 If a cluster's disks are copied, two clusters use one archive. The first to write owns it, and the other's archiver
-is refused. The owner may be the copy, which would in time delete the objects (*tier packs*) with the real
-cluster's offloaded records. So a refused archiver stores a hold at each attempt. A hold lasts as long as the
-checkpoint that it names is kept.
-
-A *checkpoint* is one numbered, incremental backup. Each pack has the number of the checkpoint that wrote it.
+is refused. The owner may be the copy, which would in time delete tier packs that the real cluster still needs. So
+a refused archiver stores a hold at each attempt. A hold lasts as long as the checkpoint that it names is kept.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ async def store_hold(archive: Archive, hold: Hold) -> None:
 
 
 async def prune_holds(archive: Archive, oldest_kept: int) -> list[Hold]:
-    """Delete the holds that have expired or were renewed, and return the others."""
+    """Delete the holds that were renewed, or whose checkpoint is before `oldest_kept`. Return the others."""
     holds = await _list_holds(archive)
     # Of several holds on the same packs, the newest comes last and replaces the others.
     latest = {hold.packs_up_to: hold for hold in holds if hold.checkpoint >= oldest_kept}

@@ -1,14 +1,16 @@
 """Writes one checkpoint (a numbered, incremental backup) after another.
 
-For each, the writer takes a cut, checks that the archive is this cluster's (`History`), copies what has changed
-(`Copier`), stores the checkpoint, and then lets tiered partitions drop what is now archived (`Offers`). A *series*
-is a full copy and the checkpoints that build on it.
+For each checkpoint, the writer:
 
-A *cut* is a consistent snapshot of the whole cluster, with one *part* per Raft group. A *pack* is a stored object
-that holds many compressed *blobs*. A checkpoint's *index* says which blobs hold each Raft group.
+1. Takes a *cut*: a consistent snapshot of the whole cluster, with one *part* per Raft group.
+2. Checks that the archive is this cluster's (`History`).
+3. Copies what has changed (`Copier`), as compressed *blobs*. Many blobs share one stored object, a *pack*.
+4. Stores the checkpoint with its *index*, which says which blobs hold each Raft group. The index is stored as a
+   list of *deltas*: a whole index, and then its changes.
+5. Lets tiered partitions drop the records that are now archived (`Offers`). It does so only if the nodes use this
+   archive for tiered storage (`History.serves_nodes`). The packs with such records are *tier packs*.
 
-The index is stored as a list of *deltas*: a whole index, and then its changes. `History.serves_nodes` says that
-the nodes use this archive for tiered storage. An `interval_ms` of 0 means a one-off backup.
+A *series* is a full copy and the checkpoints that build on it. An `interval_ms` of 0 means a one-off backup.
 
 The *upkeep* runs between checkpoints. It deletes expired objects, and *scrubs* the others: checks their contents.
 """
@@ -92,7 +94,7 @@ class Writer:
         last = await last_readable(archive, last_number) if last_number else None
         history = History(cluster, archive, settings, random, last_number, last)
         writer = cls(cluster, archive, settings, history, PackWriter(archive, random, last_number + 1))
-        if last_number and not settings.takes_over:
+        if last_number and not settings.takes_over:  # with --take-over, nothing that is stored is built on
             await writer._continue_from(last_number)
         return writer
 
@@ -128,8 +130,8 @@ class Writer:
             self._begin_series(f"checkpoint {number} in {self._archive.url} is damaged")
             return
         self.findings.scrubbed = parent.scrubbed
-        # One-off backups never recheck the list of damaged objects. If one inherited it from another, they would
-        # report a repaired object for ever.
+        # Inherit the list of damaged objects, unless both this run and the last are one-off backups. Those never
+        # recheck the list, so a chain of them would report a repaired object for ever.
         if self._settings.interval_ms or parent.interval_ms:
             self.findings.damage = dict(parent.damage)
         try:
@@ -174,7 +176,8 @@ class Writer:
     async def _copy_cut(self) -> tuple[Cut, float]:
         """Take a cut and copy it. Return the cut, and when it was taken.
 
-        If the last checkpoint turns out not to be reusable, this starts again with a full copy.
+        If the last checkpoint turns out not to be reusable, this takes another cut and makes a full copy. That
+        happens at most once, because `may_reuse_parent` is always true after `admit` has run.
         """
         while True:
             known_version = self._copier.definitions_version
@@ -184,9 +187,8 @@ class Writer:
                     raise BackupInvalid(
                         f"the address now leads to cluster {cut.cluster_id}; start the backup again"
                     )
-                # `may_reuse_parent` is always true once `admit` has run, so the loop repeats at most once.
                 may_reuse = self._history.may_reuse_parent(cut)
-                await self._history.admit(cut, self.index)
+                await self._history.admit(cut, self.index)  # raises if the cut may not continue this archive
                 if self._history.take_over_warning:
                     self.warnings.append(self._history.take_over_warning)
                 if may_reuse:
@@ -200,7 +202,7 @@ class Writer:
 
         The operator may have replaced the disk, but it may also just not be mounted.
         """
-        has_earlier_checkpoints = self._packs.number > 1
+        has_earlier_checkpoints = self._packs.number > 1  # the number of the checkpoint that is being written
         if has_earlier_checkpoints or cut.archives is None or self._settings.takes_over:
             return
         url = self._settings.url
@@ -214,7 +216,7 @@ class Writer:
         deltas = list(self._base.deltas) if self._base else []
         delta = Delta.between(self.index, self._copier.index)
         is_damaged = any(blob.pack in self.findings.damage for blob in deltas)
-        if not (is_damaged or delta.changed or delta.removed):
+        if not (is_damaged or delta.changed or delta.removed):  # the stored index is intact and still right
             return deltas
         # The first delta is a whole index. Store a whole one again once the later changes outweigh it.
         changes_outweigh_index = (
@@ -264,7 +266,8 @@ class Writer:
             archive_id=claim.archive_id if claim else "",
             id=claim.checkpoint_id if claim else "",
             parent_id=last.id if last else "",
-            # The total change of the wall clock that does not count toward expiry.
+            # By how much the wall clock has moved, in total, without proof that so much time has really passed.
+            # That time does not count toward the age at which checkpoints expire.
             unproven_ms=unproven_ms(last, cut.time_ms, self._proven_elapsed_ms(cut, cut_s)) if last else 0,
             rewinds=rewinds,
             anchors=anchors,

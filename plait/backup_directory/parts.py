@@ -11,7 +11,7 @@ from plait.backup_protocol.pages import PAGE_BATCHES, PAGE_BYTES, Page, PageBatc
 
 _decode_batches = msgpack.Decoder(list[PageBatch]).decode
 _decode_strings = msgpack.Decoder(list[list[tuple[str, bytes | int, int | None]]]).decode
-"""Decodes buckets of Redis strings, each as (name, value or offset, expiry time)."""
+"""Decodes a list of hash buckets. Each lists its Redis strings as (name, value or offset, expiry time)."""
 
 
 def offset_entries(
@@ -73,11 +73,11 @@ async def pages(page: Page, batches: AsyncIterator[bytes], snapshot: bytes) -> A
         page.chunk_position += len(page.chunk)
         return encoded
 
-    free_bytes = PAGE_BYTES
+    free_bytes = PAGE_BYTES  # the room that `page` has left for the snapshot
     async for data in batches:
         decoded = _decode_batches(data)
         for start in range(0, len(decoded), PAGE_BATCHES):
-            if page.batches:
+            if page.batches:  # a page is sent only now, when it is known not to be the last one with batches
                 yield finish_page()
             candidates = decoded[start : start + PAGE_BATCHES]
             page.batches = [batch for batch in candidates if batch.base_offset >= page.previous_end]

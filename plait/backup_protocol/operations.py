@@ -3,13 +3,19 @@
 They are encoded alike, as MessagePack, in the native request BACKUP, on the pipe of `plait serve --archive`, and
 between nodes.
 
-A *cut* is a consistent snapshot of the whole cluster, with one *part* per Raft group. A *checkpoint* is one
-numbered, incremental backup in an archive. A partition's *import* receives its message batches, and then its
-snapshot. A *standby* is a cluster that keeps loading another cluster's archive until it is promoted.
+The terms of a backup:
 
-A queue or topic is *loading*, and refuses publishes, until it is restored. Its *source* is an id for the backup
-and the saved topic that it is loaded from. A *marker* is an empty topic that shows which backup a whole cluster is
-being restored from. A *span* is a range of records in tiered storage, and a *string* is a Redis string key.
+- A *cut* is a consistent snapshot of the whole cluster, with one *part* per Raft group.
+- A *checkpoint* is one numbered, incremental backup in an archive.
+- A *span* is a range of records in tiered storage, and a *string* is a Redis string key.
+
+The terms of a restore:
+
+- A partition's *import* receives its message batches, and then its snapshot.
+- A queue or topic is *loading*, and refuses publishes, until it is restored. Its *source* is an id that says
+  which topic of which backup it is loaded from.
+- A *marker* is an empty topic that shows which backup a whole cluster is being restored from.
+- A *standby* is a cluster that keeps loading another cluster's archive until it is promoted.
 """
 
 from __future__ import annotations
@@ -53,7 +59,10 @@ class Part(Struct, array_like=True, frozen=True, gc=False):
     node: int
     """The node from which the part's data is read."""
     version: int
-    """`applied_index`, negated unless `is_exact`. Released formats fix this encoding; use the properties."""
+    """Encodes `applied_index` as its absolute value, and `is_exact` as its sign. Use those properties instead.
+
+    Released formats have this encoding, so it cannot change.
+    """
     local_retention: tuple[int | None, int | None] | None = None
     """For a tiered topic, how much stays on the nodes: (milliseconds, bytes)."""
 
@@ -65,7 +74,8 @@ class Part(Struct, array_like=True, frozen=True, gc=False):
     def is_exact(self) -> bool:
         """Whether the applied index alone determines the state.
 
-        It does not if the cut has added outcomes of transactions that the group had yet to apply.
+        This is false if the cut has added to the state the outcomes of transactions that the Raft group had not
+        applied yet.
         """
         return self.version >= 0
 
@@ -213,7 +223,7 @@ class ReportArchive(Operation[None]):
 
     url: Url
     role: Literal["archive", "standby", "forgotten"]
-    """"forgotten" removes the URL from the status."""
+    """Who reports. The value "forgotten" instead removes the URL from the status."""
     interval_ms: Count = 0
     checkpoint: Count = 0
     """The latest checkpoint. With 0, the previously reported number and time stay."""
@@ -295,8 +305,8 @@ class Origin(Struct, array_like=True, frozen=True):
     def leads_to(self, other: Origin, *, is_final: bool) -> bool:
         """Return whether an import from this origin can continue with the checkpoint `other`.
 
-        It can move on to a later checkpoint of the same archive, unless it `is_final`: its snapshot has begun to
-        arrive.
+        An import can always continue with the same checkpoint. It can also move on to a later checkpoint of the
+        same archive, unless its snapshot has begun to arrive (`is_final`).
         """
         if is_final or other.number <= self.number:
             return self.is_same(other)
@@ -379,7 +389,9 @@ class PutPage(Operation[bool]):
 
 class AdvanceRestore(Operation[None]):
     step: Literal["loaded", "resumed", "unmarked"]
-    """"loaded" opens queues and topics for publishes, "resumed" resumes their expiry, "unmarked" deletes markers.
+    """The step "loaded" opens the named queues and topics for publishes, and "resumed" resumes their expiry.
+
+    The step "unmarked" deletes the named markers.
     """
     names: Annotated[list[str], Meta(max_length=RANGES_MAX)]
 

@@ -1,7 +1,11 @@
 """Where an archive has a partition's records. Checkpoints and the partition's replicated state both store this.
 
-From small to large: a `Blob` is a piece of a stored object (a *pack*), an `Extent` is a blob of message batches, a
-`Span` lists consecutive extents, and a `Tier` has all spans that a partition has offloaded.
+From large to small:
+
+- A `Tier` has all the spans that a partition has offloaded to the archive (object storage).
+- A `Span` is a list of consecutive extents. That list is itself stored in a blob.
+- An `Extent` is a range of message batches, which are stored in one blob.
+- A `Blob` is a piece of a stored object, a *pack*.
 
 The archiver changes a tier by sending the partition an `Offer`. Each accepted offer raises the tier's `version`. A
 *checkpoint* is one incremental backup, and feature level 9 means that all nodes run version 0.4 or later.
@@ -46,16 +50,16 @@ class Extent(Struct, array_like=True, frozen=True, gc=False):
     last_id: bytes = b""
     """The last record's Redis stream ID, big-endian."""
     batches: int = 0
-    """0 if version 0.3 wrote it."""
+    """The number of batches, or 0 if version 0.3 wrote the extent."""
 
 
 class Span(Struct, array_like=True, frozen=True, gc=False):
-    """Extents whose records have left the nodes. Its blob lists them."""
+    """Consecutive extents whose records have left the nodes. `blob` holds the list of those extents."""
 
     first: int
     end: int
     cluster_id: str
-    """The cluster whose folder has the packs. After a restore, that is the source until they are copied."""
+    """The cluster whose folder has the packs. After a restore, it is the old cluster until they are copied."""
     blob: Blob
     stored_ms: int
     timestamp_ms: int
@@ -67,7 +71,7 @@ class Span(Struct, array_like=True, frozen=True, gc=False):
 
 
 class Offer(Struct, array_like=True, frozen=True):
-    """Spans to add to a tier, or to replace those that they cover. It applies to one version only.
+    """Spans to add to a tier, where they replace any that they cover. Only a tier at `version` accepts the offer.
 
     Below feature level 9, a span may replace only one other, with the same `first`.
     """

@@ -1,7 +1,8 @@
 """Translates an AMQP message's properties into the headers of a record.
 
 The body is the record's value. The header `amqp.properties` holds the encoded properties, so an AMQP consumer gets
-the bytes that were published. Those with a meaning in Plait are also stored under Plait's usual header names.
+the bytes that were published. Properties that have a meaning in Plait, such as the priority, are also stored under
+Plait's usual header names.
 """
 
 from __future__ import annotations
@@ -22,7 +23,10 @@ from plait.wire.queue_arguments import AMQP_PRIORITY
 
 EXPIRATION_MS_MAX = 10 * 365 * 86_400_000
 _OPTIONS = delivery.ONCE | {delivery.GROUP, delivery.PRIORITY}
-"""The header names of Plait's delivery options. A publisher may set them despite their reserved prefix."""
+"""The header names of Plait's delivery options. ONCE has those for delays, TTLs and deduplication.
+
+A publisher may set them despite their reserved prefix.
+"""
 RESERVED_PREFIXES = ("plait.", "amqp.")
 
 
@@ -76,9 +80,9 @@ def translate_properties(encoded: bytes) -> Incoming:
         properties["expiration"] = _expiration(properties["expiration"])
     cc = _routing_keys(table, "CC")
     bcc = _routing_keys(table, "BCC")
-    if "BCC" in table:
+    if "BCC" in table:  # consumers must not see it
         del table["BCC"]
-        encoded = with_headers(encoded, {}, ("BCC",))
+        encoded = with_headers(encoded, added={}, removed=("BCC",))
     headers: dict[str, bytes | None] = {
         name: header_bytes(value)
         for name, value in table.items()

@@ -2,10 +2,12 @@
 
 The mirror measures the source, waits for a quiet period, copies the consumer groups one last time, and measures
 again. Unless it is forced, the request succeeds only if nothing is left to copy and the source has not changed
-between the two measurements. Of the requested queues and topics, a mirror finishes all of its own, or none.
+between the two measurements. A request can name the queues and topics of several mirrors. Each mirror finishes
+either all of those that it copies, or none.
 
 A `Task` is the work on one queue or topic, and a `Level` is a measurement of it. `task.run` is the ID under which
-this mirror has claimed it in Plait, or empty. A request arrives in Plait's record of each (`context.mirrored`).
+this mirror has claimed the name in Plait, or empty if it has not. Plait keeps a record of each mirrored name
+(`context.mirrored`), and a request arrives as a field of these records.
 """
 
 from __future__ import annotations
@@ -86,7 +88,8 @@ class Finisher:
         arrived_count = sum(1 for record in self._context.mirrored.values() if record.request == request)
         if arrived_count < request.names:  # the number of names in the whole request
             return None  # a large request arrives in parts, and some are still missing
-        self._discover()  # topics and partitions that were added just now
+        self._discover()  # find the topics and partitions that were added just now
+        # Add the tasks that the request's patterns cover, but that it could not name.
         for task in self._tasks.values():
             is_covered = any(matches(task.key, pattern) for pattern in request.patterns)
             is_unclaimed = not task.run  # a task that failed before its claim must block the request too
@@ -124,7 +127,7 @@ class Finisher:
             reasons = [f"{task.name}: {cause}" for task, cause in self._link.find_hidden(watch.tasks).items()]
         if not reasons:
             self.finish(watch.tasks)
-        elif watch.periods < PERIODS_MAX and not is_quiet:
+        elif watch.periods < PERIODS_MAX and not is_quiet:  # what `find_hidden` finds gets no second period
             self._watch = _Watch(watch.request, watch.tasks, after, time.monotonic(), watch.periods + 1)
         else:
             self._refuse(watch.request, watch.tasks, reasons)

@@ -37,10 +37,9 @@ class RecordLimit:
 async def needed_limits(backup: Backup, names: Container[str] | None = None) -> list[RecordLimit]:
     """Return the limits that the backup needs, or its named queues and topics, largest first."""
     needed = []
-    # Redis strings come only with a whole backup, and matter only if they exceed the default limit.
-    string_bytes = MAX_RECORD_BYTES
-    if names is None:
+    if names is None:  # the whole backup, which also has the Redis strings
         names = backup.topics
+        string_bytes = MAX_RECORD_BYTES  # the largest so far; those within the default limit do not matter
         async for entry in backup.strings():
             if len(entry.value) > string_bytes:
                 string_bytes = len(entry.value)
@@ -52,7 +51,8 @@ async def needed_limits(backup: Backup, names: Container[str] | None = None) -> 
             cause = f"{topic.label} has max_record_bytes={size_bytes:,}"
             needed.append(RecordLimit(size_bytes, "max_record_bytes", cause))
     for section in backup.manifest.partitions:
-        if section.size_bytes > MAX_BATCH_BYTES and section.name in names:
+        may_have_large_batch = section.size_bytes > MAX_BATCH_BYTES  # the size of the whole partition
+        if may_have_large_batch and section.name in names:
             size_bytes = backup.largest_page_bytes(section)
             cause = f"{section.name!r} holds a message or batch of {size_bytes / (1 << 20):.1f} MiB"
             needed.append(RecordLimit(size_bytes - PAGE_OVERHEAD_BYTES, "max_batch_bytes", cause))

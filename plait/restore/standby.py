@@ -1,16 +1,16 @@
 """A standby: a restore that loads each new checkpoint's messages, and the remaining state when it is promoted.
 
+A *checkpoint* is one numbered, incremental backup in an archive. The `Follower` loads them, and `promote` opens
+the standby for clients. Until then, its queues and topics are *loading*, and refuse publishes.
+
+A *marker* is an empty topic that shows which backup a whole cluster is being restored from. A standby has exactly
+one marker. A promotion adds another, which tells the follower to stop.
+
 The archive may be a copy whose objects arrive in any order. The follower and the promotion therefore check a
 checkpoint before they change anything, and use an earlier one if it is incomplete.
 
 A `Survey` compares what the standby holds with a checkpoint. Its *misfits* are the queues and topics that must be
-deleted and loaded again.
-
-A *checkpoint* is one numbered, incremental backup in an archive. A *marker* is an empty topic that shows which
-backup a whole cluster is being restored from.
-
-The `Follower` is the process that does the loading. A standby has exactly one marker, and a promotion adds
-another. Until the promotion ends, the queues and topics are *loading*, and refuse publishes.
+deleted and loaded again. A `Section` is one partition in a backup, and `Target` describes the standby cluster.
 
 Rule: data that was loaded from another archive, or from a checkpoint beyond this archive's last, is deleted only
 if the operator names a checkpoint.
@@ -108,8 +108,8 @@ class Follower:
         Raises Damaged if the newest is incomplete, even if an earlier one was loaded in its place.
         """
         number = self._requested_number or await self._archive.last_number(after=self._loaded_number)
-        # Check for a promotion only after choosing the checkpoint. A promotion that begins later then sees that
-        # checkpoint too.
+        # Check for a promotion only after choosing the checkpoint. Then a promotion that this check misses begins
+        # after the checkpoint exists, and so cannot overlook it.
         target = await self._cluster.run(DescribeTarget())
         if target.markers != [self._marker]:
             return False
@@ -159,7 +159,7 @@ class Follower:
             survey = Survey()
             for (name, partition), saved in previous.partitions.items():
                 if name in begun_names:
-                    survey.held[name, partition] = saved.end
+                    survey.held[name, partition] = saved.end  # the standby has the messages below this offset
         else:
             previous = None  # there is no checkpoint to compare with
             survey = await take_survey(self._cluster, target, self._archive, backup)
@@ -190,7 +190,7 @@ class Follower:
                 for section in sections
                 if section.name not in begun_names or _has_changed(section, previous, backup)
             ]
-        self._loaded = None
+        self._loaded = None  # if loading fails midway, the standby matches no checkpoint
         await loader.drop_others(target.loading, survey.misfits)
         await loader.put_entries("definitions", topics)
         await loader.put_messages(sections)
@@ -242,8 +242,8 @@ async def trim_operations(backup: ArchivedBackup, saved: SavedPart, name: str) -
 async def promote(restore: Restore, archive: Archive, number: int | None = None) -> ArchivedBackup:
     """Stop the follower, and finish the restore with checkpoint `number`.
 
-    The default is that of an interrupted promotion, or else the newest complete one. If no checkpoint can be
-    used, the standby keeps following.
+    Without `number`, use the checkpoint that an interrupted promotion chose, or else the newest complete one. If
+    no checkpoint can be used, the standby keeps following.
     """
     markers = restore.target.markers
     cluster_id = await cluster_id_of(archive)
@@ -259,7 +259,7 @@ async def promote(restore: Restore, archive: Archive, number: int | None = None)
         return await _find_complete(restore, archive, begun, skipped)
 
     backup, survey = await choose()
-    if not begun:
+    if not begun:  # stop the follower, now that a usable checkpoint is known
         restore.has_written = True
         await put_marker(restore.cluster, backup_id(cluster_id, PROMOTING))
         restore.target = await restore.cluster.run(DescribeTarget())
@@ -311,7 +311,7 @@ async def _examine(
     survey = await take_survey(restore.cluster, restore.target, archive, backup, restore.existing_topics)
     if not is_named:
         survey.check_history(archive, number)
-        last = await archive.last_number(after=number) or number
+        last = await archive.last_number(after=number) or number  # the archive's last checkpoint
         survey.check_not_beyond(archive, last, number)
     await backup.share_tiers(restore.cluster, needs_proof=not is_named)
     await restore.check_settings(backup)

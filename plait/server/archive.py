@@ -149,8 +149,8 @@ class ArchiverSupervisor:
     async def _is_responsible(self) -> bool:
         peers = self._node.peers
         lower_ids = [peer for peer in peers.nodes_up() if peer < self._node.node_id]
-        # With --shards, a host runs several nodes. Begin with this host's first node: it is local, and nearly
-        # always able. If it is not, asking it again later in the list does no harm.
+        # With --shards, a host runs several nodes. Ask this host's first node first: it is local, and nearly
+        # always able to archive, which ends the loop. It is then in the list twice, which does no harm.
         if peers.hosts.first_shard in lower_ids:
             lower_ids.insert(0, peers.hosts.first_shard)
         for other in lower_ids:
@@ -161,7 +161,10 @@ class ArchiverSupervisor:
         return self._is_able()
 
     async def _wait_until(self, *, is_responsible: bool) -> None:
-        """Wait for the same answer twice in a row, because nodes do not start at exactly the same time."""
+        """Wait until `_is_responsible` returns `is_responsible` twice in a row.
+
+        One answer is not enough, because nodes do not start at exactly the same time.
+        """
         matched_before = False
         while True:
             matches = await self._is_responsible() == is_responsible
@@ -214,7 +217,7 @@ class _Restores:
         return resolved(RestoreResult(to_builtins(self._source)).to_response())
 
     def _start(self, request: RestoreRequest) -> RestoreJob:
-        """Start a restore. A repeated request gets the running job, and any other raises InUse meanwhile."""
+        """Start a restore. While one is running, the same request gets that job, and any other raises InUse."""
         jobs = self._source.restores  # newest first
         if jobs and jobs[0].state == "running":
             running = jobs[0]
@@ -245,7 +248,7 @@ class _Restores:
         try:
             store = await trio.to_thread.run_sync(Store, source.url, abandon_on_cancel=True)
             archive = Archive(store, self._node.broker.cluster_id, self._settings.key)
-            first = await archive.first_number()
+            first = await archive.first_number()  # 0 if there is no checkpoint
             source.oldest_ms = (await archive.checkpoint(first)).time_ms if first else None
             source.error = ""
         except PlaitError as error:
@@ -302,8 +305,9 @@ class _Child:
             with suppress(trio.BrokenResourceError):
                 await pipe.send(NO_REQUEST, is_error=False, payload=msgpack.encode(arguments))
                 frame = await pipe.receive()
-                while not frame.is_error:  # the flag marks the last frame, whose text is empty after a success
-                    if frame.number == NO_REQUEST:
+                # The child sets `is_error` on its last frame, even after a success. The error text is then empty.
+                while not frame.is_error:
+                    if frame.number == NO_REQUEST:  # a progress report, which gets no response
                         self._on_report(frame.payload)
                     else:
                         nursery.start_soon(self._answer, pipe, frame.number, frame.payload)

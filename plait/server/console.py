@@ -3,8 +3,8 @@
 The server's core is deterministic, so it may not read files or the system's randomness. This module passes in the
 console's static files and its secrets.
 
-`ConsolePolicy` decides who may use either. The console takes passwords from other machines only with TLS or
---insecure.
+A `ConsolePolicy` decides who may use the console or the management API. The console takes passwords from other
+machines only with TLS or --insecure.
 """
 
 from __future__ import annotations
@@ -70,7 +70,8 @@ def warn_if_open(settings: Settings, listening: dict[str, str], login_required: 
         address = listening.get(name, "")
         if not address:
             continue
-        host = address.rpartition(":")[0].strip("[]")
+        host_text, _, _ = address.rpartition(":")
+        host = host_text.strip("[]")  # an IPv6 address is in brackets
         why = policy_of(settings, host).exposure(login_required)
         if why:
             fix = "give --admin-password-file" + ("" if settings.console == "view" else ", or --console view")

@@ -28,7 +28,7 @@ from replication.storage.store import Store
 
 CLUSTER = "bench"
 KIND = 1
-"""The type of every proposed entry. The state machine ignores it, and the base offset and record count of 0."""
+"""The type of every proposed entry. The state machine ignores an entry's type, base offset and record count."""
 DIFFERENT_BATCHES = 16
 """Number of random batches that the throughput benchmark builds in advance and reuses."""
 OPENS_PER_YIELD = 8
@@ -239,7 +239,7 @@ class RequestHandlers:
             except (NotLeader, Overloaded):
                 await machine.wait_changed()
                 continue
-            while driver.ready and driver.term == term:
+            while driver.ready and driver.term == term:  # if leadership ends first, propose again
                 if driver.applied_index >= index:
                     return time.monotonic_ns()
                 await machine.wait_changed()

@@ -40,7 +40,7 @@ STANDARD_INPUT = "-"
 FLUSH_BYTES = 4 << 20
 """Input between two flushes. Bounds the lines whose outcome is unknown after a failure."""
 QUEUE_ONLY_HEADERS = ONCE | {PRIORITY, GROUP}
-"""The headers of the delivery options, such as a delay or a TTL, which topics ignore."""
+"""The headers of the delivery options, which topics ignore. ONCE has those for delays, TTLs and deduplication."""
 FIELD_WARNINGS_MAX = 20
 """Maximum number of unknown NDJSON fields to warn about."""
 
@@ -96,7 +96,7 @@ def publish(
         return usage_error(error.message)
     key_bytes = None if key is None else os.fsencode(key)
     value = None if tombstone else os.fsencode(message or "")
-    # Without --from, this is the one message to publish. With it, each line replaces the value.
+    # Without --from, `template` is the one message to publish. With --from, each line replaces its value.
     template = None if ndjson else Message(value, key=key_bytes, headers=headers)
     file = InputFile(descriptor, template, partition, BATCH_BYTES if batch in (None, NOT_GIVEN) else batch)
 
@@ -188,7 +188,8 @@ class FilePublisher:
         """The number of the last line that was passed to the producer."""
         self._stored_line = 0
         """The broker has confirmed every line up to this number."""
-        self._longest_valid_bytes = -1  # below 0, so that even an empty first line is checked
+        self._longest_valid_bytes = -1
+        """The length of the longest line that passed `_check`. -1 ensures that even an empty line is checked."""
 
     async def run(self) -> int:
         """Publish every line and return the message count."""
@@ -271,10 +272,11 @@ class FilePublisher:
 def _warn_unknown(names: list[str], number: int, warned: set[str]) -> None:
     """Warn once about each unknown field. After FIELD_WARNINGS_MAX fields, say once that there are more."""
     for name in names:
-        if name in warned or len(warned) > FIELD_WARNINGS_MAX:
+        has_given_last_warning = len(warned) > FIELD_WARNINGS_MAX
+        if name in warned or has_given_last_warning:
             continue
         warned.add(name)
-        if len(warned) > FIELD_WARNINGS_MAX:
+        if len(warned) > FIELD_WARNINGS_MAX:  # this is the first field too many
             exit_codes.print_error("warning: further unknown fields are not listed")
         else:
             exit_codes.print_error(

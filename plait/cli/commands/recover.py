@@ -62,10 +62,12 @@ def recover(
     def show_and_confirm(report: Report) -> bool:
         nonlocal refusal
         asks = not (yes or dry_run)
+        # With --json, stdout has only JSON. The report is then shown only before a question, and on stderr.
         if asks or not json:
             with redirect_stdout(sys.stderr if json else sys.stdout):
                 _print_report(report)
                 sys.stdout.flush()
+        # `confirm` returns None if the operator agrees, and otherwise an exit code.
         refusal = confirm(f"Accept these losses and recover {data}?", "this may lose messages") if asks else None
         return refusal is None
 

@@ -120,8 +120,8 @@ class Choices:
             return When(age_ms=min(parse_age_ms(self.at), TIME_MS_MAX))
         if moment.tzinfo is not None:
             return When(time_ms=_to_ms(moment))
-        # A time without a zone is UTC. Its reading as local time is passed too, so that the restore can refuse
-        # if the operator may have meant local time.
+        # A time without a zone is taken as UTC. `local_time_ms` is the same text read as local time, so that the
+        # restore can refuse if the operator may have meant that.
         return When(time_ms=_to_ms(moment.replace(tzinfo=UTC)), local_time_ms=_to_ms(moment))
 
 
@@ -172,7 +172,7 @@ def restore(
     try:
         return run_connected(options, partial(_restore, options, source, choices))
     except KeyboardInterrupt:
-        if choices.follow:
+        if choices.follow:  # Ctrl-C is a normal way to stop following
             return exit_codes.DONE
         return interrupted(options, "the restore was interrupted; run it again to resume")
 
@@ -228,7 +228,8 @@ async def _restore(
     target = await describe_target(cluster)
     pause_expiry = choices.pause_expiry
     if pause_expiry is None:
-        pause_expiry = isinstance(source, _Archived) or bool(choices.only)
+        is_whole_directory = not isinstance(source, _Archived) and not choices.only
+        pause_expiry = not is_whole_directory
     run = Restore(cluster, target, client.user, allow_anonymous=choices.allow_anonymous, pause_expiry=pause_expiry)
     selection = Selection(choices.only, choices.new_name, choices.into)
     with explaining_failure(run):

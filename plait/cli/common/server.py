@@ -58,7 +58,7 @@ def choose_server(options: Options) -> Server:
     if options.server is not None and options.context is not None:
         raise ContextError("--server and --context each name a server; pass only one")
     namespace = options.namespace
-    if options.context is not None:
+    if options.context is not None:  # only --namespace overrides this context's namespace, not PLAIT_NAMESPACE
         return _from_context(options.context, namespace, "--context")
     if namespace is None:
         namespace = os.environ.get("PLAIT_NAMESPACE")

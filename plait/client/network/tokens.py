@@ -32,7 +32,7 @@ def token_from_environment() -> Token | None:
 
 def token_in_file(path: str) -> Token:
     """Return a function that reads the file's current token. Raises BadRequest if it cannot be read now."""
-    _read(path)
+    _read(path)  # only to fail early
     return partial(_read, path)
 
 
@@ -55,7 +55,10 @@ class TokenLogin:
         self._last = ""
 
     async def get(self) -> str:
-        """Return a token, or the last one while the function fails. Raises Unavailable or AuthenticationFailed."""
+        """Return the current token. If the application's function fails, return the last token that it gave.
+
+        Raises Unavailable if there is none yet, and AuthenticationFailed for a malformed token.
+        """
         token: object = self._token
         try:
             with anyio.fail_after(CALLBACK_S):

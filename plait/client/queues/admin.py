@@ -96,7 +96,10 @@ async def read_overview(connection: Connection, kind: str) -> list[dict[str, Any
 
 
 def _topic_id(connection: Connection, description: Mapping[str, Any]) -> int:
-    """Return the id from the DESCRIBE result. Raises Unavailable if the broker cannot check ids."""
+    """Return the id from the DESCRIBE result. Raises Unavailable if the broker cannot check ids.
+
+    This is called for each attempt of a request, because a retry may reach a broker of an older version.
+    """
     if not connection.supports(FEATURE_ID):
         raise Unavailable(
             "The client reconnected to a broker of an older version, which cannot detect whether "
@@ -141,7 +144,10 @@ def _combine_statuses(partitions: Sequence[Mapping[str, Any]]) -> RedriveStatus:
 
 
 async def purge(connection: Connection, queue: Description, leased: bool) -> int:
-    """Purge messages below the end offsets in `queue`, so that a retry spares newer ones. Return the count."""
+    """Purge messages below the end offsets in `queue`, so that a retry spares newer ones. Return the count.
+
+    With `leased`, messages that consumers hold are purged too.
+    """
     ends = ((partition["partition"], partition["end"]) for partition in queue.details["partitions_detail"])
     end_offsets = [(number, end) for number, end in ends if number not in queue.unavailable]
     supports_ids = connection.supports(FEATURE_ID)
@@ -170,7 +176,8 @@ async def claim(
 ) -> list[tuple[int, int]]:
     """Take over up to `limit` messages leased to other consumers, and return their (partition, offset) pairs.
 
-    `tag` identifies the claiming consumer. `counts` says whether the claim counts as a delivery.
+    `tag` identifies the claiming consumer. `positions` names the wanted (partition, offset) pairs, or is None for
+    any messages. `counts` says whether the claim counts as a delivery.
     """
     claimed: list[tuple[int, int]] = []
     for partition, ranges in _claim_chunks(partitions, positions):
@@ -182,7 +189,8 @@ async def claim(
             for first, last in response.description["ranges"]:
                 taken += [(partition, offset) for offset in range(first, last + 1)]
             claimed += taken
-            if ranges or not taken:  # named offsets need one request; otherwise repeat until none is left
+            # One request is enough for given offsets. Without them, repeat until the partition yields no more.
+            if ranges or not taken:
                 break
     return claimed
 

@@ -32,7 +32,7 @@ from plait.wire.plural import plural
 PREFETCH_MAX = 1_000
 PREFETCH_MIN = 20
 PREFETCH_TOTAL = 4_000
-"""Divided among the queues, within the two bounds above."""
+"""The prefetch count of all queues together. Each gets an equal share, within the two bounds above."""
 HELD_BYTES = 32 << 20
 """The budget for messages that the mirror has received but not yet stored."""
 STATISTICS_S = 12.0
@@ -145,7 +145,7 @@ class AmqpLink(Link):
                 if self._target.inspect(task.name) is None:
                     self._create_in_rabbitmq(self._queues[task.name])
                 elif not task.item.is_queue:
-                    check_origin(task, self._target_log)
+                    check_origin(task, self._target_log)  # raises if the stream there has unrelated messages
 
     def _create_in_rabbitmq(self, queue: Queue) -> None:
         if queue.setting("dead-letter-exchange"):
@@ -161,7 +161,8 @@ class AmqpLink(Link):
 
     def start(self, claimed: dict[Task, list[PartitionStatus]]) -> None:
         queues = [task for task in claimed if task.item.is_queue]
-        # The stage "following" means that an earlier mirror has not finished, and may still be running.
+        # `task.previous` is Plait's record of an earlier mirror. In the stage "following", that mirror has not
+        # finished, and may still be running.
         if any(task.previous and task.previous.stage == "following" for task in queues):
             time.sleep(HANDOVER_S)
         self._logs.start({task: statuses for task, statuses in claimed.items() if not task.item.is_queue})
@@ -169,6 +170,7 @@ class AmqpLink(Link):
             queue = self._queues.get(task.name, Queue(task.name))
             with self.guard(task):
                 may_reject = str(queue.setting("overflow")).startswith("reject")
+                # Only a mover that copies to RabbitMQ publishes over AMQP.
                 publisher = None if self.context.is_inbound else Publisher(self._target, task.name, may_reject)
                 self._movers[task] = QueueMover(
                     self.context,
@@ -193,9 +195,11 @@ class AmqpLink(Link):
                 self._movers.pop(task).close()
 
     def copy(self) -> None:
+        # `mover.storing` is the future of the write that the mover has in progress.
         storing = [mover.storing for mover in self._movers.values() if mover.storing is not None]
         if storing and sum(mover.held_bytes for mover in self._movers.values()) > HELD_BYTES:
-            wait(storing, timeout=POLL_S, return_when=FIRST_COMPLETED)  # further deliveries stay in the source
+            # Too much is in memory, so receive nothing more, and wait for a write.
+            wait(storing, timeout=POLL_S, return_when=FIRST_COMPLETED)
         elif self._logs.has_tasks:
             self._logs.copy()  # the streams share the queues' connection, so this receives for both
         else:
@@ -215,10 +219,10 @@ class AmqpLink(Link):
         return levels
 
     def _ignore_dead_consumers(self, levels: dict[Task, Level]) -> None:
-        """Clear `Level.readers`, the text about a queue's other consumers, if only the mirror is a live one.
+        """Clear `Level.readers`, the text about a queue's other consumers, if those consumers are all dead.
 
-        A quorum queue still counts the consumers of a node that is down. The management API tells them apart, but
-        it learns of a new consumer some seconds late.
+        A quorum queue still counts the consumers of a node that is down. The management API lists only the live
+        ones. But it learns of a new consumer late, so its list counts only STATISTICS_S after the last change.
         """
         listed = self._definitions.consumer_tags()
         for task, mover in self._movers.items():

@@ -26,6 +26,7 @@ from plait.wire.headers.routing import ROUTING_KEY
 
 PREFETCH = 500
 CHUNK_MESSAGES_MAX = 65_535
+"""The prefetch count with which a consumer gets a whole one of RabbitMQ's storage chunks."""
 POLL_S = 0.05
 EMPTY_S = 1.0
 """A stream is taken to be empty if it reports no messages, and delivers none in this time.
@@ -81,7 +82,7 @@ class StreamLog:
                     return Bounds(0, 0)
                 if waited_s > PROBE_S:
                     raise Unavailable(f"a stream sent no message for {PROBE_S:g} s")
-            # This changes nothing, but its response arrives only after the rest of the chunk.
+            # Wait for the rest of the last chunk. This request changes nothing, but is answered only after it.
             last.channel.basic_qos(prefetch_count=CHUNK_MESSAGES_MAX)
             self._connection.receive(0)
             return Bounds(_offset(first.deliveries[0]), _offset(last.deliveries[-1]) + 1)
@@ -111,7 +112,8 @@ class StreamLog:
                 raise Unavailable(f"the broker has cancelled the consumer of {partition.name}")
             if deliveries := reader.deliveries:
                 reader.deliveries = []
-                reader.channel.basic_ack(deliveries[-1].tag, multiple=True)  # which removes nothing from a stream
+                # An ack removes nothing from a stream. It only lets the broker send more.
+                reader.channel.basic_ack(deliveries[-1].tag, multiple=True)
                 chunks[partition] = self._chunk(partition, deliveries)
                 self._positions[partition] = chunks[partition].end
         return chunks
@@ -123,12 +125,12 @@ class StreamLog:
         first gap, this looks up where the stream starts now.
         """
         chunk = Chunk(end=self._positions[partition])
-        start = None
+        start = None  # the stream's first offset, once it has been looked up
         for delivery in deliveries:
             offset = _offset(delivery)
             if offset > chunk.end and start is None:
                 start = self.bounds([partition]).get(partition, Bounds(offset, offset)).start
-                chunk.is_out_of_range = start > chunk.end
+                chunk.is_out_of_range = start > chunk.end  # the next wanted message has been deleted
             if chunk.is_out_of_range:
                 break
             if offset >= chunk.end:

@@ -55,7 +55,10 @@ def read_commits(broker: KafkaBroker, groups: Collection[str], topics: Collectio
 
 
 def _with_metadata(broker: KafkaBroker, group: str, committed: list[Any]) -> dict[Partition, Commit]:
-    """Convert offsets to commits. confluent-kafka corrupts their metadata, so `metadata_client` rereads it."""
+    """Convert confluent-kafka's offsets to commits.
+
+    That library corrupts an offset's metadata. So if there is any, a separate `metadata_client` reads it again.
+    """
     commits = {Partition(entry.topic, entry.partition): Commit(entry.offset, "") for entry in committed}
     if not (any(map(has_metadata, committed)) and _handles_metadata(broker, group)):
         return commits
@@ -162,7 +165,7 @@ class Groups:
             codes = self._target.metadata_client.write(group, commits)
         else:
             codes = self._commit_offsets(group, commits)
-        if codes and codes[0] not in _HAS_MEMBERS_CODES:
+        if codes and codes[0] not in _HAS_MEMBERS_CODES:  # `codes` has only errors, and is empty after a success
             raise KafkaException(KafkaError(codes[0]))
         return not codes
 
@@ -190,10 +193,10 @@ class Groups:
         return differences
 
     def objections_to_finishing(self, wanted: Commits) -> dict[str, str]:
-        """Return one reason for each topic whose consumers could skip or repeat records.
+        """Return one reason for each topic whose consumers could skip or repeat records after the cutover.
 
-        A group may be further in the target if it is reading there, because its consumers have moved first.
-        Otherwise its offset there may be left over from a test that used the same group name.
+        A group that is further ahead in the target is fine if it is reading there: its consumers have just moved
+        first. If it is not, its offset may be left over from a test that used the same group name.
         """
         differences = self.differences(wanted)
         read_in_target = topics_being_read(self._target, {difference.group for difference in differences})

@@ -1,4 +1,7 @@
-"""Copies logs into Plait, at the same offsets. A partition's end is the position to continue from.
+"""Copies another broker's logs into Plait, at the same offsets.
+
+So the mirror needs no stored position: after a restart, it continues at the end of each partition in Plait. The
+base class keeps `_positions`, the next offset to copy, and `_bounds`, the source's start and end offsets.
 
 The rule for deleting: the mirror tells Plait to delete only offsets below the source's start offset, and never
 beyond what it has copied.
@@ -22,10 +25,7 @@ class InboundLogs(LogCopier):
         super().__init__(link, source, target, comparison)
         self._sender = PageSender(link, source)
         self._trimmed: dict[Partition, int] = {}
-        """For each partition, the source's start offset that Plait was last told.
-
-        Plait deletes what is below it.
-        """
+        """Maps each partition to the offset below which Plait was last told to delete its records."""
 
     def _resume(self, statuses: dict[Partition, PartitionStatus]) -> None:
         """Continue at the end of each partition in Plait, if its last records match the source's.
@@ -36,7 +36,8 @@ class InboundLogs(LogCopier):
         for partition, status in statuses.items():
             self._positions[partition] = status.end
             start, end = self._bounds[partition]
-            if status.messages and start < status.end <= end:
+            source_has_last_copied = start < status.end <= end
+            if status.messages and source_has_last_copied:
                 last_records[partition] = range(max(start, status.end - CHECKED_OFFSETS), status.end)
         for (name, number), offset in self._comparison.differing_offsets(last_records).items():
             self._tasks[name].problem = (
@@ -49,11 +50,11 @@ class InboundLogs(LogCopier):
         pages = []
         for partition, chunk in chunks.items():
             task = self._tasks[partition.name]
-            start = min(self._bounds[partition].start, chunk.end)
-            self._trimmed[partition] = start
+            trim_below = min(self._bounds[partition].start, chunk.end)
+            self._trimmed[partition] = trim_below
             batches = list(build_batches(chunk.records, may_compress=self._context.source.protocol == "kafka"))
             page = Page(
-                task.key, partition.number, task.epoch, self._positions[partition], chunk.end, start, batches
+                task.key, partition.number, task.epoch, self._positions[partition], chunk.end, trim_below, batches
             )
             pages.append((task, page))
         self._sender.send(pages)
@@ -67,16 +68,20 @@ class InboundLogs(LogCopier):
         trimmed = {}
         for task in levels:
             for partition in partitions_of(task):
-                if self._trimmed.get(partition, 0) < self._bounds[partition].start <= self._positions[partition]:
+                source_start = self._bounds[partition].start
+                has_new_deletions = source_start > self._trimmed.get(partition, 0)
+                if has_new_deletions and source_start <= self._positions[partition]:
                     trimmed[partition] = Chunk(end=self._positions[partition])
         if trimmed:
             self._store(trimmed)
         return levels
 
     def translate(self, partition: Partition, offset: int) -> int:
+        """Return where a consumer continues in Plait: at the same offset, but never beyond what is copied."""
         return min(offset, self._positions[partition])
 
     def compare(self, task: Task, is_compacted: bool) -> list[str]:
+        """Describe how the copy differs from the source. This also sets `_positions`, which `translate` needs."""
         statuses = self._context.plait.run(Inspect(task.key))
         partitions = partitions_of(task)
         self._positions |= dict.fromkeys(partitions, 0)
@@ -88,10 +93,15 @@ class InboundLogs(LogCopier):
         for partition, status in zip(partitions, statuses, strict=False):
             self._positions[partition] = status.copied_end
             start, end = at_source[partition]
+            # The offsets that both brokers have. From `copied_end` on, the records in Plait are from its clients.
             common = range(max(start, in_plait[partition].start), min(end, status.copied_end))
             findings = [
                 self._comparison.first_difference(
-                    partition, common, common, is_compacted, reaches_end=common.stop == end
+                    partition,
+                    at_source=common,
+                    at_target=common,
+                    tolerates_missing=is_compacted,
+                    reaches_end=common.stop == end,
                 )
             ]
             if common.start > start:

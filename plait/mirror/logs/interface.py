@@ -1,4 +1,4 @@
-"""A broker's logs, as one protocol's client sees them."""
+"""The interface through which a mirror reads and writes a broker's logs, such as Kafka's topics."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class Bounds(NamedTuple):
 
 @dataclass
 class Chunk:
-    """All committed records from a reader's position to before `end`."""
+    """What one poll reads from a partition: all committed records from the reader's position to before `end`."""
 
     records: list[Record] = field(default_factory=list)
     end: int = 0
@@ -53,13 +53,13 @@ class Log(Protocol):
     def stop_reading(self, partitions: Collection[Partition]) -> None: ...
 
     def poll(self) -> dict[Partition, Chunk]:
-        """Return at most RECORDS_MAX records per partition, after a short wait for the first."""
+        """Return at most RECORDS_MAX records per partition. If there are none yet, wait briefly for some."""
 
     def append(self, records: Mapping[Partition, list[Record]]) -> dict[Partition, int]:
         """Store the records in order and at most once. Return each partition's new end. Raises AppendFailed."""
 
     def content(self, record: Record) -> object:
-        """Return what must be equal in a copy."""
+        """Return the parts of a record that must be equal in the original and its copy."""
 
 
 def partitions_of(task: Task) -> list[Partition]:

@@ -4,7 +4,7 @@ The base class, `Link`, says what each public method must do.
 
 A `Task` is the work on one stream, and a `Level` measures how far it is copied. `guard(task)` catches a permanent
 error and stores it in `task.problem`, which stops only that task. A stream's "name" is that of its topic in Plait,
-which encodes its database and its Redis key.
+which encodes its database and its Redis key. To "finish" a stream is to cut over to its copy.
 """
 
 from __future__ import annotations
@@ -68,6 +68,7 @@ class RedisLink(Link):
     def preview(self, item: Item) -> Preview:
         key = _key(item)
         info = self._source.info(key)
+        # `added` counts all entries that a stream has ever had, and `length` those that it still has.
         copied = self._target.info(key).added if self._target.call("EXISTS", key) else 0
         count = max(0, min(info.length, info.added - copied))
         sample = list(islice(self._source.entries(key, 0, info.last_id), SAMPLE_ENTRIES))
@@ -160,7 +161,8 @@ class RedisLink(Link):
                 copier = self._copiers[task]
                 wanted = read_groups(self._source, copier.key, self._keep_copying)
                 current = read_groups(self._target, copier.key, self._keep_copying)
-                copier.check()  # raises if the source was recreated, so that the copy keeps its groups
+                # Raise if the source was recreated. Otherwise the new stream's groups would replace the copy's.
+                copier.check()
                 for commands in in_parts(changes(copier.key, wanted, current, copier.last_id), COMMANDS_PER_STEP):
                     self._target.call_all(commands)
                     self._keep_copying()
@@ -177,7 +179,10 @@ class RedisLink(Link):
             self._target.call("PEXPIRE", key, left_ms)
 
     def compare(self, task: Task) -> list[str]:
-        """Describe the differences. After the cutover, the target's clients may have added, trimmed and read."""
+        """Describe how the copy differs from the source.
+
+        After the cutover, the target's clients may have added, trimmed and read entries. That is no difference.
+        """
         key = _key(task.item)
         is_finished = task.previous is not None and task.previous.stage == "finished"
         target = self._target.info(key)
@@ -203,7 +208,8 @@ class RedisLink(Link):
         return differences
 
     def _is_copy(self, key: bytes, group: Group, copy: Group, is_finished: bool) -> bool:
-        if is_finished:
+        """Return whether the target's consumer group `copy` matches the source's `group`."""
+        if is_finished:  # its consumers may have read further in the target
             return copy.last_id >= group.last_id
         if copy.last_id != group.last_id:
             return False

@@ -1,4 +1,6 @@
-"""Moves a queue's messages, ten at a time. A message is deleted only after the target has confirmed it.
+"""Moves a queue's messages from SQS to Plait ("inbound") or back, ten at a time.
+
+A message is deleted at the source only after the target has confirmed it.
 
 In a FIFO target, the source's message id serves as the deduplication id. The sender's own deduplication id would
 not do: senders may reuse one after five minutes, and a backlog is copied faster than it was sent, so the target
@@ -33,9 +35,9 @@ class Mover:
         self.due_s = 0.0
         """The earliest time for the next `move`. The caller sets it."""
         self.held: list[Received] = []
-        """Messages that the target has not taken yet.
+        """Received messages that the target has not taken yet.
 
-        Receiving them again would count toward `maxReceiveCount`.
+        They are kept for the next `move`, because receiving them again would count toward `maxReceiveCount`.
         """
         self._context = context
         self._source = source
@@ -109,7 +111,7 @@ class Mover:
         for message in map(_message, self.held):
             size_bytes += size_of(message.body, message.attributes)
             repeats_group = self._is_fifo and message.group_id in groups
-            if entries and (size_bytes > BATCH_BYTES_MAX or repeats_group):
+            if entries and (size_bytes > BATCH_BYTES_MAX or repeats_group):  # the first message is always sent
                 break
             groups.add(message.group_id)
             entries.append({"Id": str(len(entries)), **self._entry(message)})
@@ -119,6 +121,7 @@ class Mover:
         stored = [self.held[int(success["Id"])] for success in response.get("Successful", ())]
         if stored:
             return stored
+        # Nothing was stored. A message that SQS finds invalid stops the queue, and other failures are retried.
         for failure in response.get("Failed", ()):
             if failure["SenderFault"]:
                 raise MirrorError(f"the other broker refuses a message: {failure.get('Message', failure['Code'])}")
@@ -139,7 +142,7 @@ class Mover:
         if self._is_fifo:
             entry["MessageDeduplicationId"] = message.message_id
         else:
-            entry["DelaySeconds"] = 0
+            entry["DelaySeconds"] = 0  # any delay has passed at the source; FIFO has no per-message delay
         return entry
 
 
