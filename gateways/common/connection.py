@@ -1,8 +1,8 @@
 """Socket I/O and timeouts for one client connection, around a protocol's `Session`.
 
 Input is processed and responses are sent within a *turn*: one pass over the node's pending work, without task
-switches (replication/runtime/turn.py). The connection's two tasks run only when it has to wait: the reader
-under backpressure, and the writer for a full socket.
+switches (replication/runtime/turn.py). So the connection's two tasks normally sleep. The reader task wakes to wait
+out backpressure, and the writer task to wait for a full socket.
 """
 
 from __future__ import annotations
@@ -112,6 +112,7 @@ class Connection:
         self._throttled_until_ns = 0
         """When reading may resume, or 0 if the client is not throttled."""
         self._buffered_bytes = 0
+        """This connection's share of the listener's count of buffered input."""
         self._silent_checks: int | None = None
         """Heartbeat checks since the current read began; None while the socket is not being read."""
         self._last_error: PlaitError | None = None
@@ -214,6 +215,7 @@ class Connection:
                 if self._session.established:
                     self._owner.on_established(self)
                     return True
+        # The client has left or needs TLS, or `_reading` was cancelled by a shutdown or by the session's closing.
         session = self._session
         if self._last_error is not None:
             session = session or self._owner.new_session(self)
@@ -262,8 +264,10 @@ class Connection:
             nursery.start_soon(self._write, session, flushed, nursery.cancel_scope, name="connection writer")
             with self._reading:
                 await self._read(session)
+                # Some protocols still answer a client that has stopped sending. Then wait until the session
+                # closes itself, which cancels `_reading`.
                 if not session.closing and self._owner.answers_after_eof(session):
-                    await trio.Event().wait()  # until `session_closing` cancels the read
+                    await trio.Event().wait()
             if session.closing and not self._is_aborted:
                 with trio.move_on_after(self._owner.limits.shutdown_flush_s):
                     await flushed.wait()
@@ -441,6 +445,7 @@ class Connection:
             try:
                 await self._stream.send_all(data)
             except trio.BrokenResourceError:
+                # Some protocols discard the output, and go on to process the input that has already arrived.
                 if not (self._session and self._owner.reads_after_failed_write(self._session)):
                     raise
         if self._sending.cancelled_caught:
@@ -449,8 +454,8 @@ class Connection:
     def _update_send_timeout(self) -> None:
         """Start or stop the timeout of the current write.
 
-        If the protocol allows slow readers, the timeout runs only while the broker is not reading either,
-        because the two sides may then be waiting for each other.
+        If the protocol lets clients read slowly, the timeout runs only while the broker has paused its own
+        reading, because the two sides may then be waiting for each other.
         """
         if self._owner.allows_slow_readers and not (self._session and self._session.reading_paused):
             self._sending.relative_deadline = math.inf

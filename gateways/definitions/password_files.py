@@ -1,8 +1,9 @@
 """Remembers which passwords have come from a file, so that an outdated file cannot undo `plait user passwd`.
 
-The catalogue has a table of the items that each file's `owner` has applied. A password from a file is recorded
-there as an item of the reserved owner PASSWORD_FILES. The item's id is derived from the user and the password
-hash, so it stops matching when the password is set in any other way.
+A definitions file can name an *owner*, and the cluster's metadata has a table of the items that each owner has
+applied. This module reuses that table: it records a password from a file as an item of the reserved owner
+PASSWORD_FILES. The item's id is derived from the user and the password hash, so it stops matching when the
+password is set in any other way.
 """
 
 from __future__ import annotations
@@ -20,7 +21,10 @@ def users_with_file_passwords(state: State) -> set[str]:
 
 
 def record_file_passwords(after: State, document: Document) -> SetOwnedItems:
-    """Return the command that records every current password which this or an earlier file has set."""
+    """Return the command that records every current password which this or an earlier file has set.
+
+    `after` is the cluster's state with the file `document` applied.
+    """
     users = users_with_file_passwords(after)
     for place, body in document.items["users"].items():
         hashes = parse_user(body).password_hash

@@ -1,4 +1,13 @@
-"""Where an item stands in a file, and which name it has in the catalogue."""
+"""Where an item stands in a definitions file, and which name it has in the cluster's metadata (the catalogue).
+
+A file nests *sections* and *items*. In the place ("exchanges", "events", "bindings", "b"):
+
+- the item's `name` is "b", and its `kind` is "bindings";
+- its `section` is ("exchanges", "events", "bindings");
+- its `parent` is the item ("exchanges", "events").
+
+A *key* of the catalogue is a name with its namespace's prefix. A *host* is a namespace's AMQP virtual host.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +23,7 @@ EVERY_USER = "*"
 
 
 class Place(tuple[str, ...]):
-    """The keys that lead to an item or a section, such as ("namespaces", "shop", "queues", "orders")."""
+    """The path to an item or a section, such as ("namespaces", "shop", "queues", "orders")."""
 
     __slots__ = ()
 
@@ -51,7 +60,7 @@ class Place(tuple[str, ...]):
 
     @property
     def user(self) -> str:
-        """The user of a permission or a quota. The catalogue has "" for every user."""
+        """The user of a permission or a quota. The file's "*" becomes "", as the catalogue stores it."""
         return "" if self.name == EVERY_USER else self.name
 
     def __str__(self) -> str:
@@ -98,7 +107,7 @@ class Names:
         return Place.of(*keys, namespace=self._hosts.namespace_of(host))
 
     def reference_to(self, namespace: str, key: str) -> str:
-        """Return the name by which an item in `namespace` refers to another."""
+        """Return how an item in `namespace` refers to `key`: by its short name if it can, or else as "::key"."""
         view = self.view(namespace)
         name = view.unqualify(key)
         if view.has(key) and not name.startswith(ABSOLUTE):

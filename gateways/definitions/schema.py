@@ -41,7 +41,7 @@ class User(Body):
     tags: list[str] = []
     namespace: str = ""
     password_hash: str = ""
-    """The CLI makes it from `password_file`, with the user's current salts."""
+    """A file gives `password_file` instead. The CLI hashes that password, with the user's current salts."""
     keep_old_ms: Annotated[int, Meta(ge=0, le=KEEP_OLD_MS_MAX)] = KEEP_OLD_MS_DEFAULT
 
 
@@ -126,6 +126,7 @@ def _check_keys(value: object, kind: type) -> None:
 
 
 def _in_yaml_terms(problem: str) -> str:
+    """Reword msgspec's error, so that "Expected `array` - at `$.tags`" becomes "expected `list` in `tags`"."""
     problem = problem.replace("`object", "`map").replace("`array", "`list").replace(" - at `$.", " in `")
     if "str`, got" in problem:
         problem += "; put the text in quotes"

@@ -36,6 +36,7 @@ async def describe_groups(request: Request) -> Response:
             description = _describe(request, name, await request.broker.classic_groups.describe(name).wait())
         except (KafkaError, PlaitError) as error:
             description = request.failure(error)
+        # "Dead" is the default, for a missing group or an error. A real description replaces it.
         groups.append({"group_id": name, "group_state": "Dead", **description})
     return {"groups": groups}
 
@@ -99,7 +100,7 @@ async def delete_groups(request: Request) -> Response:
         try:
             try:
                 await request.broker.classic_groups.delete(name).wait()
-            except NotFound:
+            except NotFound:  # the name may be that of a share group
                 await request.broker.share_groups.delete(name)
         except PlaitError as error:
             code = request.code(error)

@@ -52,7 +52,8 @@ async def metadata(request: Request) -> Response:
             keys[wanted.topic_id] = None
         else:
             keys[wanted.name or ""] = None
-    # A topic is reported as missing, or created, only if this node's catalogue is known to be current.
+    # A topic is reported as missing, or created, only if this node's copy of the metadata (its catalogue) is
+    # current. Refreshing it is unnecessary if all the requested topics are known to exist.
     is_known = not wants_all_topics and await _are_known(request, keys)
     is_current = is_known or await topics.refresh()
     failures: dict[str | bytes, Exception] = {}
@@ -66,8 +67,9 @@ async def metadata(request: Request) -> Response:
             if topology.topic_by_id(topic.topic_id) is not None:  # it may have been deleted or denied meanwhile
                 described.append(row)
         for key in keys:
-            await request.pacer.admit()
+            await request.pacer.admit()  # lets other tasks run during a long request
             try:
+                # Raise the most specific error for a missing topic. If none applies, `find` reports it as unknown.
                 if topics.get(key) is None:
                     if isinstance(key, str):
                         check_new_name(key)
@@ -131,6 +133,7 @@ async def _create_missing(request: Request, names: list[str]) -> dict[str | byte
         except KafkaError as error:
             failures[name] = error
         except PlaitError as error:
+            # AlreadyExists and NotFound mean that another request has created or deleted it meanwhile.
             is_final = not (error.retriable or error.unknown or isinstance(error, AlreadyExists | NotFound))
             if is_final or quota_of(error):  # a reached quota is reported even if it is retriable
                 failures[name] = error
@@ -142,7 +145,8 @@ async def _create_missing(request: Request, names: list[str]) -> dict[str | byte
                 failures[name] = creating
     with trio.move_on_after(AUTO_CREATE_S):
         async with trio.open_nursery() as nursery:
-            for name in [name for name in names if name in failures][:AUTO_CREATE_MAX]:
+            missing = [name for name in names if name in failures]
+            for name in missing[:AUTO_CREATE_MAX]:
                 nursery.start_soon(create, name)
     return failures
 
@@ -252,8 +256,8 @@ def _describe_cluster(request: Request, id_field: str) -> Response:
             for endpoint in topology.endpoints(listener)
         ],
         "cluster_id": request.broker.cluster_id,
-        # Any node takes admin requests, so each names itself. If it named another that then died, librdkafka
-        # would wait for that one until its next metadata refresh.
+        # Any node takes admin requests, so each names itself as the controller. If it named another node that
+        # then died, librdkafka would wait for that one until its next metadata refresh.
         "controller_id": topology.node_id,
     }
     if request.body.include_cluster_authorized_operations:

@@ -24,10 +24,11 @@ SALT_BYTES_MAX = 64
 
 
 async def describe_credentials(request: Request) -> Response:
-    refusal = request.refusal("describe")
+    refusal = request.refusal("describe")  # the error fields, or {} if the user may describe the cluster
     if refusal:
         return refusal | {"results": [{"user": user.name} | refusal for user in request.body.users or ()]}
     stored = await request.broker.users.credentials().wait()
+    # `stored` maps each user to {mechanism: iterations}. A request that names no user asks for all of them.
     if request.body.users:
         names = Counter(user.name for user in request.body.users)
     else:
@@ -84,6 +85,7 @@ async def _alter(request: Request, name: str, changes: list[Any]) -> None:
 
 
 def _verifier(mechanism: str, upsertion: Any) -> str:
+    """Return the verifier as it is stored: MECHANISM$ITERATIONS:SALT$STORED_KEY:SERVER_KEY (RFC 5803)."""
     algorithm = "sha" + mechanism.removeprefix("SCRAM-SHA-")
     salt = bytes(upsertion.salt)
     salted = bytes(upsertion.salted_password)

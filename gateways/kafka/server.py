@@ -30,8 +30,8 @@ class KafkaGateway(Listener):
         self, env: Environment, broker: Broker, host: str, port: int, limits: ListenerLimits, options: KafkaOptions
     ) -> None:
         super().__init__(env, host, port, limits, ListenerCounters())
-        self.protocol = options.listener
-        self.heartbeat_interval_s = 0
+        self.protocol = options.listener  # a node can have several Kafka listeners, each with its own name
+        self.heartbeat_interval_s = 0  # no checks, because Kafka's connections have no heartbeats
         self._env = env
         self._broker = broker
         self._options = options
@@ -64,7 +64,8 @@ class KafkaGateway(Listener):
         )
 
     def suggest_other_host(self, session: Session) -> None:
-        session.should_move = True  # `coordinator_redirect` acts on it at a later request
+        """Ask a client to leave this slow host. coordinator_redirect.py does that at one of its later requests."""
+        session.should_move = True
 
     def put_metrics(self, page: Page) -> None:
         metrics.put(page, self.protocol, self._requests)

@@ -1,4 +1,4 @@
-"""ShareGroupHeartbeat. A member's epoch only tells it that its assignment has changed."""
+"""ShareGroupHeartbeat. A member's epoch fences nothing here: it rises only to announce a new assignment."""
 
 from __future__ import annotations
 
@@ -53,6 +53,7 @@ async def share_group_heartbeat(request: Request) -> Response:
         topics = known.topics if names is None else names
         member = replace(member, rack_id=member.rack_id or known.rack_id, topics=topics)
     try:
+        # Each place is the member's position among the subscribers of one topic, which decides its partitions.
         places = await groups.heartbeat(body.group_id, member)
         interval_ms = groups.member_configs(body.group_id).number("share.heartbeat.interval.ms")
     except PlaitError as error:
@@ -85,10 +86,7 @@ def _sticky_assignment(request: Request, places: list[Place], previous: list[Res
 
 
 def assigned(request: Request, places: list[Place]) -> Iterator[Response]:
-    """Yield a member's partitions of each topic or queue that exists.
-
-    A `Place` is the member's position among those that subscribe to a topic.
-    """
+    """Yield a member's partitions of each topic or queue that exists."""
     uuid = request.session.state(Topics).uuid
     for place in places:
         view = request.broker.topology.listed(place.topic, "describe")

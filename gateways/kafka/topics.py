@@ -15,10 +15,10 @@ from plait.wire.errors import PlaitError
 
 NO_NODE = -1
 REFRESH_S = 0.5
-"""How long a request waits for the local catalogue to catch up before it uses what the node knows."""
+"""How long a request waits for this node's copy of the cluster's metadata (the catalogue) to catch up."""
 METADATA_TOPIC = "__cluster_metadata"
 KAFKA_INTERNAL = ("__consumer_offsets", "__transaction_state", "__share_group_state", METADATA_TOPIC)
-"""Reserved names. Tools would take such a topic, being empty, to mean that there are no groups or transactions."""
+"""Names that cannot be created. Tools would find such a topic empty, and report no groups or transactions."""
 _NAME = re.compile(r"(?!\.\.?$)[A-Za-z0-9._-]{1,249}")
 
 
@@ -39,7 +39,9 @@ class Topics:
         topology = self._session.broker.topology
         if isinstance(key, str):
             return topology.topic(key, right)
-        return topology.topic_by_id(int.from_bytes(key[:8]), right) if key[8:] == self._cluster_tag else None
+        if key[8:] != self._cluster_tag:  # the id is not from this cluster
+            return None
+        return topology.topic_by_id(int.from_bytes(key[:8]), right)
 
     def find(self, key: str | bytes, right: Right = "describe") -> TopicView:
         """Like `get`, but raises KafkaError for an unknown topic."""
@@ -65,7 +67,7 @@ class Topics:
             except PlaitError:
                 return False
             return True
-        return False
+        return False  # timed out
 
     def leader(self, topic: TopicView, partition: int) -> tuple[int, int]:
         """Return the leader's node id, or NO_NODE, and the leader epoch, which is the Raft term."""

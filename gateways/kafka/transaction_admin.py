@@ -27,7 +27,7 @@ KNOWN_STATES = {*STATE_NAMES.values(), "Dead", "PrepareEpochFence"}
 
 
 async def list_transactions(request: Request) -> Response:
-    """List the ids that this node coordinates. Clients ask every node."""
+    """List the transactional ids that this node coordinates. Clients ask every node."""
     body = request.body
     now_ms = request.session.env.clock.wall_ms()
     states = set(body.state_filters)
@@ -144,17 +144,12 @@ async def write_txn_markers(request: Request) -> Response:
 
 async def _abort(request: Request, marker: Any) -> None:
     transactions = request.broker.transactions
-    transaction = next(
-        (
-            candidate
-            for candidate in await transactions.names().wait()
-            if candidate.producer_id == marker.producer_id
-        ),
-        None,
-    )
+    visible = await transactions.names().wait()  # the transactions that the user may list
+    transaction = next((candidate for candidate in visible if candidate.producer_id == marker.producer_id), None)
     named = {(topic.name, number) for topic in marker.topics for number in topic.partition_indexes}
     # A user who can list the transaction needs no Alter on the cluster here, unless an ACL denies it.
     request.broker.topology.check_cluster("alter", by_default=transaction is not None)
+    # The transaction must be open, and include at least one of the partitions that the marker names.
     if (
         transaction is None
         or transaction.state != "ongoing"

@@ -50,7 +50,10 @@ PUBLISHES = frozenset({"XADD", "PUBLISH", "SPUBLISH"})
 READS = frozenset({"XREAD", "XREADGROUP", "XRANGE", "XREVRANGE", "XCLAIM", "XAUTOCLAIM"})
 """The commands that the publish and consume quotas slow."""
 HTTP_WORDS = (b"POST", b"HOST:")
-"""A web page can send an HTTP request whose body has inline commands. These words end the connection first."""
+"""A web page can send this port an HTTP request with commands in its body.
+
+These words come before the body, and end the connection.
+"""
 QUEUED = b"+QUEUED\r\n"
 
 
@@ -122,7 +125,10 @@ class Transaction:
     failed: bool = False
 
     def add(self, request: Request, context: Context) -> None:
-        """Queue a command. The node's limit is checked once per LARGE_TRANSACTION_BYTES."""
+        """Queue a command. Raises RedisError if the node's open transactions together have become too large.
+
+        That is checked only when this one's size passes another multiple of LARGE_TRANSACTION_BYTES.
+        """
         checks_done = self.size_bytes // LARGE_TRANSACTION_BYTES
         self.size_bytes += request.size_bytes
         if self.size_bytes // LARGE_TRANSACTION_BYTES > checks_done and not self.failed:
@@ -170,14 +176,17 @@ class Session(PipelinedSession[Parsed, Request]):
         self._parsed_at_bytes = 0  # `bytes_received` when `_parse_next` last looked
         self._on_proceed: trio.Event | None = None
         self._is_pipelining = False
-        """Whether a command has ever had to wait while `repeat` was set. That fast path is then no longer used."""
+        """Whether a command has ever had to wait for another while `repeat` was set, which ends that fast path."""
         self._waits_for_running = False
         """Whether to start no further command until `_running` is empty."""
         self._overlap = Overlap(context, self.error_reply)
         self.executing: deque[Request] = deque()
         """The commands that EXEC has yet to start."""
         self.queued_unsent = 0
-        """How many QUEUED replies are held back. A slow EXEC spreads them out, so the client does not time out."""
+        """How many +QUEUED replies of a pipelined MULTI are held back.
+
+        A slow EXEC sends them a few at a time, so that the client keeps getting data and does not time out.
+        """
         self.deferred = bytearray()
         """Encoded pub/sub messages that wait for the running command's reply."""
         self._protocol_error: RedisError | None = None
@@ -197,7 +206,7 @@ class Session(PipelinedSession[Parsed, Request]):
         self._is_undisturbed = False
         """Whether nothing has happened on the connection since a repeated command started."""
         context.sessions[number] = self
-        self.log_out()  # the initial state, which admits a client that needs no password
+        self.log_out()  # sets the initial state, and so logs in a client that needs no password
 
     # called by the driver
 
@@ -214,7 +223,7 @@ class Session(PipelinedSession[Parsed, Request]):
             self._parse(bytes(data))
             if self.repeat is not None and len(self._waiting) == 1 and self._start_repeat(self.repeat):
                 return
-        # The base class's limit is on parsed commands. Beyond it, input is kept unparsed.
+        # `super()._is_input_full()` means that enough parsed commands are waiting. Keep further input unparsed.
         elif self._unparsed or super()._is_input_full():
             self._unparsed.append(bytes(data))
             self._count_unparsed(len(data))
@@ -263,7 +272,7 @@ class Session(PipelinedSession[Parsed, Request]):
             self._dispatching = False
         if self._unread_output_bytes:
             self._count_unread_output()
-        # Parse more of the input that was read ahead, within the base class's limit on parsed commands.
+        # Parse more of the input that was read ahead, unless enough parsed commands are waiting.
         if self._unparsed and not self._is_parsing and not super()._is_input_full():
             self._is_parsing = True
             self.node.tasks.spawn("redis input", self._parse_next)
@@ -281,7 +290,7 @@ class Session(PipelinedSession[Parsed, Request]):
             elif self._protocol_error and not waiting:
                 self.push(self.error_reply(self._protocol_error))
                 self.disconnect()
-        self._adjust()
+        self._adjust()  # pauses or resumes reading
 
     def end_input(self) -> None:
         """Answer the commands received so far, up to one that may block, and disconnect."""
@@ -305,7 +314,7 @@ class Session(PipelinedSession[Parsed, Request]):
             self.proceed()
 
     def end(self, error: PlaitError) -> None:
-        """Disconnect. Only an idle client is sent the error: another would take it for a command's reply."""
+        """Disconnect. Only an idle client is sent the error: a busy one would take it for a command's reply."""
         is_idle = not (self._running or self._waiting or self._unparsed)
         if is_idle and not isinstance(error, TimedOut):
             self.push(RedisError(error.message))
@@ -560,7 +569,8 @@ class Session(PipelinedSession[Parsed, Request]):
             if self.repeat is not None:
                 self._is_pipelining = True
             return False
-        self._waits_for_running = True  # cleared below if the command starts, or is paused by its quota
+        # Assume that the command must wait for the running ones. Cleared if it starts or its quota pauses it.
+        self._waits_for_running = True
         self.repeat = None
         self._awaited_pause = None
         request = Request(self, *self._waiting[0])

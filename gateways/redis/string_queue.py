@@ -1,4 +1,7 @@
-"""Batches a connection's commands on strings, such as GET and SET, into requests to the broker, in order."""
+"""Batches a connection's commands on strings, such as GET and SET, into requests to the broker, in order.
+
+A key can also name a topic (a Redis stream) or a queue. A command with such a key runs alone, not in a batch.
+"""
 
 from __future__ import annotations
 
@@ -108,7 +111,7 @@ class _StringQueue:
         self._is_running = False
 
     def _first_that_fit(self, batch: list[_Waiting]) -> list[_Waiting]:
-        """Return the first commands that fit one request, up to one that is refused or must run alone."""
+        """Return the leading commands that fit one request. Stop before one that is refused or must run alone."""
         keys = self._session.broker.keys
 
         def can_share(waiting: _Waiting) -> bool:
@@ -130,7 +133,8 @@ class _StringQueue:
     async def _send(self, batch: list[_Waiting]) -> None:
         try:
             outcomes = await self._session.broker.keys.run([waiting.operation for waiting in batch])
-        except (StorageFull, LimitReached, BadRequest, NameInvalid, WrongKind):  # may concern only some commands
+        except (StorageFull, LimitReached, BadRequest, NameInvalid, WrongKind):
+            # The error may concern only some of the commands, so run each by itself.
             for waiting in batch:
                 await self._run_alone(waiting)
             return
@@ -143,6 +147,8 @@ class _StringQueue:
                 waiting.reply.reject(error)
 
     async def _run_alone(self, waiting: _Waiting) -> None:
+        """Remove `waiting`, which must be first in the queue, and run it by itself."""
+
         async def run() -> Reply:
             keys = self._session.broker.keys
             operation = waiting.operation

@@ -1,7 +1,8 @@
 """FIFO queues: SQS's group and deduplication ids become Plait's message groups and deduplication ids.
 
-The header DEDUP_ID has the id that SQS clients see. `delivery.DEDUP` has the id by which the queue deduplicates,
-which also depends on the group if the DeduplicationScope is messageGroup.
+A message has its deduplication id in two headers. DEDUP_ID has the id that SQS clients see. `delivery.DEDUP` has
+the id by which the queue deduplicates. The two are equal, unless the DeduplicationScope is messageGroup: then the
+second is a hash of the group and the first.
 """
 
 from __future__ import annotations
@@ -64,9 +65,10 @@ def tagged_message_id(message_id: str, group_id: str) -> str:
 async def match_earlier_scope(
     session: BrokerSession, queue: SqsQueue, unsent: Sequence[list[tuple[str, bytes | None]]]
 ) -> None:
-    """Give a retry the deduplication id that its original got before a change of DeduplicationScope.
+    """Keep recognizing retries after a change of DeduplicationScope, which changes `delivery.DEDUP`.
 
-    Changes the headers in place. A message of another group is no retry, and follows the new scope.
+    `unsent` has each message's headers. If the queue remembers a message of the same group under the other scope's
+    id, this one is its retry, and its `delivery.DEDUP` is changed in place to that id.
     """
     candidates = []
     for headers in unsent:
@@ -99,7 +101,8 @@ async def originals(
     headers = [dict(pairs) for pairs in sent]
     dedup_ids = [(values[delivery.DEDUP] or b"").decode() for values in headers]
     remembered = await session.publisher.originals(queue_name, dedup_ids).wait()
-    if not remembered.keys() >= set(dedup_ids):
+    remembers_all = remembered.keys() >= set(dedup_ids)
+    if not remembers_all:
         raise AwsError("ServiceUnavailable", "The deduplication interval ended during the request. Try again.")
     results = []
     for values, dedup_id in zip(headers, dedup_ids, strict=True):

@@ -23,7 +23,7 @@ from plait.wire.errors import InUse
 
 SOURCES_MAX = 1_000
 _STATUSES = {"stopping": "CANCELLING", "running": "RUNNING", "stopped": "CANCELLED", "done": "COMPLETED"}
-"""SQS's status for each state of a partition. If a task's partitions differ, the earliest in this table wins."""
+"""Maps a task's state in one partition to SQS's status. If the partitions differ, the first in this table wins."""
 _MISSING_QUEUE = "AWS.SimpleQueueService.NonExistentQueue"
 
 
@@ -68,7 +68,7 @@ async def list_sources(request: Request, params: ListSources) -> Result:
 
 
 async def start_task(request: Request, params: StartTask) -> Result:
-    # An SDK sends the same invocation id with each retry, so a retry finds its own task.
+    # An SDK sends the same invocation id with each retry. As the token, it keeps a retry from starting a new task.
     invocation = request.http.headers.get(b"amz-sdk-invocation-id", b"")[:64].decode("latin-1")
     token = invocation or request.context.new_id()
     await through_failover(request.env.clock, lambda: _start(request, params, token))
@@ -77,7 +77,7 @@ async def start_task(request: Request, params: StartTask) -> Result:
 
 async def _start(request: Request, params: StartTask, token: str) -> None:
     source = await _existing_queue(request, "SourceArn", params.source_arn)
-    target = ""  # each message then returns to the queue that it came from
+    target = ""  # without a target, each message returns to the queue that it came from
     if params.destination_arn:
         target = await _existing_queue(request, "DestinationArn", params.destination_arn)
     if target and source.endswith(FIFO_SUFFIX) != target.endswith(FIFO_SUFFIX):
@@ -160,9 +160,10 @@ def _describe(request: Request, source_arn: str, parts: list[TaskRecord]) -> Res
     if status == "RUNNING":
         entry["TaskHandle"] = _Handle(first.token, source_arn).encode()
     if status == "FAILED":
-        reasons = (reason for part in parts for reason, _ in part.stayed)
-        missing = next(reasons) in (TARGET_DELETED, NO_QUEUE)
-        entry["FailureReason"] = _MISSING_QUEUE if missing else "CouldNotDetermineMessageSource"
+        # `stayed` has (reason, count) for the messages that were not moved. SQS reports only one reason.
+        first_reason = next(reason for part in parts for reason, _ in part.stayed)
+        is_queue_missing = first_reason in (TARGET_DELETED, NO_QUEUE)
+        entry["FailureReason"] = _MISSING_QUEUE if is_queue_missing else "CouldNotDetermineMessageSource"
     if first.target:
         entry["DestinationArn"] = request.arn(SQS, first.target)
     if first.rate_per_s:

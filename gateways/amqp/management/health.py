@@ -33,7 +33,7 @@ async def ready(call: Call) -> Status:
 
 
 async def aliveness(call: Call, vhost: str) -> Status:
-    await call.scope(vhost)
+    await call.scope(vhost)  # raises if the virtual host is missing, or closed to the user
     return await ready(call)
 
 
@@ -50,13 +50,13 @@ async def _alarms(call: Call, *, local: bool) -> Status:
 async def _quorum_critical(call: Call) -> Status:
     """Fail if stopping this host would leave a replicated partition without a majority."""
     broker = call.around.broker
-    hosts = call.cluster.topology.hosts()
+    hosts = call.cluster.topology.hosts()  # by node id, since one host can run several nodes
     topology = broker.topology
-    own = hosts[broker.node_id]
+    own_host = hosts[broker.node_id]
 
     def is_critical(group: int) -> bool:
         nodes = topology.replicas(group)
-        others = [node for node in nodes if hosts.get(node) != own]
+        others = [node for node in nodes if hosts.get(node) != own_host]
         has_replica_here = len(others) < len(nodes)
         # A partition that has replicas only on this host is not replicated, and does not count.
         if not others or not has_replica_here:

@@ -1,4 +1,4 @@
-"""Users and permissions."""
+"""The users and permissions endpoints of RabbitMQ's management API. A virtual host is a Plait namespace."""
 
 from __future__ import annotations
 
@@ -34,6 +34,7 @@ class Names(Struct):
 async def whoami(call: Call) -> Json:
     access = call.around.broker.access
     user = access.catalogue.definitions.users.get(call.user) if access.enforced() else None
+    # While authentication is off, every client is an administrator.
     return {"name": call.user, "tags": list(user.tags) if user else [ADMINISTRATOR]}
 
 
@@ -64,7 +65,7 @@ async def put(call: Call, name: str) -> Status:
 
 
 async def delete(call: Call, name: str) -> None:
-    await _find(call, name)
+    await _find(call, name)  # raises unless the caller is an administrator and the user exists
     await call.cluster.users.delete(name).wait()
 
 
@@ -129,7 +130,7 @@ async def put_permission(call: Call, vhost: str, user: str) -> Status:
     call.require_administrator()
     call.body(Expressions)  # all three are required
     if _is_unchecked(call, user) and await call.find_host(vhost):
-        return stored(False)
+        return stored(created=False)
     with suppress(NotFound):
         await call.cluster.topology.refresh().wait()
         host = call.cluster.hosts.named(vhost)
@@ -140,7 +141,7 @@ async def put_permission(call: Call, vhost: str, user: str) -> Status:
 
 
 async def delete_permission(call: Call, vhost: str, user: str) -> None:
-    await describe_permission(call, vhost, user)
+    await describe_permission(call, vhost, user)  # raises 404 if there is nothing to delete
     if _is_unchecked(call, user):
         raise BadRequest("authentication is off, so every client may do everything; turn it on to revoke rights")
     host = await call.host(vhost)

@@ -53,8 +53,8 @@ class ConsolePolicy(Struct, frozen=True):
         """
         is_from_page = b"origin" in headers or b"sec-fetch-site" in headers
         has_browser_agent = headers.get(b"user-agent", b"").startswith(b"Mozilla/")
-        # A browser that sends no Sec-Fetch headers still sends Accept-Language, which a page cannot remove.
-        # Scrapers in Node.js send that too, but together with Sec-Fetch-Mode.
+        # Even a browser that sends no Sec-Fetch headers sends Accept-Language, which a page cannot remove.
+        # Scrapers in Node.js send Accept-Language too, but they can be told apart by their Sec-Fetch-Mode.
         has_browser_language = b"accept-language" in headers and b"sec-fetch-mode" not in headers
         if has_browser_language or has_browser_agent or is_from_page:
             self._check_host(headers, login_required=False)
@@ -71,7 +71,8 @@ class ConsolePolicy(Struct, frozen=True):
         return f"authentication is off, so anyone who can reach this port {rights}"
 
     def _check_host(self, headers: Headers, login_required: bool) -> None:
-        # A page gains nothing by rebinding to a listener that needs a login and is on the network anyway.
+        # DNS rebinding lets a web page reach a port through its visitor's browser. That gains it nothing if the
+        # port needs a login and is open to other machines anyway.
         if login_required and not self.loopback:
             return
         name = host_name(headers)

@@ -56,7 +56,7 @@ class HttpSession:
         )
         self.user_agent = b""
         self.closes_after_response = False
-        """Set by the listener of a slow host, so that the client reconnects and may reach another host."""
+        """Set by the listener when this host is slow, so that the client reconnects and may reach another one."""
         self._last_user = ""
         self._application = application
         self._driver = driver
@@ -109,7 +109,8 @@ class HttpSession:
             elif parser.expects_continue:
                 parser.expects_continue = False
                 self.write_buffer.append((b"HTTP/1.1 100 Continue\r\n\r\n",))
-        # Until the next request begins, reading continues, so that a disconnect during a long poll is noticed.
+        # Keep reading while a request runs, so that a disconnect during a long poll is noticed. Pause only once
+        # the client has begun to send another request, which would have to wait.
         was_paused = self.reading_paused
         self.reading_paused = bool(parser.requests) or (parser.mid_request and self._running is not None)
         if was_paused and not self.reading_paused:

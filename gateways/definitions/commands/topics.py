@@ -34,7 +34,8 @@ def put_topic(state: State, place: Place, body: Any) -> Iterator[Command]:
     old = settings_to_mapping(topic.declared) if topic and topic.kind == kind else {}
     new = state.declarations(place).settings(with_dead_letter_key(state, place, body), old)
 
-    # `without_newest_defaults` omits default settings whose names an older cluster would refuse.
+    # `without_newest_defaults` omits default settings whose names an older cluster would refuse. The real
+    # `log_time_ms` is set when a command is submitted.
     if topic is None:
         yield CreateTopic(kind, key, without_newest_defaults(new), log_time_ms=0)
     elif topic.kind != kind or new["partitions"] < old["partitions"]:
@@ -51,6 +52,10 @@ def put_topic(state: State, place: Place, body: Any) -> Iterator[Command]:
 
 
 def put_subscription(state: State, place: Place, body: Any) -> Iterator[Command]:
+    """Yield the commands that create, change or replace a shared subscription.
+
+    It is replaced, which loses its progress, only if its filter changes or it was not durable.
+    """
     topic_key = state.names.key_at(place.parent)
     key = state.names.resolve(place.namespace, place.name)
     given = with_dead_letter_key(state, place, body)

@@ -88,10 +88,7 @@ def _compare_binding(before: State, after: State, binding: Binding) -> Iterator[
 
 
 def _has_destination(state: State, binding: Binding) -> bool:
-    """Return whether a binding's destination exists.
-
-    An SNS subscription outlives its queue.
-    """
+    """Return whether a binding's destination exists. A binding that is an SNS subscription outlives its queue."""
     return binding.to == "exchange" or state.catalogue.topic(binding.destination) is not None
 
 
@@ -107,13 +104,13 @@ def _exists_or_is_covered(state: State, binding: Binding) -> bool:
     if source is None or source.matching == CONSISTENT_HASH:
         return False
     matcher = exchanges.bindings.matcher(source.host, source.name, source.matching)
-    matches_per_sample = []
+    matches_per_sample = []  # for each sample, the bindings that would take it to the same destination
     for sample in _samples(source, binding):
         matching = matcher.match(sample.routing_key, sample.headers)
         matches_per_sample.append(
             {other.key() for other in matching if other.destination_key == binding.destination_key}
         )
-    if not matches_per_sample:
+    if not matches_per_sample:  # the pattern is too complex to tell
         return False
     covering_bindings = set.intersection(*matches_per_sample)
     return bool(covering_bindings)
@@ -125,7 +122,7 @@ def _samples(source: Exchange, binding: Binding) -> list[Sample]:
         return [Sample(binding.routing_key, {})]
     if source.matching == "topic":
         return [Sample(key, {}) for key in _sample_keys(binding.routing_key)]
-    if source.matching != "headers":
+    if source.matching != "headers":  # such as fanout, where one arbitrary message stands for all
         return [Sample(UNUSED_WORD, {})]
     headers = dict(expected_headers(binding))
     if needs_all_headers(binding):
@@ -152,12 +149,15 @@ def _sample_keys(pattern: str) -> Iterator[str]:
 
 
 def _compare_sns_attributes(before: State, after: State, binding: Binding) -> Iterator[str]:
+    """Yield the harmful changes to the SNS subscription that a binding stands for, as phrases after "would"."""
     owner = binding.host, binding.source, binding.destination
     defaults = {RAW: "true", SCOPE: ATTRIBUTES_SCOPE}
     old = {**defaults, **before.tables.exchanges.attributes.get(owner)}
     new = {**defaults, **after.tables.exchanges.attributes.get(owner)}
-    if FILTER in new and not (is_same(old.get(FILTER), new[FILTER]) and old[SCOPE] == new[SCOPE]):
-        yield "filter out other messages"
+    if FILTER in new:  # removing a filter loses nothing
+        has_same_filter = is_same(old.get(FILTER), new[FILTER]) and old[SCOPE] == new[SCOPE]
+        if not has_same_filter:
+            yield "filter out other messages"
     if old[RAW] != new[RAW]:
         yield f"change the format of the messages ({RAW})"
     if _loses_target(before, after, old.get("dead_letter"), new.get("dead_letter")):
@@ -170,12 +170,13 @@ def _compare_alternate(before: State, after: State, old: Exchange) -> Iterator[N
     if new is None or not old.alternate:
         return
     place = before.names.place_in_host(old.host, "exchanges", old.name)
-    if not reachable_queues(before, place.namespace, old.alternate):
+    if not reachable_queues(before, place.namespace, old.alternate):  # those messages were dropped anyway
         return
     if new.alternate != old.alternate or not reachable_queues(after, place.namespace, new.alternate):
         yield Note(place, f"would drop or divert what it sends to its alternate exchange {old.alternate!r}")
         return
-    # A new binding to another exchange takes messages from the alternate, so they must reach a queue.
+    # Messages that match a new binding no longer go to the alternate. If that binding leads to another exchange,
+    # check that they still reach a queue.
     for binding in exchanges.bindings.from_exchange(new.host, new.name):
         if binding.to == "exchange" and not before.tables.exchanges.bindings.has(binding):
             routes = [route(exchanges, new, [key], headers) for key, headers in _samples(new, binding)]
@@ -243,12 +244,13 @@ class DeadLetterRoutes:
                 *(binding.routing_key for binding in self._state.tables.exchanges.bindings.to_queue(queue.name)),
             ]
         routed = find_destinations(catalogue, namespace, exchange, keys, {})
-        if routed is None:
+        if routed is None:  # the exchange does not exist
             return DeadLetterRoute(frozenset(), is_certain=True)
         # All dead letters take the same route if they have one routing key, and no exchange looks at headers.
         is_certain = len(keys) == 1 and not routed.reads_headers
         if is_certain or exchange == DEFAULT_EXCHANGE:
             return DeadLetterRoute(frozenset(topic.name for topic in routed.topics), is_certain)
+        # The route depends on the message, so count every queue that the exchange can reach.
         if (namespace, exchange) not in self._reachable:
             self._reachable[namespace, exchange] = reachable_queues(self._state, namespace, exchange)
         return DeadLetterRoute(self._reachable[namespace, exchange], is_certain=False)
@@ -281,9 +283,10 @@ def _dead_letter_address(settings: QueueSettings) -> tuple[str | None, ...]:
 
 
 def _loses_target(before: State, after: State, old: str | None, new: str | None) -> bool:
-    """Compare two values of `dead_letter`. Correcting the name of a missing queue loses nothing."""
+    """Return whether dead letters lose their queue if the setting `dead_letter` changes from `old` to `new`."""
     if old is None:
         return False
+    # Dead letters wait for a missing queue. Correcting its name loses nothing, but unsetting it drops them.
     if before.catalogue.topic(old) is None:
         return new is None
     return new != old or after.catalogue.topic(old) is None

@@ -1,7 +1,8 @@
-"""Finds the losses from a change to a policy that matches nothing yet, for the queues that clients declare later.
+"""Warns if a definitions file changes an unused policy so that queues declared later would lose messages.
 
-The other comparisons see a policy only through what exists. This one imagines a plain queue, topic or exchange
-whose name matches that policy's pattern and no other.
+The other risk checks compare existing queues before and after the change, so they miss a policy that matches
+nothing yet. This one imagines a queue, topic or exchange with default settings, whose name matches that policy's
+pattern and no other pattern.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from plait.backup_protocol.entries import PolicyEntry
 
 _ROUTES = ("dead-letter-exchange", "dead-letter-routing-key", "dead_letter", "alternate-exchange")
 _KINDS: dict[Target, str] = {"classic": "queues", "quorum": "queues", "stream": "topics", "exchange": "exchanges"}
+"""Maps each thing that a policy can apply to, to the file's section that lists such things."""
 
 
 def losses_of_later_queues(plan: Plan) -> Iterator[Note]:
@@ -48,6 +50,7 @@ def _matches_an_item(plan: Plan, place: Place, entry: PolicyEntry) -> bool:
 
 
 def _applied(state: State, entry: PolicyEntry, target: Target) -> AppliedPolicies:
+    """Return the policies that would apply to the imagined `target`: the best ones with the entry's pattern."""
     matching = [policy for policy in state.tables.policies.all(entry.host) if policy.pattern == entry.pattern]
     return choose_among(ranked(matching), target)
 

@@ -74,7 +74,7 @@ def apply_definitions(session: Session, request: ApplyDefinitions, payload: memo
 
 @handles(ExportDefinitions)
 def export_definitions(session: Session, request: ExportDefinitions, _: memoryview) -> None:
-    session.broker.cluster.check_may_import()
+    session.broker.cluster.check_may_import()  # an export needs the same permission as an import
     from gateways.definitions.apply import export  # imported here to keep startup fast
 
     _reply(session, request, export(session.node))
@@ -82,6 +82,7 @@ def export_definitions(session: Session, request: ExportDefinitions, _: memoryvi
 
 @handles(NoteDeclaration)
 def note_declaration(session: Session, request: NoteDeclaration, _: memoryview) -> None:
+    """Note which settings a client had declared before it reconnected, so that `plait apply` protects them."""
     session.broker.note_earlier_declaration(request.name, request.subscription, request.settings)
     session.write_buffer.append(responses.ok(request.correlation))
 

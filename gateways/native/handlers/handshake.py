@@ -87,6 +87,8 @@ def renew_token(session: Session, request: users.RenewToken, _: memoryview) -> N
 
 
 def _welcome_after(session: Session, request: core.Hello, login: Awaitable[None]) -> None:
+    """Pause reading until `login` has checked the token or certificate. Then welcome the client, or disconnect."""
+
     async def run() -> None:
         try:
             await login
@@ -179,7 +181,7 @@ def _welcome(session: Session, request: core.Hello) -> None:
     entry = request.options.get(OPTION_ENTRY)
     if isinstance(entry, int):
         session.publishing.set_entry_node(entry)
-    nearer = session.nearer_address()
+    nearer = session.nearer_address()  # a host in the client's rack that it should use instead, or ""
     if nearer:
         limits[responses.NEARER_HOST] = nearer
     session.write_buffer.append(

@@ -16,6 +16,7 @@ const TYPING_PAUSE_MS = 150;
 function Search({ name, value }) {
   const [typed, setTyped] = useState(value);
   const timer = useRef();
+  // Follow the URL's search text, except while the user is typing.
   useEffect(() => {
     if (!timer.current) setTyped(value);
   }, [value]);
@@ -45,10 +46,13 @@ function Pager({ page: { offset, items, total } }) {
   `;
 }
 
-/** The page for the API's list `name`. */
+/**
+ * The page for the API's list `name`. `actions` are buttons in the header, and `rowActions` buttons in each row.
+ * `identity` lists the fields that tell the rows apart. `canBeStuck` adds a filter for items that make no progress.
+ */
 export function ListPage({ name, title, columns, empty, canBeStuck, actions = [], rowActions, identity }) {
-  const denied = useDenied();
-  const { button, column, outlet } = useActions();
+  const denied = useDenied(); // Maps each action that the user may not take to the reason.
+  const { button, column, outlet } = useActions(); // `outlet` shows the open dialog and the last result.
   const { q = "", sort, offset, stuck } = currentRoute().query;
   const resource = useResource(apiUrl([name], { q, sort, offset, stuck, limit: PAGE_ROWS }));
   const rows = useRowRates(resource.data);

@@ -48,8 +48,9 @@ function Namespaces({ names, current, section }) {
 }
 
 export function Sidebar({ session, route: { path, query } }) {
+  // The only nested page, topics/NAME/subscriptions/NAME, belongs to the section "subscriptions".
   const section = path[2] ?? path[0] ?? "overview";
-  const denied = useDenied();
+  const denied = useDenied(); // Maps each section that the user may not open to the reason.
   const link = ([name, title]) => html`
     <${MenuLink} to=${href([name])} isCurrent=${name === section} reason=${denied[name]}>${title}<//>
   `;

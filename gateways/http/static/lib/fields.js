@@ -1,9 +1,10 @@
 // Converts between a request body and the texts of a form, by the body's JSON Schema.
 import { formatQuantity, parseQuantity, unitExample } from "./units.js";
 
-/** Describe the properties of an object's schema. A field with `fields` is a group. */
+/** Describe the properties of an object's schema. A nested object becomes a field that has `fields` of its own. */
 export function fieldsOf({ properties, required = [] }, prefix = "") {
   return Object.entries(properties).map(([name, outer]) => {
+    // An optional value is `anyOf` its type and null. Take that type's schema, plus `outer`'s default and title.
     const variants = outer.anyOf ?? [outer];
     const schema = { ...variants.find(({ type }) => type !== "null"), ...outer };
     const types = variants.map(({ type }) => type);
@@ -13,7 +14,7 @@ export function fieldsOf({ properties, required = [] }, prefix = "") {
   });
 }
 
-/** Where an empty field means "not set", two quotes stand for empty text. */
+/** Whether an empty input means "not set" in this field, so that the user must type "" for an empty string. */
 const quotesEmpty = (field) => !field.isRequired && field.default !== "";
 
 export function toText(field, value) {
@@ -26,11 +27,13 @@ export function toText(field, value) {
   return formatQuantity(value, field.unit);
 }
 
+/** A reviver for JSON.parse that refuses an integer which JavaScript would round. */
 function exactNumber(_, value) {
   if (Number.isInteger(value) && !Number.isSafeInteger(value)) throw new Error("a number is above 2^53");
   return value;
 }
 
+/** Parse a field's text. `before` is its previous value: a list's unchanged lines keep their spaces. */
 function fromText(field, text, before) {
   const { name, types, unit } = field;
   if (field.type === "boolean") return text === "on";
@@ -49,34 +52,39 @@ function fromText(field, text, before) {
   }
   if (!types.includes("integer")) return text === '""' && quotesEmpty(field) ? "" : text;
   if (text.trim() === "none" && types.includes("null")) return null;
+  // A field that takes a number or a string keeps any text that is not a number.
   const value = parseQuantity(text.trim(), unit) ?? (types.includes("string") ? text : undefined);
   if (value !== undefined) return value;
   const expected = unitExample(unit) ? `a value such as ${unitExample(unit)}` : "a whole number";
   throw new Error(`${name} must be ${expected}, not "${text}".`);
 }
 
-/** The text that a field starts with. Other defaults are placeholders. */
+/** The text that a field starts with. Only a list of choices or a checkbox starts with its default. */
 export function initialText(field, values) {
   if (values && field.name in values) return toText(field, values[field.name]);
   return field.enum || field.type === "boolean" ? toText(field, field.default) : "";
 }
 
 /**
- * Build a body from the form's `texts`. With `onlyChanges`, it has the fields that differ from `values`, and an
- * emptied one returns to its default. Otherwise it has those that are filled in and differ from their default.
+ * Build a request body from the form's `texts`. `values` are the current values, with which the form was filled.
+ * With `onlyChanges`, the body has the fields that differ from `values`, and an emptied field returns to its default.
+ * Otherwise it has the fields that are filled in and differ from their default. An undefined field is not sent.
  */
 export function toBody(fields, texts, values, onlyChanges) {
   function valueOf(field) {
     if (field.fields) return toBody(field.fields, texts, values?.[field.name], onlyChanges);
     const text = (texts[field.id] ?? "").replaceAll("\r\n", "\n");
     const before = values?.[field.name];
-    // Text does not show every value exactly, so an untouched field is not parsed. A large integer is a string.
-    const isKept = !onlyChanges && before !== undefined && !field.types.includes("integer");
-    if (isKept && text === initialText(field, values)) return before;
-    const unchanged = onlyChanges ? initialText(field, values) : toText(field, field.default);
-    if (text === unchanged && !field.isRequired) return undefined;
+    // Text does not show every value exactly, so an untouched field keeps its value without being parsed.
+    // Integers are always parsed, because `values` has a large one as a string.
+    const mayKeepValue = !onlyChanges && before !== undefined && !field.types.includes("integer");
+    if (mayKeepValue && text === initialText(field, values)) return before;
+    const textToOmit = onlyChanges ? initialText(field, values) : toText(field, field.default);
+    if (text === textToOmit && !field.isRequired) return undefined;
     if (text || field.isRequired || field.type === "boolean") return fromText(field, text, before);
-    if (onlyChanges) return "default" in field ? field.default : fromText(field, text);
+    // The field is optional and empty.
+    if (!onlyChanges) return undefined;
+    return "default" in field ? field.default : fromText(field, text);
   }
   return Object.fromEntries(fields.map((field) => [field.name, valueOf(field)]));
 }

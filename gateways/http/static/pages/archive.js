@@ -19,7 +19,7 @@ function Restore({ path, target: { oldest_ms }, onClose }) {
   const send = ({ at, checkpoint, into_existing, ...names }) =>
     act([...path, "restores"], {
       ...names,
-      at_ms: at ? +new Date(at) : null,
+      at_ms: at ? new Date(at).getTime() : null,
       checkpoint: checkpoint ? Number(checkpoint) : undefined,
       into_existing: into_existing ? true : undefined,
     });
@@ -50,11 +50,14 @@ function Resume({ path, target: { name }, onClose }) {
   `;
 }
 
+// The name includes its namespace, so the link clears the selected one. A topic's name redirects to its page.
 const queueLink = (name) => html`<${Link} to=${["queues", name]} query=${{ namespace: "" }} />`;
 
 function outcome({ state, step, percent, messages, checkpoint_ms, warnings, error }) {
   if (state === "running") return html`<label>${label(step)}<progress max="100" value=${percent} /></label>`;
-  return error.replace(UTC_TIME, (found) => time(Date.parse(found))) || [`${plural(messages, "message")} as of ${time(checkpoint_ms)}`, ...warnings].join("; ");
+  const errorInLocalTime = error.replace(UTC_TIME, (found) => time(Date.parse(found)));
+  if (errorInLocalTime) return errorInLocalTime;
+  return [`${plural(messages, "message")} as of ${time(checkpoint_ms)}`, ...warnings].join("; ");
 }
 
 const NAME = { title: "Name", cell: (row) => queueLink(row.name) };
@@ -75,6 +78,7 @@ const Names = ({ title, names, columns, children }) =>
     <//>
   `;
 
+/** The archive that restores read from. `archives` has the status of each archive that the nodes write to. */
 function Source({ source: { url, oldest_ms, keep_ms, restores, error }, archives }) {
   const own = archives.find((each) => each.url === url);
   const stats = [
@@ -91,7 +95,8 @@ function Source({ source: { url, oldest_ms, keep_ms, restores, error }, archives
 
 export function Archive({ path }) {
   const resource = useResource(apiUrl(path));
-  const { button, column, outlet } = useActions();
+  const { button, column, outlet } = useActions(); // `outlet` shows the open dialog and the last result.
+  // The Restore button acts on `target`. Without an archive, a stand-in disables the button and says why.
   const target = resource.data && (resource.data.source ?? { denied: { restore: NO_ARCHIVE } });
   const resume = column([{ name: "Resume expiry", Form: Resume }], path, ["name"]);
   return html`

@@ -6,15 +6,21 @@ import { act } from "../lib/api.js";
 import { count, label, size } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 
-const id = "change_quotas";
-const holder = ({ kind, name }) =>
-  name ? `${kind} ${name}` : kind === "user" ? "the default user" : "the default namespace";
+const id = "change_quotas"; // The API reports under this id why the user may not take these actions.
+
+function holder({ kind, name }) {
+  if (name) return `${kind} ${name}`;
+  return kind === "user" ? "the default user" : "the default namespace";
+}
+
+/** A row's limits, without those that it inherits from the defaults. */
 const ownLimits = ({ limits = {}, inherited = [] }) =>
   Object.fromEntries(Object.entries(limits).filter(([quota]) => !inherited.includes(quota)));
 
 function Use({ row: { kind, name, used, inherited }, quota, limit }) {
   const format = quota.includes("bytes") ? size : count;
-  const isCounted = name || kind !== "user"; // The default applies to each user separately.
+  // The default user's limits apply to each user separately, so that row has no use of its own to show.
+  const isCounted = name || kind !== "user";
   return html`
     <code>${quota}</code>
     ${isCounted ? html`<meter value=${used[quota]} max=${limit} high=${limit * 0.9} optimum="0" />` : html`<span />`}
@@ -40,7 +46,7 @@ const COLUMNS = [
 ];
 
 function Save({ path, target, onDone, onClose }) {
-  const { kind, name } = target;
+  const { kind, name } = target; // Both are undefined for the header's button, so the form asks for them.
   const send = (body) => act(path, body, "PATCH").then(() => onDone(`Saved the quotas of ${holder(body)}.`));
   return html`
     <${SchemaDialog}
