@@ -7,7 +7,7 @@ Nodes remove the data of whatever the catalogue calls deleted. So only an id tha
 counts as deleted. An unknown id does not, because this replica may lag.
 
 A *host* is a server, which runs one node or several as its *shards*. Each partition is a Raft *group*. Its *home*
-is the host near its clients, which should lead it.
+is the host near its clients, which should lead it. Its *assignment* says which nodes have its replicas.
 
 A node's *incarnation* counts its starts. `features` are feature levels: versions of the stored formats. `Steps` is
 a generator that yields wherever the event loop may run other work.
@@ -161,12 +161,13 @@ class Catalogue:
         self.definitions = Definitions(self._topics)
         """Virtual hosts, exchanges, bindings, users and permissions."""
         self._prepared_topics: dict[int, list[list[Topic]]] = {}
-        """From `prepare`: the topics that a command changes, grouped by equal settings, by its log index."""
+        """Set by `prepare`. Maps a command's log index to the topics that it changes, grouped by settings."""
         self._prepared_assignments: dict[tuple[int, int], list[Assignment]] = {}
-        """From `prepare`: the assignments of a command's new partitions, by (log index, feature level)."""
+        """Set by `prepare`. Maps a command's (log index, feature level) to its new partitions' assignments."""
         self.accounts = Accounts(self.definitions.users, self.definitions.hosts.find)
         self.subscriptions = Subscriptions(self._topics)
         self.keys = Keys(self._topics)
+        """Redis keys: their deadlines, and the strings that have not moved to STRINGS_TOPIC."""
         self.archives = Archives()
         self.mirrors = Mirrors()
         self.features_used = FIRST_FEATURE
@@ -297,7 +298,7 @@ class Catalogue:
         """The highest feature level (version of the log formats) that the cluster may write.
 
         A level below 5 may be written as soon as all nodes support it. A higher one must be activated first, which
-        also bars older nodes from joining.
+        raises `features_used` and so bars older nodes from joining.
         """
         if self.features_used >= LEVEL_5:
             return self.features_used
@@ -323,7 +324,8 @@ class Catalogue:
         In Kafka, two replicas survive the loss of one node. A Raft group needs three for that.
         """
         is_kafka_pair = settings.replicas == 2 and settings.rules.by_kafka
-        return 3 if is_kafka_pair and hosts >= 3 and self.features_used >= LEVEL_7 else settings.replicas
+        gets_third_replica = is_kafka_pair and hosts >= 3 and self.features_used >= LEVEL_7
+        return 3 if gets_third_replica else settings.replicas
 
     def group_is_deleted(self, group: int) -> bool:
         """Return whether a Raft group's topic was deleted, so that its data may be removed.
@@ -350,7 +352,10 @@ class Catalogue:
         return not has_further_shards
 
     def check_dispensable(self, shard: Node) -> None:
-        """Raise AlreadyExists if a shard whose data directory is gone had data that no other node has."""
+        """Check that a shard that has lost its data directory can be replaced.
+
+        Raises AlreadyExists if it was the only voter of a Raft group.
+        """
         if shard.incarnation == 0:  # it has never started
             return
         for _, assignment in self._assignments.items():
@@ -383,7 +388,9 @@ class Catalogue:
         except CommandUnknown:  # `apply_command` reports it
             return None
         if isinstance(command, CreateTopic | ResizeTopic):
-            return self._place_ahead(index, command) if self.cluster_id and _has_many_partitions(command) else None
+            if self.cluster_id and _has_many_partitions(command):
+                return self._place_ahead(index, command)
+            return None
         if isinstance(command, AffectsSettings | ChangeClusterSettings) and self.topic_count >= PLAN_STEP_TOPICS:
             return self._plan_settings_ahead(index, command)
         return None
@@ -409,6 +416,7 @@ class Catalogue:
     def _topics_changed_by(self, command: AffectsSettings | ChangeClusterSettings) -> Iterator[list[Topic]]:
         if not isinstance(command, ChangeClusterSettings):
             return self.definitions.plan(command, self.features_used)
+        # Try the change on a copy, because planning must not modify the catalogue.
         trial = SharedSettings()
         trial.restore(self.shared_settings.to_snapshot())
         trial.change(command.values, command.reset)
@@ -536,7 +544,7 @@ class Catalogue:
 
     def _register(self, command: RegisterNode) -> Node:
         existing = self._members.check_registration(command)
-        if existing is not None:
+        if existing is not None:  # a repeated command
             return existing
         self._check_feature_level(command.features)
         registered_ms = self._bump_version(command.log_time_ms)
@@ -554,15 +562,16 @@ class Catalogue:
             for earlier in self.shards_of(command.host):
                 if earlier.shard == command.shard:
                     self.check_dispensable(earlier)
+        # `add` can raise, so the version is bumped only afterwards. It gets the time that the bump will set.
         node = self._members.add(command, max(self.log_time_ms, command.log_time_ms))
         self._bump_version(command.log_time_ms)
         self._add_metadata_learner(node)
         return node
 
     def _set_shards(self, command: SetShards) -> Node:
-        first = self._members.with_shards(command)
+        first_shard = self._members.with_shards(command)
         self._bump_version(command.log_time_ms)
-        return self._members.put_host(first)
+        return self._members.put_host(first_shard)
 
     def _check_feature_level(self, features: int) -> None:
         if features < self.features_used:
@@ -588,7 +597,7 @@ class Catalogue:
             self._assignments.put(METADATA_GROUP, assignment.reassigned(places, numbered=True))
 
     def _change_node(self, command: ChangeNode) -> Node:
-        node = self._members.with_state(command)
+        node = self._members.with_state(command)  # a changed copy, which is not stored yet
         existing = self._members.find(node.node_id)
         if node == existing:
             return existing
@@ -622,6 +631,8 @@ class Catalogue:
     # Topics
 
     def _create(self, command: CreateTopic) -> Topic:
+        # Here and in similar handlers, a command may use any level that all nodes support, and so activates it.
+        # The handlers that check against `self.features` instead require the level to be active already.
         needed = feature_to_apply(command)
         check_features(needed, self.features_supported)
         wanted = self._topics.check_create(command)
@@ -642,7 +653,7 @@ class Catalogue:
     def _restore_topic(self, command: RestoreTopic) -> Topic:
         """Create a topic that a backup is loaded into, or update it if the same restore has created it."""
         topic = self._topics.check_restore(command)
-        if topic is None:
+        if topic is None:  # if the name exists after all, `_create` treats the command as a redeclaration
             topic = self._create(command)
         else:
             settings = settings_from(topic.kind, command.settings)
@@ -675,7 +686,9 @@ class Catalogue:
 
     def _change_mirrors(self, command: ChangeMirrors) -> None:
         check_features(feature_to_apply(command), self.features)
-        if self.mirrors.apply(command.change, self._topics, self.version + 1, command.log_time_ms):
+        next_version = self.version + 1
+        changed = self.mirrors.apply(command.change, self._topics, next_version, command.log_time_ms)
+        if changed:
             self._bump_version(command.log_time_ms)
 
     def _delete(self, command: DeleteTopic) -> Topic:
@@ -796,6 +809,7 @@ class Catalogue:
             before = {host.namespace for host in self.definitions.hosts.all()}
             changed = self.definitions.apply(command, self.features_used)
             after = {host.namespace for host in self.definitions.hosts.all()}
+            # Tell the Redis keys about each namespace that was registered or removed.
             for namespace in before.symmetric_difference(after):
                 self.keys.follow_namespace(namespace, is_registered=namespace not in before)
         else:
@@ -827,7 +841,7 @@ class Catalogue:
             rotated_ms = old.until_ms - old.kept_ms
             if rotated_ms > shift.since_ms:  # the clock was ahead at the rotation
                 self.accounts.old_passwords[name] = old._replace(until_ms=old.until_ms + shift.by_ms)
-        self.version += 1
+        self.version += 1  # not `_bump_version`, which only moves the log time forward
         self.log_time_ms = shift.of(self.log_time_ms)
 
     def _move_strings(self, command: MoveStrings) -> Topic:
@@ -855,7 +869,7 @@ class Catalogue:
         hosts = {self._members.find(node).host_id for node, _ in places}
         if command.group != METADATA_GROUP and len(hosts) < len(places):
             raise BadRequest(f"group {command.group} needs distinct hosts; nothing was changed")
-        if isinstance(command, RequestMove):
+        if isinstance(command, RequestMove):  # from an administrator
             check_features(feature_to_apply(command), self.features)
             changed = assignment.on_request(places, command.replicas)
         elif isinstance(command, ExplainedMove):
@@ -996,7 +1010,10 @@ class Catalogue:
         )
 
     def install(self, staged: StagedSnapshot, min_index: int) -> bool:
-        """Complete `restore` in one short step. `staged` then holds the former contents."""
+        """Put a staged snapshot in use, in one short step. Returns as `restore` does.
+
+        The large tables are swapped, so afterwards `staged` has their former contents.
+        """
         if staged.parts.applied_index < min_index:
             return False
         self._restore_small_tables(staged.parts)

@@ -167,7 +167,10 @@ class Topics:
     # Validation. These methods change nothing, and raise PlaitError for an invalid command.
 
     def check_create(self, command: CreateTopic) -> Topic | tuple[Kind, Settings]:
-        """Return the topic if it exists and has the settings named, or else the kind and settings to create."""
+        """Return the existing topic, or the kind and settings with which to create it.
+
+        Raises AlreadyExists if the existing topic differs in a setting that the command gives.
+        """
         kind = check_kind(command.kind)
         if kind == "topic":
             check_topic_name(command.name)
@@ -206,6 +209,8 @@ class Topics:
             return existing
         if existing is not None and (command.scope == "single" or existing.is_loading):
             raise AlreadyExists(f"{existing.kind} {existing.name} exists, and a restore never overwrites one")
+        # Either the name is free, or a whole cluster is being restored and the topic exists but is not loading.
+        # The caller creates it in both cases. In the second, that is a redeclaration, so the settings must match.
         return None
 
     def check_delete(self, command: DeleteTopic) -> Topic:
@@ -345,6 +350,8 @@ class Topics:
         The topics have the same declaration, dead-letter queue and matching patterns.
         """
         new = _with_overlay(topics[0], policies, defaults)
+        # If nothing changes, `_with_overlay` keeps the first topic's overlay object, which the others normally
+        # share. If one has an equal but distinct object, they are all stored again, which is harmless.
         if all(topic.overlay is new.overlay for topic in topics):
             return []
         return [replace(topic, settings=new.settings, overlay=new.overlay) for topic in topics]
@@ -414,7 +421,7 @@ class Topics:
         for row in encoded:
             topic_id, kind, name, stored, groups, created_ms, *restore = cbor2.loads(row)
             # Validation is slow, so a row with the previous row's settings reuses `declaration` and
-            # `is_current_format`. Rows with attributes never do, because == cannot tell 1 from True.
+            # `is_current_format`. Rows with attributes never do, because == cannot tell 1 from True in those.
             if (kind, stored) != previous or "attributes" in stored:
                 previous = (kind, stored)
                 declaration = self._shared(settings_from(kind, stored))
@@ -423,6 +430,7 @@ class Topics:
             topic = Topic(topic_id, kind, name, declaration.settings, tuple(groups), created_ms)
             if restore:
                 topic = replace(topic, restore=Restore(*restore))
+            # A row in an older format is not cached as it is: b"" makes `_store` encode the topic again.
             self._store(self._with_policies(topic), row if is_current_format else b"")
             yield
 

@@ -54,7 +54,8 @@ class Pattern:
         """Return a length up to which no name costs the library more than WORK_MAX, or -1 if there is none."""
         length = QUALIFIED_NAME_BYTES_MAX
         while length >= 0:
-            ways = sum(self._ways(branch, length + 1) for branch in self.structure.root.parts)
+            positions = length + 1  # a match can also begin at the end of the name
+            ways = sum(self._ways(branch, positions) for branch in self.structure.root.parts)
             if size * ways <= WORK_MAX:
                 break
             length = length * 2 // 3 - 1  # try about a third less
@@ -65,10 +66,12 @@ class Pattern:
         parts = branch.parts
         if self._whole or not parts:
             return branch.ways(positions)
+        # A search tries the branch at every position of the name, unless it begins with "^".
         is_anchored = parts[0].text == "^"
         starts = 1 if is_anchored else positions
         last = parts[-1]
-        if last.kind == "repeat" and last.low == 0 and last.parts[0].kind == "atom":
+        ends_with_optional_atom = last.kind == "repeat" and last.low == 0 and last.parts[0].kind == "atom"
+        if ends_with_optional_atom:
             parts = parts[:-1]  # an ending such as `.*` always matches, so a search never backtracks into it
         return starts * Part("sequence", parts=parts).ways(positions)
 
@@ -96,6 +99,8 @@ class Pattern:
         """Return whether the name matches, or None if finding out takes too much work."""
         if len(name) <= self._safe_length:
             return self._run(name, concurrent=False) is not None
+        # The name is too long for the library. `Positions` matches without backtracking, if the pattern allows.
+        # Otherwise the library gets a short try, and then `Backtracking` decides. Both classes count their steps.
         from cluster.patterns.backtracking import Backtracking
         from cluster.patterns.positions import Positions
 

@@ -56,6 +56,7 @@ _ESCAPE = re.compile(r"\\x\{(?P<code_point>\w+)\}|\\.")
 _LITERAL_BRACES_IN_RE2 = re.compile(r"\{,|\b0\d")
 """RE2 reads {,2} and {02} as plain text."""
 _OCTAL_IN_RE2 = re.compile(r"\\[1-7][0-7]")
+r"""RE2 reads \12 as an octal escape, whereas Python and the library read it as a reference to group 12."""
 _ASCII_ONLY_IN_RE2 = re.compile(r"\\[bdsw]", re.IGNORECASE)
 LOOKAROUNDS = ("(?=", "(?!", "(?<=", "(?<!")
 """How the groups open that look ahead or behind."""
@@ -103,7 +104,7 @@ class Part(Struct, eq=False):
         if self.kind == "choice":
             return sum(ways_of_parts)
         if self.kind != "repeat":
-            return math.prod(ways_of_parts, start=1.0)
+            return math.prod(ways_of_parts, start=1.0)  # a sequence; an atom has no parts, and so one way
         ways_per_round = ways_of_parts[0]
         most_rounds = int(min(self.high, length))
         # A round is one match of the repeated part. `a{2,5}` can stop after four different numbers of rounds.
@@ -128,7 +129,7 @@ class Structure:
         self._is_python = is_python
         self._at = 0
         self.groups: dict[str, int] = {}
-        """The number of each capturing group, by that number as text and by its name."""
+        """Maps each way to refer to a capturing group to its number: `(?P<x>a)` gives {"x": 1, "1": 1}."""
         self.root = self._group(opening="", flags="", depth=0)
 
     def _group(self, opening: str, flags: str, depth: int) -> Part:
@@ -162,7 +163,8 @@ class Structure:
             elif match["group"]:
                 parts.append(self._group(token, flags, depth + 1))
             elif match["repeat"] and not self._is_python and _LITERAL_BRACES_IN_RE2.search(token):
-                self._at = match.start() + 1  # what follows the brace is read again
+                # It is no repetition after all. Take only the brace, and tokenize the rest again.
+                self._at = match.start() + 1
                 parts.append(self._atom("{", flags))
             elif match["repeat"]:
                 self._repeat(parts, match["repeat"], token)
@@ -192,6 +194,7 @@ class Structure:
             quoted = token.removeprefix(r"\Q").removesuffix(r"\E")
             return [self._atom(re.escape(character), flags) for character in quoted]
         if not self._is_python and _OCTAL_IN_RE2.fullmatch(token):
+            # Write \12 as \012, which the library reads as octal too.
             digits = token.removeprefix("\\")
             return [self._atom(rf"\0{digits}", flags)]
         atom = self._atom(token, flags)
@@ -231,7 +234,7 @@ class Structure:
         text = self._translate(token, flags)
         flags = flags.replace("x", "")  # spaces and comments are already gone
         if self._is_ascii_only(text):
-            flags += "a"
+            flags += "a"  # the ASCII flag
         if flags:
             text = f"(?{flags}:{text})"
         self.text += text

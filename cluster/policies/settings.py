@@ -62,7 +62,7 @@ class Overlay(Struct, frozen=True):
     effective: Settings
     policies: AppliedPolicies
     sources: dict[str, str]
-    """For each setting that a policy determines, which policy that is."""
+    """Maps each setting that a policy determines to a description of that policy."""
 
 
 def target_of(settings: Settings) -> Target:
@@ -98,10 +98,13 @@ def overlay(declared: Settings, policies: AppliedPolicies, dead_letter: str | No
 
 
 def _native_values(declared: Settings, policies: AppliedPolicies, dead_letter: str | None) -> dict[str, Any]:
-    """Return the native settings in which the policy wins: those left at their default, and lower limits."""
+    """Return the policy's native settings that take effect.
+
+    The policy wins if the queue has left a setting at its default. For a limit, it also wins if it is lower.
+    """
     values = {}
     for name, value in native_settings(policies.definition).items():
-        if not hasattr(declared, name):
+        if not hasattr(declared, name):  # a setting of queues on a topic, or the reverse
             continue
         own = getattr(declared, name)
         field = NATIVE[name]
@@ -193,6 +196,7 @@ class _Merge:
         strategy = "dead-letter-strategy"
         if exchange in self._definition and not has_dead_letter_target(declared):
             self._set("dead_letter_exchange", self._definition[exchange], exchange)
+            # As in RabbitMQ, expired messages and those that overflow now go to the exchange too.
             self._set("expired", "dead-letter", exchange)
             if declared.overflow == "drop-oldest":
                 self._set("overflow", "dead-letter", exchange)
@@ -265,8 +269,9 @@ class _Merge:
         if "x-overflow" in self._declared_arguments:
             return False
         if self._is_amqp:
-            return declared.overflow != "block"  # a client can choose "block" only through the native setting
-        return declared.overflow == "refuse"
+            # An AMQP declaration never gives "block", so only that mode must have come from the native setting.
+            return declared.overflow != "block"
+        return declared.overflow == "refuse"  # the native default
 
     def store_lower_argument(self, key: str) -> None:
         """Store the lower of the policy's value and the declared argument, if the policy has the key."""

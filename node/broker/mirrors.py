@@ -124,7 +124,7 @@ class MirrorOperations(BrokerService):
         self._catalogue.mirrors.check_route(claim)
         must_lock = topic.kind == "topic" and claim.route.direction == "from"  # from the other broker into Plait
         if must_lock:
-            # Refuse a topic that has records of its own, before any of its partitions is locked.
+            # Refuse a topic with records that no mirror has copied, before any of its partitions is locked.
             partitions = await self._inspect(topic)
             if any(status.end != status.copied_end for status in partitions):
                 raise ops.used_error(claim.name)
@@ -132,13 +132,14 @@ class MirrorOperations(BrokerService):
         epoch = self._catalogue.mirrors.check_run(claim.name, claim.run).epoch
         await self._visibility.wait()
         if topic.kind == "queue":
-            return ops.Claimed(epoch, [])
+            return ops.Claimed(epoch, [])  # only a topic's partitions record the claim
         request = ClaimMirrorRpc(epoch, must_lock)
         return ops.Claimed(epoch, await self._call_all([(group, request) for group in topic.groups]))
 
     async def _finish(self, epochs: dict[str, int]) -> None:
         """Unlock the mirrored queues and topics for clients. `epochs` has each claim's epoch, by name."""
-        await self._submit(Advance(epochs, "opening"))  # the claims' state while the partitions are being unlocked
+        # The claims are in the state "opening" while the partitions are being unlocked, and then "finished".
+        await self._submit(Advance(epochs, "opening"))
         calls: list[tuple[int, Rpc[None]]] = []
         for name, epoch in epochs.items():
             topic = self._resolver.find(name, kind="")
@@ -197,5 +198,6 @@ def _protocol_of(topic: Topic) -> str:
         return "redis"
     if rules.by_kafka:
         return "kafka"
+    # SQS always gives a queue a retention period. With default attributes, that is the only sign of SQS.
     has_retention = isinstance(topic.declared, QueueSettings) and topic.declared.max_age_ms is not None
-    return "sqs" if has_retention else ""  # SQS leaves no other mark on a queue with default attributes
+    return "sqs" if has_retention else ""

@@ -1,13 +1,17 @@
 """The transaction coordinator: two-phase commit and transaction timeouts.
 
-A transaction is *decided* once its commit or abort is in the log. The leader then sends a marker to every
-participant, which is a Raft group, until all have confirmed, and then responds. A FinishTransaction command
-records that the transaction has ended. It waits briefly for the next command, so that both share one disk sync.
+A transaction's *participants* are the Raft groups that it has written to. It ends in three steps:
+
+1. Its commit or abort is logged. It is now *decided*: `is_decided` is true from here until step 3.
+2. The leader sends a marker to every participant, and responds once all have confirmed.
+3. A FinishTransaction command records that it has *ended*. The leader holds that command back briefly, so that it
+   can share a disk sync with the next one.
 
 A new leader resumes from the replicated transaction table. Markers are idempotent.
 
-A *serial* identifies one transaction of a producer: it packs the producer's epoch and a transaction number. The
-`epoch` fields of markers and of ExtendTransaction's result hold a serial. A native producer's serial is its epoch.
+A *serial* identifies one transaction of a producer. A Kafka producer has many transactions per epoch, so its
+serial packs the epoch and a transaction number. For Plait's own clients, the serial is simply the epoch. Markers
+and ExtendTransaction's result carry the serial in a field named `epoch`.
 """
 
 from __future__ import annotations
@@ -48,9 +52,9 @@ from replication.runtime.promise import Promise
 FINISH_WAIT_MS = 3_000
 """How long the response to a commit or abort waits for the participants to apply it."""
 FINISH_DELAY_MS = 50
-"""How long the record that a transaction is finished waits for another command."""
+"""How long a FinishTransaction command is held back, in case another command follows."""
 CLOCK_GRACE_MS = 60_000
-"""The time left to a transaction that is so overdue that the clock has probably jumped."""
+"""The new timeout of a transaction that is overdue by more than DOWNTIME_MS, which suggests a clock jump."""
 FINISH_RECORD = 0
 """A placeholder for a participant's Raft group, so that FinishTransaction is sent and retried like a marker."""
 MARKER_RETRY_MS = 200
@@ -121,9 +125,9 @@ class TransactionCoordinator(Actor):
         return self.start(command).map(lambda started: (started.epoch, self._until_ms(command.name)))
 
     def join(self, name: str, producer_id: int, epoch: int, groups: tuple[int, ...]) -> Promise[int]:
-        """Add Raft groups to a transaction, and return the timestamp in ms after which they refuse to open it.
+        """Add Raft groups to a transaction, and return its write deadline in ms.
 
-        Fails with ProducerFenced or LimitReached.
+        After that time, a participant refuses to open the transaction. Fails with ProducerFenced or LimitReached.
         """
         joined = self._submit(JoinTransaction(name, producer_id, epoch, groups, self._wall_ms()))
         return joined.map(lambda _: self._until_ms(name))
@@ -148,7 +152,7 @@ class TransactionCoordinator(Actor):
         def decided(done: Promise[Decision]) -> None:
             if done.error is not None:
                 promise.reject(done.error)
-            elif done.result().finished or not self._replica.ready:
+            elif done.result().finished or not self._replica.ready:  # `ready` is false once it no longer leads
                 promise.resolve(done.result())
             else:
                 transaction = self._table.get(command.name)
@@ -263,7 +267,7 @@ class TransactionCoordinator(Actor):
             self._respond(key)
         else:
             left_ms = transaction.began_ms + transaction.timeout_ms - self._wall_ms()
-            # So long a delay suggests that this node's clock has jumped, and not that the producer is late.
+            # If it is this far overdue, this node's clock has probably jumped, and the producer is not late.
             if left_ms < -DOWNTIME_MS:
                 left_ms = CLOCK_GRACE_MS
             left_ms = min(left_ms, transaction.timeout_ms)  # the previous leader's clock may have been ahead
@@ -313,10 +317,11 @@ class TransactionCoordinator(Actor):
             return
         unconfirmed.discard(group)
         if group == FINISH_RECORD:
-            # Answer any repeated request now, before a new transaction with this id replaces the outcome.
+            # A client may have repeated its commit or abort meanwhile. Answer it now, before a new transaction
+            # with this id replaces the outcome.
             del self._unconfirmed[key]
             self._respond(key)
-        elif not unconfirmed:
+        elif not unconfirmed:  # the last participant has confirmed
             self._unrecorded.append(key)
             if self._record_finished_by_ns is None:
                 self._record_finished_by_ns = self.host.clock.monotonic_ns() + FINISH_DELAY_MS * NS_PER_MS
@@ -349,6 +354,7 @@ class TransactionCoordinator(Actor):
 
 def _describe(name: str, transaction: Transaction) -> dict[str, Any]:
     is_kafka = transaction.number != 0  # only a Kafka producer's transactions are numbered
+    # An ended Kafka transaction is shown as idle, and not as committed or aborted.
     state = IDLE if is_kafka and transaction.has_ended else transaction.state
     return {
         "name": name,

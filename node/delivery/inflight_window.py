@@ -4,12 +4,15 @@
 are derived from them. To keep these consistent, change a record's state by calling `leave`, then `enter` or
 `finish`. `SharedSubscription` decides which transitions to make.
 
-Records from `end` on were never delivered, and need no state. A run is a range of consecutive records in one
-state. A record that waits for delivery has the kind RETURNED, even before its first delivery. UNDELIVERED is not
-another kind: it is the state of kind RETURNED with no deliveries yet. A record below `end` has it if, for example,
-a later one was leased first.
+Records from `end` on were never delivered, and need no state. Below `end`, each state has a kind, such as:
 
-A record is "free" if it is RETURNED or DELAYED. It is HELD while an open transaction locks it. A record is
+- RETURNED: the record waits for delivery, even if that is its first. The state UNDELIVERED is RETURNED with no
+  deliveries yet. A record gets it if, for example, a later one is leased first.
+- DELAYED: it waits for a delay to end.
+- LEASED: a consumer has it, and has not yet settled (acked or rejected) it.
+- HELD: an open transaction locks it.
+
+A "run" is a range of consecutive records in one state. A record is "free" if it is RETURNED or DELAYED. It is
 "reserved" once the leader has picked it for a lease or an eviction that the replicated state does not show yet. A
 "suspect" has lost its last lease to a crash or timeout, and may be a poison message.
 """
@@ -95,10 +98,11 @@ class InflightWindow:
         self.filtered_until = HIGHEST_OFFSET
         """The first offset not yet checked against the subscription's filter. Leasing stops here."""
         self.lost_several: dict[str, None] = {}
-        """The consumers that have lost the lease of one record and still hold others. A lost lease normally counts
-        toward `max_deliveries` only if its record was held alone. Records are requeued one run at a time, so
-        without this set a consumer's last record would appear to have been held alone.
-        Part of the snapshot. A dict serves as the set, because an empty one is smaller.
+        """The consumers that have lost the lease of one record and still hold others. Part of the snapshot.
+
+        A lost lease normally counts toward `max_deliveries` only if its consumer held no other record. But records
+        are requeued one run at a time, so without this set the last one would seem to have been the only one.
+        A dict serves as the set, because an empty dict is smaller.
         """
         self.cancelled: dict[str, None] = {}
         """Consumers that were cancelled and still hold records. Replicated in the partition's snapshot."""
@@ -108,7 +112,10 @@ class InflightWindow:
         # Offsets that the leader's lease selector has reserved for consumers. Not replicated.
         self.reserved = RangeSet()
         self.on_available: Callable[[int, int], None] | None = None
-        """In a fair queue's leader, called with the (first, last) of records that have become selectable."""
+        """Called with the (first, last) of records that have become available for leasing.
+
+        Only the leader of a fair queue, in which tenants take turns, sets it.
+        """
         self._reset_indexes()
 
     def own_attributes(self) -> AttributeIndex:
@@ -143,7 +150,10 @@ class InflightWindow:
         self._deadlines = yield from SortedInts.build(self._deadline_keys())
 
     def _rebuild_ready_and_expiry(self, first: int, last: int, state: RecordState) -> Steps[None]:
-        """Index one run. The expiry index has one timer for adjacent records that expire at the same time."""
+        """Add one run to the ready set, and stop or start its TTL timers.
+
+        Adjacent records that expire at the same time share one timer, even across runs.
+        """
         for low, high in self._rebuild_chunks(first, last):
             if state.kind == RETURNED:
                 self.make_ready(low, high)
@@ -211,6 +221,7 @@ class InflightWindow:
 
     def free_capacity(self, large: bool = False) -> int:
         """Return how many more undelivered records may be leased before the window is full."""
+        # The first test is only a shortcut: with fewer runs, there is always room for another.
         if len(self.states) >= WINDOW_RANGES_MAX and self.free_range_capacity(large) <= 0:
             return 0
         records_max = LARGE_WINDOW_MAX if large else WINDOW_RECORDS_MAX
@@ -219,7 +230,7 @@ class InflightWindow:
         return max(0, records_max - in_flight)
 
     def free_range_capacity(self, large: bool = False) -> int:
-        """Return how many more offset ranges fit in the window, not counting those added by record attributes."""
+        """Return how many more runs fit in the window. Attributes split runs, so their ranges raise the limit."""
         ranges_max = LARGE_WINDOW_MAX if large else WINDOW_RANGES_MAX
         return ranges_max + self.attributes.ranges - len(self.states)
 
@@ -270,7 +281,7 @@ class InflightWindow:
     def oldest_free(self, limit: int, next_offset: int, budget: int = HIGHEST_OFFSET) -> list[Range]:
         """Return up to `limit` of the oldest free records, including those from `end` on.
 
-        Stops once removing them would cost `budget`. No range crosses `end`.
+        Stops once the work of removing them would reach `budget` (see `chunk`). No range crosses `end`.
         """
         chosen: list[Range] = []
         remaining = limit
@@ -305,15 +316,16 @@ class InflightWindow:
             if state.lease_id == lease_id and run_first == first and run_last == last:
                 return runs  # the usual case: the lease holds the whole range
         held: list[Run] = []
+        unchecked_from = first
         for run in runs:
             run_first, run_last, state = run
             if state.lease_id == lease_id:
-                if first < run_first:
-                    lost.append((first, run_first - 1))
-                first = run_last + 1
+                if unchecked_from < run_first:
+                    lost.append((unchecked_from, run_first - 1))
+                unchecked_from = run_last + 1
                 held.append(run)
-        if first <= last:
-            lost.append((first, last))
+        if unchecked_from <= last:
+            lost.append((unchecked_from, last))
         return held
 
     def runs_of_lease(self, lease: Lease, limit: int) -> list[Run]:
@@ -342,7 +354,10 @@ class InflightWindow:
                         yield begin, end, state
 
     def next_available(self, priority: int, offset: int, end: int) -> Range | None:
-        """Return the first records of a priority, from `offset` and below `end`, that the leader can select."""
+        """Return the first range of one priority that the leader can lease, from `offset` up to `end`.
+
+        This `end` is the caller's exclusive limit, and may lie beyond the window's `self.end`.
+        """
         level = self.ready.at_priority(priority)
         available = next(level.ranges_from(offset), None) if level else None
         if available is None and not priority:  # the records beyond the window all have priority 0
@@ -364,7 +379,7 @@ class InflightWindow:
     def followers(self, log_time_ms: int, head: int) -> Iterator[int]:
         """Yield the records after `head`, the oldest of its message group, while they could be leased with it."""
         attributes = self.attributes
-        for group, _, _ in attributes.grouped(head, head):
+        for group, _, _ in attributes.grouped(head, head):  # runs once, or not at all if `head` has no group
             for offset in attributes.groups.after_head(group):
                 state = self.states.get(offset)
                 if state is None or state.kind != RETURNED or state.suspicion:
@@ -378,7 +393,8 @@ class InflightWindow:
     def next_suspect(self, limit: int, runs_max: int) -> tuple[int, int]:
         """Count the ready records, up to `limit`, ahead of the next suspected poison message.
 
-        Also returns how many leases in a row that message lost, or 0 if none is found in `runs_max` offset ranges.
+        Returns that count, and how many leases in a row the suspect has lost. The latter is 0 if the search, which
+        covers at most `runs_max` runs, finds no suspect.
         """
         before = 0
         for first, last in self.ready:
@@ -463,7 +479,7 @@ class InflightWindow:
         """Put back records of one priority that were taken from `ready` but not leased."""
         if self.on_available is not None:
             self.on_available(first, last)
-        last = min(last, self.end - 1)
+        last = min(last, self.end - 1)  # records from `end` on are available without being in `ready`
         if first <= last:
             priority = 0
             if self.attributes:
@@ -615,7 +631,10 @@ class InflightWindow:
             self.enter(self.end, offset - 1, UNDELIVERED)
 
     def set_sizes(self, runs: Sequence[Sequence[int]], last: int) -> None:
-        """Apply sorted (first, last, body size) runs to the unsettled records up to `last` that have no size."""
+        """Record the body sizes of the unsettled records up to `last` that have none yet.
+
+        `runs` is sorted, and each of its items is (first offset, last offset, body size of each record).
+        """
         if last >= self.end:
             self.fill_to(last + 1)
             self.end = last + 1
@@ -653,7 +672,8 @@ class InflightWindow:
         self.end = end
         self.states.fill(runs)
         on_available = self.on_available
-        # Removing records makes no others available, except in message groups. So mute the callback.
+        # The rebuild would report every ready record to `on_available`. That is needed only with message groups,
+        # where removing a record can unblock the next one.
         if not len(attributes.groups):
             self.on_available = None
         run_steps(self.rebuild_indexes())

@@ -25,8 +25,8 @@ class Lease:
     def __init__(self, lease_id: int, consumer: str, ranges: list[Range], records: int) -> None:
         self.lease_id = lease_id
         self.consumer = consumer
-        self.ranges = ranges  # normalized; a superset of the records still held
-        self.records = records  # > 0
+        self.ranges = ranges  # sorted and disjoint; they may still include records that have been settled
+        self.records = records  # how many it still holds; never 0
 
     def trim(self, offset: int) -> None:
         """Drop the ranges below `offset`, where the lease holds nothing, to shorten later searches."""
@@ -86,7 +86,7 @@ class LeaseIndex:
         return sorted(self._by_consumer)
 
     def holders(self) -> Collection[str]:
-        """Like `consumers`, but an unsorted view. In both, each pull request counts as its own consumer."""
+        """Like `consumers`, but an unsorted view. A polling client counts as one consumer per request."""
         return self._records.keys()
 
     def connected(self) -> list[str]:

@@ -32,7 +32,7 @@ def purge(shared: SharedSubscription, log_time_ms: int, first: int, before: int,
     first = max(first, window.floor)
     if first >= before:
         return 0, before
-    # A small window is rebuilt from the records that stay, which completes the purge in one step.
+    # A *sweep* rebuilds a small window from the records that stay, which completes the purge in one step.
     if first == window.floor and len(window.states) <= SWEEP_RUNS_MAX:
         swept = _sweep(shared, before, leased)
         if swept is not None:
@@ -69,10 +69,12 @@ def _sweep(shared: SharedSubscription, before: int, leased: bool) -> int | None:
             extend(dropped, first, last_dropped)
         if last >= before:
             kept.append((before, last, state))
-    attributes = window.attributes.subset(((first, last) for first, last, _ in kept), PURGE_RUNS_MAX)
+    # Copy the kept records' delays, TTLs and priorities. The result is None if there are too many.
+    kept_ranges = ((first, last) for first, last, _ in kept)
+    attributes = window.attributes.subset(kept_ranges, PURGE_RUNS_MAX)
     if attributes is None:
         return None
-    if window.end < before:
+    if window.end < before:  # these records were never delivered
         extend(dropped, window.end, before - 1)
     for first, last in dropped:
         shared.history.record(DROPPED, first, last)

@@ -1,11 +1,12 @@
 """Finds a poison message, one that crashes its consumers, by delivering suspects one at a time.
 
-A suspect is a record whose consumer crashed or timed out. Isolation is not replicated and has a time limit,
-because a consumer may wait for a full batch before it acknowledges anything. If a consumer fails while it holds
-several records, none of them moves closer to its delivery limit, and each is isolated for longer next time.
+A *suspect* is a record whose consumer crashed or timed out. If that consumer held several records, it is unknown
+which one was to blame. So none of them moves closer to its delivery limit, and each is then *isolated*: delivered
+while its consumer holds nothing else. Isolation has a time limit, because a consumer may wait for a full batch
+before it acknowledges anything. The limit grows with each failure. Only the leader tracks isolation.
 
-A pull request, such as a Kafka share fetch, gets only one batch and needs no time limit. But its client may fail
-the whole batch because of one record. So batches shrink as their records near the delivery limit.
+A polling client, such as a Kafka share consumer, gets one batch per request and needs no time limit. But it may
+fail the whole batch because of one record. So batches shrink as their records near the delivery limit.
 """
 
 from __future__ import annotations
@@ -24,8 +25,9 @@ SHRINK_BITS = 3
 BATCH_BITS_MAX = 32
 """Caps a computed batch size at 2 ** BATCH_BITS_MAX, which is more than any batch has."""
 TWICE_ALONE_FROM = 5
-"""With at least this `max_deliveries`, a record is alone in its last two attempts instead of only the last. One
-may not be enough, because a client may merge the batches of several nodes.
+"""With at least this `max_deliveries`, a record is alone in its last two attempts, not only in the last.
+
+One such attempt may not be enough, because a client may merge the batches that it gets from several nodes.
 """
 
 

@@ -1,8 +1,9 @@
 """Join a node with an empty data directory to an existing cluster.
 
 The new node sends JOIN with its disk id and addresses to any member, and proves that it knows the cluster secret
-(CHALLENGE, CONFIRM). The member submits AddNode to the catalogue and replies JOINED with the new node id and the
-peer addresses. The new node then connects, replicates the catalogue and registers as usual.
+(CHALLENGE, CONFIRM). The member submits AddNode to the catalogue (the cluster's replicated metadata), and replies
+JOINED with the new node id and the peer addresses. The new node then connects, replicates the catalogue and
+registers as usual. A *disk id* identifies a data directory.
 
 Rule: a member admits no node of another cluster and no removed node. A new node replaces a founding node (one
 listed in --initial) only after the operator has drained or removed that node.
@@ -39,6 +40,7 @@ SHARD = "shard"
 A host may run several nodes, called shards. All but the first join through that first one.
 """
 ADDRESS_BYTES_MAX = HANDSHAKE_BYTES_MAX - 512
+"""The room for all addresses in a JOINED. The rest is left for its other fields."""
 ADDRESS_OVERHEAD_BYTES = 9
 """What the node id and the encoding add to each address."""
 
@@ -132,7 +134,7 @@ class JoinHandler:
             return self._joined(join.node)
         if not join.peer:
             raise Refusal("malformed", "the join request has no peer address")
-        if join.node:  # it asks to replace this node of --initial
+        if join.node:  # a new node that names an id asks to replace the founding node with that id
             self._check_replaceable(join)
         shard = join.extras.get(SHARD, 0)
         if type(shard) is not int:
@@ -148,7 +150,7 @@ class JoinHandler:
     def _check_replaceable(self, join: Join) -> None:
         """Raise Refusal unless the operator has drained or removed the node whose place in --initial is claimed.
 
-        A misconfigured data directory would otherwise add a node at every start.
+        Without this check, a node that starts with an empty directory each time would be added anew each time.
         """
         for node in self._metadata.catalogue.nodes():
             is_replaced = node.node_id == join.node or node.peer == join.peer
@@ -165,7 +167,8 @@ class JoinHandler:
         # Not all addresses may fit, so the catalogue's voters come first, and then each host's first shard.
         nodes = sorted(catalogue.nodes(), key=lambda member: (member.node_id not in voters, member.shard))
         addresses = {member.node_id: member.peer for member in nodes}
-        addresses.setdefault(*self._own)
+        own_id, own_address = self._own
+        addresses.setdefault(own_id, own_address)
         others = {other: address for other, address in addresses.items() if other != node and address}
         return Joined(VERSION_MAX, self._cluster, node, first_addresses(others))
 

@@ -3,7 +3,8 @@
 The controller asks each host's first shard, which asks the others. Nothing is stored or replicated.
 
 A *shard* is one of the nodes that a host runs to use several cores. A host's id is the node id of its first shard.
-The controller uses the survey to move replicas away from full disks and busy cores.
+The *controller* is the leader of the metadata Raft group. It uses the survey to move replicas away from full
+disks, and leaderships away from busy cores.
 """
 
 from __future__ import annotations
@@ -58,7 +59,7 @@ class NodeReport(Struct, frozen=True):
     file_bytes: int
     """The size of the node's log files. It includes deleted and moved data, until compaction frees that."""
     stored_bytes: dict[int, int]
-    """By Raft group."""
+    """The size of each Raft group's replica on this node, unless it is negligible."""
     activity: Activity
 
 
@@ -85,10 +86,11 @@ class LoadSurvey:
         hosts = [host.node_id for host in self._catalogue.hosts()]
         reports = await self._ask(hosts, whole_host=True)
         reports |= await self._report(whole_host=True)  # this host, which `_ask` skips
+        # The active nodes that have answered.
         active = {node.node_id for node in self._catalogue.nodes() if node.state == "active"} & reports.keys()
         disks = await self._disks(reports, active, Margin(percent, *DISK_MARGIN))
         cores = await self._cores(reports, active, Margin(percent, *TRAFFIC_MARGIN))
-        # An overload must last for several surveys, so carry on the previous survey's counts.
+        # The controller acts only on an overload that lasts, so count the surveys in a row that have shown it.
         disks.count_survey(previous.disks, hosts)
         busy = [node for node in active if reports[node].activity.cpu_percent >= BUSY_PERCENT]
         cores.count_survey(previous.cores, busy)
@@ -99,7 +101,7 @@ class LoadSurvey:
 
         A replica counts where it is assigned, so that a move in progress does not cause another.
         """
-        sizes: dict[int, int] = {}
+        sizes: dict[int, int] = {}  # by Raft group: the size of its largest replica
         pacer = Pacer(self._clock)
         for report in reports.values():
             async for group, size_bytes in pacer.each(report.stored_bytes.items()):
@@ -128,8 +130,8 @@ class LoadSurvey:
 
     async def _cores(self, reports: Mapping[int, NodeReport], active: set[int], margin: Margin) -> Usage:
         """Sum the partitions' request rates by the node that would lead them if all nodes were healthy."""
-        movable: dict[int, float] = {}
-        used: dict[int, float] = defaultdict(float)
+        movable: dict[int, float] = {}  # requests per second by Raft group, if the controller can move them
+        used: dict[int, float] = defaultdict(float)  # requests per second by node
         pacer = Pacer(self._clock)
         for report in reports.values():
             async for group, rate in pacer.each(report.activity.requests_per_s.items()):

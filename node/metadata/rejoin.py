@@ -47,7 +47,10 @@ class AddressExchange:
         peers.on_join = self._answer
 
     async def run(self, seeds: Sequence[Address], join: Join, key: ClusterKey | None) -> None:
-        """While a node is missing, send this node's address to `seeds` and the connected nodes, and use theirs."""
+        """While a member is unreachable, announce this node's address to `seeds` and to the connected members.
+
+        Each response has the addresses that its sender knows, which may include the unreachable member's.
+        """
         clock = self._environment.clock
         peers = self._peers
         with self._scope:
@@ -72,7 +75,8 @@ class AddressExchange:
 
     async def _answer(self, join: Join) -> Joined:
         is_announcement = join.cluster == self._peers.identity.cluster_id
-        if not is_announcement:  # a request to join has no cluster name; `JoinHandler` serves those later
+        # A new node's request has no cluster name. `JoinHandler` serves those, once this node has registered.
+        if not is_announcement:
             raise Refusal("busy", "this node is not a member of its cluster yet: retry, or try another node")
         if join.node in self._peers.nodes_known():  # ignore an unknown node: it may have been removed
             try:
@@ -87,13 +91,13 @@ class AddressExchange:
 async def replace_initial_node(
     environment: Environment, identity: NodeIdentity, others: Sequence[Address], join: Join, key: ClusterKey | None
 ) -> NodeIdentity:
-    """Return a new node's identity if the cluster has drained or removed this node's id, and otherwise `identity`.
+    """Ask to replace the member of --initial that has this node's id. This node must have no data.
 
-    The node must have no data.
+    Members agree only if that id was drained or removed. Return the new identity then, and otherwise `identity`.
     """
     try:
         responses = await ask_members(environment, others, replace(join, cluster=""), key)
-    except BadRequest as error:  # the members will also refuse the old id, which ends the startup
+    except BadRequest as error:  # startup fails later, when the members refuse the old id too
         _logger.error("cannot join as a replacement", why=error.message)
         return identity
     for joined in responses:

@@ -205,13 +205,16 @@ class PartitionLeader:
         self.proposals.fail(error)
         self._fetches.fail(error)
         self._dispatcher.fail(error)
-        self._lifecycle.set_term(term=0, log_time_ms=0, alone=True)
+        self._lifecycle.set_term(term=0, log_time_ms=0, alone=True)  # here and below, term 0 means "stop"
         self._set_task_term(0)
         if self.tenant_scans is not None:
             self.tenant_scans.stop()
 
     def _poll_tenants(self) -> None:
-        """Read the tenants of new records for the fair subscriptions, in which tenants take turns."""
+        """Find out each new record's tenant, for the "fair" subscriptions, in which tenants take turns.
+
+        If there turns out to be no such subscription, `may_be_fair` is cleared, and `after_apply` stops calling.
+        """
         if self.tenant_scans is None:
             replica = self._replica
             self.tenant_scans = TenantScans(
@@ -276,25 +279,28 @@ class PartitionLeader:
                 self._submit(message, now_ns)
             else:
                 only_proposing = False
+                # `AckDelay` holds back acks, so that they can share a Raft round with the next publish. Any other
+                # request ends the delay, and the acks are proposed in this turn.
                 if ack_delay.acks and type(message) not in (Poll, Alarm):
-                    ack_delay.end()  # the delayed acks are proposed in this turn
+                    ack_delay.end()
                 self._handle_message(message, now_ns)
         if self._publishes.has_new_sqs_groups:  # the first SQS MessageGroupId makes a standard queue fair
             self._configure()
+        # A waiting pull receive takes part in `_grant` like a consumer, and is answered afterwards.
         if (receives := self._receives) is not None:
             receives.offer_credit()
         has_more_to_lease = self._grant()
         if receives is not None:
             receives.respond(self._publishes.log_time_ms)
         queued = len(self.proposals.commands) + len(self._publishes.proposals)
-        # If only acks are queued, they may wait briefly, to share a Raft round with the next publish.
+        # If only delayed acks are queued, they may keep waiting.
         is_delayed = ack_delay.acks > 0 and ack_delay.holds(queued, now_ns)
         if not is_delayed:
             has_proposed = self.proposals.flush(self._replica.group)
             if has_proposed and has_more_to_lease:
                 self._replica.schedule_turn()
-        # A fair queue must know a record's tenant to lease it in turn, so read those of the new records now. Soft
-        # leases are only for committed records, and gain nothing from that.
+        # A fair queue can lease a record only once it knows its tenant. Read the tenants of the records just
+        # proposed, so that they can be leased before they commit. Soft leases wait for the commit anyway.
         if self.tenant_scans is not None and not self._policy.soft:
             self.tenant_scans.read_proposed(self._publishes.leasable_next)
         self.set_alarm(now_ns, only_proposing=only_proposing)
@@ -382,11 +388,11 @@ class PartitionLeader:
         tap = self._context.tap
         replica = self._replica
         parts = None
-        if tap is not None:  # the test controls can replace an ack with two commands
+        if tap is not None:  # only with --testing, whose controls can replace an ack with two commands
             parts = tap.split_ack(replica.topic.name, replica.group.group, message.command)
         if parts:
             ack, other = parts
-            both = combine_results(len(parts), waiter)
+            both = combine_results(len(parts), waiter)  # calls `waiter` once both commands have a result
             for part, on_result in self._dispatcher.soft.split_ack(ack, both):
                 self.proposals.add(part, on_result)
             self.proposals.add(other, both)
@@ -408,11 +414,12 @@ class PartitionLeader:
         consumer = self._dispatcher.holder_of(subscription, lease_id)
         if consumer is not None:
             waiter = self._dispatcher.anticipate_ack(consumer, items, waiter)
-            # Only AMQP consumers have untimed leases. They get no response to an ack, so they do not notice if it
-            # is delayed.
+            # Leases without a timeout identify an AMQP consumer. It gets no response to an ack, so it does not
+            # notice if the ack is delayed.
             needs_no_response = consumer.has_untimed_leases and kind == lease_commands.ack.number
             if needs_no_response and self._ack_delay.is_busy(now_ns) and not self._awaits_acks(subscription):
                 self._ack_delay.acks += 1  # `handle` may delay this ack
+        # Records under soft leases are unknown to the log, so `split_ack` may need another command for them.
         for part, on_result in self._dispatcher.soft.split_ack(command, waiter):
             self.proposals.add(part, on_result)
 
@@ -452,12 +459,13 @@ class PartitionLeader:
         try:
             command = self._lifecycle.attach(consumer, [*self._dispatcher.ids(), *self._dispatcher.soft.holders()])
         except PlaitError as error:
-            refuse(self._replica.read_index, message.promise, error)
+            refuse(self._replica.read_index, message.promise, error)  # a final error waits for ReadIndex
             return
         if command is None and consumer.consumer_id in self._dispatcher.soft.holders():
             self._lifecycle.expect(consumer)
-            # The consumer is reattaching, and only replicated leases can be sent to it again. So propose a
-            # harmless command: soft leases are made durable before any command that is not a settlement.
+            # The consumer is reattaching and must get its records again, which works only for leases in the log.
+            # Soft leases are made durable before any command that is not an ack or another settlement. So propose
+            # a harmless one: `due_command` only processes the deadlines that have passed.
             command = self._expiry.due_command(self._publishes.log_time_ms)
         if command is None:
             self._admit(message, shared)
@@ -518,7 +526,7 @@ class PartitionLeader:
         shared = self._state.shared.get(subscription)
         is_paused = self._policy.paused or (shared is not None and shared.rules.paused)
         lease_ms = lease_ms or self._replica.topic.settings.lease_ms
-        limit = 0 if is_paused else limit
+        limit = 0 if is_paused else limit  # a claim delivers records, which a paused queue must not do
         self.proposals.add(
             lease_commands.claim_idle(subscription, consumer_id, lease_ms, ranges, idle_ms, limit, count_delivery),
             on_claimed,
@@ -541,7 +549,7 @@ class PartitionLeader:
         self.proposals.commands += self._policy.deliver_soft_leases(
             self._dispatcher, self._state, confirmation, leads=done.error is None
         )
-        if not self._stopped:  # no applied entry will trigger the next turn
+        if not self._stopped:  # soft leases have no log entry, so `after_apply` will not schedule the next turn
             self._replica.schedule_turn()
 
     # Timers
@@ -556,7 +564,7 @@ class PartitionLeader:
             self._release_orphans(log_time_ms)
         if (command := self._lifecycle.idle_command(log_time_ms, self._dispatcher.ids)) is not None:
             self.proposals.add(command, self._lifecycle.on_idle_result)
-        if self._retention.is_release_due(now_ns):
+        if self._retention.is_release_due(now_ns):  # time to let storage reclaim the space of removed records
             self._dispatcher.clear_cache()
             self._retention.release(self._replica.group, now_ns)
             self._expiry.retry()
@@ -570,6 +578,7 @@ class PartitionLeader:
                 self._replica.cleaner.poll(log_time_ms)
 
     def _time_out(self, expired: list[Fetch], confirmed: Promise[int]) -> None:
+        """Answer the fetches whose wait has ended, once ReadIndex has shown whether this node still leads."""
         for request in expired:
             if confirmed.error is not None or self._stopped:
                 request.promise.reject(confirmed.error or self._replica.refusal())
@@ -608,7 +617,7 @@ class PartitionLeader:
         deadlines_ns = [
             self._replica.admission.next_deadline_ns(),
             self._ack_delay.due_ns,
-            # The rate limit matters only while the dispatcher has consumers.
+            # `next_ns` is when the delivery rate limit allows more. It matters only if there are consumers.
             self._policy.next_ns if self._policy.next_ns is not None and self._dispatcher else None,
         ]
         deadlines_ms = [

@@ -1,9 +1,12 @@
 """Cache of decoded batches, from which a partition reads the records it delivers.
 
-A batch is hot if the log has it in memory, warm if it came with the last disk read, and otherwise cold. It is
-decoded once (decompressed, with record positions indexed), and any run of its records is then a slice. Cold
-batches, and batches large enough to need a thread, require `load` first. A very large batch is decoded and cached
-one section at a time.
+Each batch is one entry of the partition's log. A batch is *hot* if the log has it in memory, *warm* if it came
+with a recent disk read, and otherwise *cold*. It is decoded once: decompressed, with its record positions indexed.
+Any *run* of consecutive records is then a slice. Cold batches, and batches large enough to need a thread, require
+`load` first.
+
+A very large batch is decoded and cached one *section* at a time. Decompression cannot skip ahead, so a section
+keeps the decompressor's state (`Rest`), from which the next section continues.
 """
 
 from __future__ import annotations
@@ -29,7 +32,10 @@ CACHED_BATCHES_MAX = 64
 CACHED_BYTES_MAX = 8 << 20
 """Maximum decoded bytes cached per partition. The newest batch is kept whatever its size."""
 CACHED_SECTIONS_MAX = 3
-"""Maximum sections of large batches cached per partition. A reader that loses its section must start over."""
+"""Maximum sections of large batches cached per partition.
+
+If a reader's section is evicted, its batch may have to be decoded from the start again.
+"""
 COLD_READ_BYTES = 1 << 20
 """The size of one disk read."""
 DISK_READ_US = 200
@@ -70,12 +76,12 @@ class DecodedBatch:
             parts = sections(batch, self.header, max_bytes)
             records_left = self.header.count
             self.first = entry.base_offset
-        while True:
+        while True:  # decode and discard sections until one covers `offset`
             self.body, section = next(parts)
             records_left -= section.count
             self.starts = positions(self.body)
             deltas = offset_deltas(self.body, section, self.starts)
-            # The last section extends to the end of the entry, even if its last records were removed.
+            # The last section extends to the end of the entry, even if compaction has removed its last records.
             self.last = entry.base_offset + (deltas[-1] if records_left else entry.record_count - 1)
             if not records_left or offset <= self.last:
                 break
@@ -83,7 +89,7 @@ class DecodedBatch:
         self._rest = (parts, records_left, self.last + 1) if records_left else None
         self.deltas = deltas if has_gaps(section) else None
         """Each record's offset minus `base_offset`, or None if that is simply its index in `starts`."""
-        is_whole_batch = section is self.header  # an only section has the batch's own header
+        is_whole_batch = section is self.header  # `sections` yields the header itself if it does not split a batch
         self.weight = len(self.body) if is_whole_batch else CACHED_BYTES_MAX // CACHED_SECTIONS_MAX
         """How many bytes it counts toward CACHED_BYTES_MAX."""
         self.source = None if is_whole_batch else (entry.index, entry.term)
@@ -166,7 +172,8 @@ class RecordCache:
         self._unfinished: DecodedBatch | None = None  # the section that was being read at the last `clear`
         self._invalid: tuple[int, BatchInvalid] | None = None  # (base offset, error) of the last failed decode
         self._warm = _NO_READ  # the last disk read for a sequential reader, which reads ahead
-        self._scattered = _NO_READ  # the last read without read-ahead, which must not replace `_warm`
+        # The last disk read without read-ahead. It is kept apart, so that it does not replace `_warm`.
+        self._scattered = _NO_READ
         self._cold_batch_us = FIRST_COLD_BATCH_US  # a moving average
         self._cold_record_bytes = 0  # the mean record size in the first batch of the last `_scattered` read
 
@@ -308,7 +315,7 @@ class RecordCache:
             return self._decode(entry, offset)
         if self._scattered is _NO_READ:
             return None
-        # Each read without read-ahead replaces the previous one, whose batches may still be here in decoded form.
+        # The batch may be from an earlier `_scattered` read, and still be cached in decoded form.
         batch = self._find_decoded(offset)
         if batch is not None:
             self._touch(batch)
@@ -326,7 +333,7 @@ class RecordCache:
         if self._unfinished is not None and self._unfinished.source == (entry.index, entry.term):
             self._touch(self._unfinished)
             self._unfinished = None
-        batch = self._decoded.get(entry.base_offset)
+        batch = self._decoded.get(entry.base_offset)  # the whole batch, or its first section
         if batch is None or batch.last < offset:
             batch = None
             if offset > entry.base_offset:  # it may be in a later section of the batch
@@ -334,7 +341,7 @@ class RecordCache:
                     if section.first <= offset <= section.last:
                         batch = section
                         break
-        if batch is None:
+        if batch is None:  # it is not cached, so decode it, unless that has just failed
             if self._invalid is not None:
                 invalid_offset, error = self._invalid
                 if invalid_offset == entry.base_offset:

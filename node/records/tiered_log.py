@@ -1,10 +1,12 @@
 """A topic partition's log as readers see it: its oldest records may be only in the archive, an object store.
 
 The archive stores batches in blobs called extents. A span is a sequence of extents, and has a blob of its own, its
-listing. The partition's state knows only the spans. So a read needs two downloads: the listing, then the extent.
+listing. The partition's state knows only the spans, which together form its `tier`. So a read needs two downloads:
+the listing, then the extent. Offsets from `tier.end` on are in the local log.
 
 Readers have no identity here. This module guesses from the offsets whether one is moving from extent to extent,
-and tells the cache what to keep and what to read ahead. A download's `items` are None until it has succeeded.
+and tells the cache what to keep and what to read ahead. A `Source` names a blob to download. A download's `items`
+are None until it has succeeded.
 """
 
 from __future__ import annotations
@@ -178,7 +180,8 @@ class TieredLog:
         upcoming = self._leave_neighbour(place)
         download = self._get(source, seen, upcoming[: REQUEST_EXTENTS - 1])
         if download.items is not None:
-            # Each request fetches one extent and the next few. The last must still end within AHEAD_EXTENTS.
+            # Ask for each upcoming extent. If it is not cached, its request also fetches the next few. Stop early
+            # enough that the last request still ends within AHEAD_EXTENTS.
             request_starts = upcoming[: AHEAD_EXTENTS - REQUEST_EXTENTS + 1]
             for number, later in enumerate(request_starts):
                 self._cache.read_ahead(later, upcoming[number + 1 : number + REQUEST_EXTENTS])
@@ -187,7 +190,8 @@ class TieredLog:
     def _leave_neighbour(self, place: _Place) -> list[Source]:
         """Release the neighbouring extent that the reader came from, if any, and return the extents to read ahead.
 
-        They lie in the reader's direction. The faster it finished the neighbour, the more there are.
+        A reader that came from the previous extent is moving forward, and one from the next extent backward. The
+        faster it finished that neighbour, the further ahead this reads.
         """
         forward = range(place.index + 1, len(place.extents))
         backward = range(place.index - 1, -1, -1)
@@ -227,7 +231,10 @@ RecordLog = GroupLog | TieredLog
 
 
 def _take(entries: list[Entry], offset: int, max_bytes: int) -> tuple[list[Entry], int]:
-    """Return an extent's entries from an offset, and for how many milliseconds its reader may still need it."""
+    """Return an extent's entries from `offset` on, and how many milliseconds the cache should keep the extent.
+
+    It takes entries until they reach `max_bytes`, so the last one may exceed that limit.
+    """
     first = bisect_right(entries, offset, key=_end_of)
     end = first
     size_bytes = 0

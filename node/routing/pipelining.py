@@ -18,7 +18,7 @@ BATCH_BYTES = 2 << 20
 BATCHES_IN_FLIGHT = REQUESTS_KEPT
 """Maximum batches in flight to one partition.
 
-Redis streams set this bound: they recognize a retry only among this many of a node's latest requests.
+It cannot be higher, because a Redis stream recognizes a retry only among a node's latest REQUESTS_KEPT requests.
 """
 GAP_NS = NS_PER_MS
 BUSY_GAP_NS = 10 * NS_PER_MS
@@ -34,7 +34,10 @@ class Pipelining:
         self._gap_ns = GAP_NS
 
     def next_batch_ns(self, batches: int, size_bytes: int, last_sent_ns: int) -> int | None:
-        """Return when another batch may follow those in flight, or None if one of them must end first."""
+        """Return when another batch may be sent, or None if one of those in flight must complete first.
+
+        `batches` and `size_bytes` are the number and the total size of the batches in flight.
+        """
         if batches >= BATCHES_IN_FLIGHT or size_bytes + BATCH_BYTES > IN_FLIGHT_BYTES:
             return None
         if last_sent_ns - self._cpu.sampled_ns >= SAMPLE_NS:

@@ -5,7 +5,8 @@ publish names the leader term that its sender expects and is rejected in any oth
 cannot be stored. NotLeader errors carry the current leader and term.
 
 A *stream* is a series of one sender's publishes that must be stored in the order of their sequence numbers. After
-a failure the sender begins a new stream, and the rest of the old one is rejected.
+a failure the sender begins a new stream, and the rest of the old one is rejected. A stream's number begins with
+the sender's *incarnation*, which identifies one run of its process.
 """
 
 from __future__ import annotations
@@ -83,7 +84,7 @@ class RpcServer:
                 # For speed, decode it here and not with `from_head`. The slice ignores a newer node's fields.
                 return self._publish(node, ForwardPublish(*head[1:PUBLISH_HEAD_LENGTH_MAX]), payload)
             case [int(kind), int(group), *rpc_fields] if kind in RPC_TYPES:
-                if RPC_TYPES[kind].IS_TRAFFIC:
+                if RPC_TYPES[kind].IS_TRAFFIC:  # count where a partition's clients are connected
                     self._replicas.traffic[group, node] += 1
                 return self._handle_rpc(group, RPC_TYPES[kind].decode_request(rpc_fields, payload))
             case [ClientDisconnected.TAG, _, _]:
@@ -201,12 +202,12 @@ class RpcServer:
         return NotLeader(error.message, leader=replica.leader_node, term=replica.term)
 
     def _node_changed(self, node: int, up: bool) -> None:
-        """Drop the waiting publishes of a peer that went down. If the peer is still alive, it resends them."""
+        """Drop the waiting publishes of a peer that is unreachable. If it is still running, it resends them."""
         if up:
             return
         for group in self._streams.pop(node, {}):
             partition = self._replicas.partition_of(group)
-            if partition is not None and partition.admission.waiting:
+            if partition is not None and partition.admission.waiting:  # publishes are waiting under backpressure
                 partition.post(ClientsGone(f"node {node}."), always=True)  # the prefix of `remote_client_id`
 
 

@@ -26,7 +26,7 @@ class ImportProgress:
 
     def __init__(self, export_id: str = "", snapshot_bytes: int = 0, *, is_active: bool = False) -> None:
         self.export_id = export_id
-        """The export being imported. It is kept afterwards, so that a retry is recognized."""
+        """Identifies the saved partition that is imported. It is kept afterwards, to recognize a retry."""
         self.is_active = is_active
         self.origin: Origin | None = None
         """The source's checkpoint that the import has last followed, if known. It is kept after the import."""
@@ -37,7 +37,7 @@ class ImportProgress:
         self.snapshot_bytes = snapshot_bytes
         """The size of the expected snapshot. It is 0 on a standby, until its promotion."""
         self.dropped = _NOTHING
-        """Offsets that the snapshot will not need."""
+        """The imported offsets that the snapshot will not need, so that storage need not keep them."""
         self.chunks: list[bytes] = []
         """The exported snapshot, as far as it has arrived."""
         self.decoder: Any = None
@@ -54,7 +54,9 @@ class ImportProgress:
     @property
     def is_final(self) -> bool:
         """Whether the import is complete or expects a snapshot, so that it cannot follow another checkpoint."""
-        return self.snapshot_bytes > 0 if self.is_active else bool(self.export_id)
+        if self.is_active:
+            return self.snapshot_bytes > 0
+        return bool(self.export_id)  # empty if the partition was never imported
 
     def drop(self, ranges: Sequence[Sequence[int]]) -> None:
         self.dropped = self.dropped.copy()
@@ -73,6 +75,7 @@ class ImportProgress:
         return progress
 
     def snapshot(self) -> list[Any]:
+        """Encode this object for the partition's own Raft snapshot, which is not the imported one in `chunks`."""
         if self.is_active:
             dropped = list(self.dropped) if self.origin is None else []  # otherwise `origin_snapshot` has them
             return [self.export_id, self.snapshot_bytes, self.end, list(self.chunks), *dropped]

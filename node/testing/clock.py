@@ -60,7 +60,7 @@ class Progress(Message):
 
 
 class MovableClock:
-    """Implements `Clock`. Each reading checks the log, so time moves at once on all nodes, even if isolated."""
+    """Implements `Clock`. Each reading checks the event log, so a step reaches even an isolated node at once."""
 
     def __init__(self, system: Clock, log: EventLog) -> None:
         self.offset_ms = 0
@@ -121,8 +121,9 @@ def _step(partition: Partition, step_ms: int, pauses_delivery: bool) -> None:
 async def advance(node: Node, clock: MovableClock, duration_ms: int) -> None:
     """Move the clock forward, and wait until all that fell due has taken effect.
 
-    It stops at the deadlines of queues that dead-letter, because a dead letter's next TTL begins there. Nothing is
-    delivered meanwhile, since the next step would end the lease before its consumer could answer.
+    A step ends at each deadline of a queue that dead-letters, because a dead letter's TTL in its next queue counts
+    from that moment. Nothing is delivered meanwhile, since the next step would end the lease before its consumer
+    could answer.
     """
     if len(node.metadata.catalogue.nodes()) > 1 and not clock.log.is_shared:
         raise BadRequest("time can be moved only on a single node, or with the plait_cluster fixture")
@@ -159,14 +160,15 @@ async def rewind(node: Node, clock: MovableClock) -> None:
     status = node.clock.status
 
     async def find_ahead() -> str:
-        """Set back the times in the logs. Return what is still awaited, or "" when none is ahead."""
+        """Set back the times that the Raft logs have recorded. Return "" once none is ahead of the clock."""
         node.rewind_if_ahead()
         strings = node.replicas.string_replica
         strings_ms = strings.state.log_time_ms if strings else 0
         latest_ms = max(node.metadata.catalogue.log_time_ms, strings_ms)
         return "the correction of the time" if latest_ms > node.clock.wall_ms() else ""
 
-    # Unlike this module's steps, `status.step_ms` is a tolerance. With 0, any lead of a log's time is corrected.
+    # `status.step_ms` is not one of this module's steps. It is how far a log's time may be ahead of the clock
+    # before the node corrects it.
     status.step_ms = 0
     try:
         await _until_done(node, find_ahead, pause_ms=5)
@@ -209,7 +211,8 @@ def _first_busy(reports: list[Progress], peer_count: int) -> str:
     led = {name for progress in reports for name in progress.led}
     followers = Counter(name for progress in reports for name in progress.followed)
     for name, count in followers.items():
-        if name not in led and 2 * count > peer_count:  # enough replicas are up to expect an election
+        has_enough_replicas_to_elect = 2 * count > peer_count
+        if name not in led and has_enough_replicas_to_elect:
             return name
     return ""
 
@@ -237,6 +240,7 @@ def _serve(node: Node, peer: int, head: list[Any], payload: memoryview) -> Promi
 
 
 def _progress(node: Node, now_ms: int) -> Progress:
+    """Report what this node still has to do for the step that moved the time to `now_ms`."""
     waits_for_writes = node.clock.wall_ms() < now_ms + WRITES_MS
     busy = ""
     deadlines_ms = []
@@ -272,6 +276,7 @@ def _moves_dead_letters(partition: Partition) -> bool:
 
 
 async def _until_done(node: Node, find_busy: Callable[[], Awaitable[str]], pause_ms: int) -> None:
+    """Poll `find_busy`, which names what is still awaited, until it returns "". Raises TimedOut."""
     until_ns = node.clock.monotonic_ns() + SETTLE_MS * NS_PER_MS
     while busy := await find_busy():
         if node.clock.monotonic_ns() >= until_ns:

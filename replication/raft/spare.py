@@ -28,8 +28,9 @@ LATE_NS = 10 * NS_PER_MS
 def on_heartbeat(core: RaftCore, entries: int) -> None:
     """Choose, keep or drop the spare, given the number of entries since the previous heartbeat."""
     if core.spare is not None:
-        core.dirty = True  # send it what was held back
+        core.dirty = True  # makes the leader send the spare what was held back
     members = core.membership
+    # `progress` has every follower, including learners, so a length of 2 means that there are no learners.
     has_only_three_voters = len(core.progress) == 2 and len(members.voters) == 3 and not members.joint
     # With `pushes_commit`, every follower must learn of each commit at once.
     if entries < BUSY_ENTRIES or not has_only_three_voters or core.settings.pushes_commit:
@@ -51,7 +52,7 @@ def may_wait(core: RaftCore, spare: Progress, last_index: int) -> bool:
     # `down` has the unreachable nodes, and `transferring_to` the target of a leadership transfer.
     if core.down or core.transferring_to or core.uncommitted_bytes > SMALL_BYTES:
         return False
-    for progress in core.progress.values():
+    for progress in core.progress.values():  # both followers must be replicating normally
         if progress.mode is not ReplicationMode.REPLICATE or progress.needs_probe:
             return False
     if core.spare_due is None and core.commit < last_index:
@@ -62,6 +63,6 @@ def may_wait(core: RaftCore, spare: Progress, last_index: int) -> bool:
 def end(core: RaftCore) -> None:
     """Stop treating a follower as the spare."""
     if core.spare is not None:
-        core.dirty = True  # send it what was held back
+        core.dirty = True  # makes the leader send the spare what was held back
     core.spare = None
     core.spare_due = None

@@ -108,7 +108,7 @@ class Host:
     ) -> None:
         self.clock = clock
         self._turn = turn or Turn()
-        self._idle = False  # whether the task is waiting and no run of the ready actors is arranged
+        self._idle = False  # True if nothing is going to run the ready actors, so `schedule` must arrange that
         self._wake_ns: int | None = None  # when the waiting task wakes by itself
         self._timer: trio.CancelScope | None = None
         self._on_failure = on_failure
@@ -130,7 +130,7 @@ class Host:
         self._ready.append(actor)
         if self._idle:
             self._idle = False
-            if not self._turn.defer(Stage.ACTORS, self._run_ready):
+            if not self._turn.defer(Stage.ACTORS, self._run_ready):  # no turn is open, so wake the host's task
                 self._wake.set()
 
     def alarm(self, deadline_ns: int, actor: Actor, message: Any) -> None:
@@ -178,7 +178,10 @@ class Host:
             self._timer = None
 
     def _run_ready(self) -> None:
-        """Run the ready actors, then those that they make ready. Leave the rest to the task if that takes long."""
+        """Run the ready actors, then those that they make ready, and so on.
+
+        Stop after ACTORS_PER_YIELD actors or HOLD_NS. The host's task runs the rest, after yielding to others.
+        """
         ready = self._ready
         until_ns = self.clock.monotonic_ns() + HOLD_NS
         actors_left = ACTORS_PER_YIELD

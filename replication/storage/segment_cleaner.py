@@ -100,9 +100,10 @@ class SegmentCleaner:
         self._fail = fail
         self._save_manifest = save_manifest
         self._damaged: dict[int, None] = {}  # corrupt files, kept unchanged for inspection
-        self._failed_at_bytes: dict[int, int] = {}  # by file: output size at which compaction ran out of space
-        self._split_due_ns: dict[int, int] = {}  # by file that was a WAL file: when to split it
-        self._used_bytes: dict[int, int] = {}  # by file: the whole size of the parts that are not dead
+        # These three are keyed by file number.
+        self._failed_at_bytes: dict[int, int] = {}  # the output size at which its compaction ran out of space
+        self._split_due_ns: dict[int, int] = {}  # when to split it, if it was a WAL file
+        self._used_bytes: dict[int, int] = {}  # the full size of its parts that still have something live
         self._is_low_on_space = False  # at the last pass
         self.compaction = CompactionStats()
         self._next_pass_ns = 0
@@ -185,14 +186,14 @@ class SegmentCleaner:
         """Schedule the split of each former WAL file whose dead or mostly dead parts hold much space."""
         now_ns = self._environment.clock.monotonic_ns()
         settings = self._settings
-        planned = self._split_due_ns
+        planned = self._split_due_ns  # a file that was already scheduled keeps its time
         self._split_due_ns = {}
         for number in numbers:
             file = self._files.files.get(number)
             if file is None or not file.was_wal:
                 continue
             sparse_bytes = sum(part.wal_bytes for part in file.parts) - dense_bytes.get(number, 0)
-            if sparse_bytes >= settings.segment_own_bytes:
+            if sparse_bytes >= settings.segment_own_bytes:  # the size from which a part counts as large
                 due_ns = planned.get(number, now_ns + settings.split_after_ms * 1_000_000)
                 self._split_due_ns[number] = due_ns if self._space.pressure == "none" else now_ns
                 if due_ns > now_ns:
@@ -200,10 +201,11 @@ class SegmentCleaner:
 
     async def _estimates(self, log: GroupLog) -> list[tuple[Part, int]]:
         """Return the estimated bytes still needed for each part of a log."""
-        count = partial(_estimate_parts, log.parts, log.live, log.snapshot_index, damaged=bool(log.damages))
+        estimate = partial(_estimate_parts, log.parts, log.live, log.snapshot_index, damaged=bool(log.damages))
+        # `log.live` has the ranges of live offsets, or is None if all offsets are live.
         if log.live is None or len(log.live) < SURVEY_RANGES:
-            return count()
-        return await self._environment.tasks.offload(THREAD_QUEUE, count)
+            return estimate()
+        return await self._environment.tasks.offload(THREAD_QUEUE, estimate)
 
     def _choose(self, live_bytes: Mapping[int, int]) -> list[int]:
         """Choose the files to merge in the next compaction."""
@@ -214,7 +216,7 @@ class SegmentCleaner:
         for number, file in self._files.files.items():
             if number not in live_bytes or number in self._damaged or number in self._files.fresh:
                 continue
-            if self._failed_at_bytes.get(number, 0) > budget_bytes:
+            if self._failed_at_bytes.get(number, 0) > budget_bytes:  # it would run out of space again
                 continue
             if number in self._split_due_ns:
                 if self._split_due_ns[number] <= now_ns:
@@ -263,6 +265,7 @@ class SegmentCleaner:
 
         Each large part of a former WAL file gets a separate file instead.
         """
+        # Each item of `outputs` becomes one new file. The first takes all parts that get no file of their own.
         shared: dict[GroupLog, list[Part]] = {}
         outputs = [shared]
         time_slice = TimeSlice(self._environment.clock)
@@ -313,7 +316,7 @@ class SegmentCleaner:
 
         Raises OutOfSpace, or CorruptEntries, which excludes the file from further compaction.
         """
-        for first, last in list(part.visible):
+        for first, last in list(part.visible):  # the ranges of log indexes that Raft has not truncated or replaced
             index = first
             while index <= last:
                 try:
@@ -354,6 +357,7 @@ class SegmentCleaner:
         for log, copied in replaced.items():
             current = {part.place for part in log.parts}  # some may have been dropped during the rewrite
             old = [part for part in copied if part.place in current]
+            # A part has no copy if none of its entries was still needed.
             log.replace_parts(old, [by_key[part.key] for part in old if part.key in by_key])
             await time_slice.maybe_yield()
 

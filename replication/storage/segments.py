@@ -3,8 +3,14 @@
     header │ part: entry entry entry ... │ part ... │ index points of all parts │ directory, twice │ header
 
 Each entry is a checksummed header and a payload. A *part* is a sequence of entries from one group. The directory
-holds all part metadata, so startup does not have to read entries. A segment that was a WAL file (`kept_wal.py`)
-also has entries that hold the position of their payload, and its directory ends with each part's `wal_bytes`.
+holds all part metadata, so startup does not have to read entries.
+
+An entry has a Raft log *index*, and may contain messages, which have *offsets*. A *position* is a place in the
+file, in bytes.
+
+A WAL file can be turned into a segment in place, which saves copying large payloads (`kept_wal.py`). The parts
+then follow the WAL's blocks, and an entry may hold only the position of its payload in those blocks. The
+directory of such a file ends with each part's `wal_bytes`.
 """
 
 from __future__ import annotations
@@ -42,7 +48,10 @@ UINT64 = Struct("<Q")
 
 
 class SparseIndex:
-    """Maps the log index and next offset of sampled entries to their file positions."""
+    """Has one *point* for each sampled entry: its log index, its offset and its file position.
+
+    An entry without messages has the offset of the next message.
+    """
 
     __slots__ = ("indexes", "offsets", "positions")
 
@@ -68,7 +77,7 @@ class SparseIndex:
         return self.positions[max(bisect_right(self.offsets, offset) - 1, 0)]
 
     def last_index_around(self, position: int) -> int | None:
-        """Return the log index just before the first sampled entry after byte `position`, or None."""
+        """Return the last log index between the two points around `position`, or None after the last point."""
         at = bisect_right(self.positions, position)
         return self.indexes[at] - 1 if at < len(self.positions) else None
 
@@ -181,7 +190,7 @@ class SegmentWriter:
         """Append entries in order to the current part.
 
         `dead_records` is how many of their messages are no longer needed. Each entry that has messages must still
-        have a needed one.
+        have a needed one, because a `record_count` of 0 is taken to mean that the part has no messages yet.
         """
         part = self._parts[-1]
         points = self._points[-1]

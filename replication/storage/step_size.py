@@ -26,6 +26,7 @@ class StepSize:
         self._restart_ns = 0
 
     def current_bytes(self, now_ns: int) -> int:
+        """Return the size of the next step. Every RESTART_NS, this starts again from the minimum."""
         if now_ns >= self._restart_ns:
             self._restart_ns = now_ns + RESTART_NS
             self._size_bytes = self._min_bytes
@@ -38,7 +39,7 @@ class StepSize:
             self._fastest_ns = took_ns
         if took_ns > self._fastest_ns + delay_ns:
             self._size_bytes = max(self._size_bytes * 3 // 4, self._min_bytes)
-        elif 2 * size_bytes >= self._size_bytes:  # a short step says nothing about a full one
+        elif 2 * size_bytes >= self._size_bytes:  # grow only if the step used at least half of the allowed size
             self._size_bytes = min(self._size_bytes * 5 // 4, STEP_BYTES_MAX)
 
 
@@ -47,7 +48,7 @@ def next_boost(boost: int, copied: int, appended: int) -> int:
 
     In the last interval, the follower has `copied` entries while its leader has `appended` new ones.
     """
-    if 4 * copied <= 5 * appended:  # it is at most 25% faster than the leader, so it hardly gains
+    if 4 * copied <= 5 * appended:  # the follower is at most 25% faster than the leader, so it hardly gains
         return min(2 * boost, BOOST_MAX)
     if copied > 3 * appended:
         return max(boost // 2, 1)

@@ -115,9 +115,9 @@ class Store:
         self.incarnation = 0
         """Increases each time the directory is opened, starting at 1."""
         self.empty_at_open = False
-        """Whether the directory was empty with no sign of data loss, so the node never voted or acknowledged."""
+        """Whether the directory had no groups and no sign of data loss, so the node has never voted or acked."""
         self.unattributed_loss: Damage | None = None
-        """Set if records of unknown groups were lost, in which case whole groups may be missing."""
+        """Set if records were lost and it is unknown which groups they were of. Whole groups may be missing."""
 
     @classmethod
     async def open(cls, environment: Environment, settings: StorageSettings | None = None) -> Store:
@@ -135,7 +135,8 @@ class Store:
         try:
             recovered = await offload("wal", store._read_disk)
             store._build(recovered)
-            # The echo lists the groups in the last WAL blocks. The next block repeats it, in case those are lost.
+            # Each WAL block has an *echo*: a list of the groups that wrote to the blocks just before it. If those
+            # blocks are lost, the echo shows which groups are affected.
             await store._wal.start(recovered.first_block(), recovered.echo)
             await offload("wal", partial(store._finish, recovered))
             await store._manifest.save()
@@ -303,10 +304,12 @@ class Store:
             return "critical"
         if self._space.pressure != "none":
             return self._space.pressure
+        # Count the full WAL files that await their flush, except those that the previous process left.
         waiting = sum(1 for number in self._flusher.full if number not in self._recovered)
         return "busy" if waiting > self.settings.wal_files_waiting_max or self.watchdog.backlogged else "none"
 
     def _is_backlogged(self) -> bool:
+        """Return whether WAL writes or flushes have fallen far behind."""
         if self._wal.queued_bytes >= self.settings.wal_backlog_bytes:
             return True
         is_flush_far_behind = len(self._flusher.full) > 2 * self.settings.wal_files_waiting_max
@@ -322,6 +325,7 @@ class Store:
         self._space.critical_bytes = critical_bytes
 
     def stagger_rotation(self, node_id: int) -> None:
+        """Make this node's WAL files fill up at other times than those of its peers."""
         self._wal.stagger(node_id)
 
     def keep_wal_files(self, allowed: Callable[[], bool]) -> None:
@@ -446,6 +450,7 @@ class Store:
                 await self._manifest.save()
             except OSError as error:
                 raise self._wal.fail(error)
+            # A log's old entries can be deleted only once a snapshot covers them, so force those that are overdue.
             for log in self._flusher.schedule.overdue(low_space=self._space.pressure != "none"):
                 self._installs.request_snapshot(log)
             if self._cleaner.is_due:

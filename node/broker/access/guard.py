@@ -12,10 +12,13 @@ The rules:
 
 A *key* is a name with its namespace's prefix, as the cluster's metadata (the *catalogue*) stores it.
 
-Besides the granted rights there are derived ones (`auth/rights.py`). Any grant on a name gives "any", with which
-the user sees the name, and "use", with which a gateway may look it up. The two differ when an ACL denies
-describing the name: that removes only "any". A *monitor* is a user with RabbitMQ's monitoring tag. A *reply queue*
-receives the responses to an SDK client's requests, and its name has a tag of the user who owns it.
+Every grant on a name also gives two derived rights on it (`auth/rights.py`):
+
+- "any" lets the user see the name. An ACL that denies Describe takes this right away.
+- "use" lets a gateway look the name up for the user, even if an ACL denies Describe.
+
+A *monitor* is a user with RabbitMQ's monitoring tag. A *reply queue* receives the responses to an SDK client's
+requests. Its name contains a tag that identifies the user who owns it.
 """
 
 from __future__ import annotations
@@ -57,7 +60,7 @@ CLUSTER_OPERATIONS = {
     "describe_configs": ("see cluster settings", "list all quotas"),
     "alter_configs": ("change cluster settings", "change quotas"),
 }
-"""The actions of an administrator that an ACL on the cluster allows."""
+"""Maps each of Kafka's operations on the cluster to the administrator's actions that an ACL for it allows."""
 _PRODUCER_ID = Struct(">43xq")
 """Reads the producer id from the header of a batch."""
 
@@ -74,10 +77,10 @@ class Guard:
         self._monitoring = monitoring
         """Whether the user's monitoring tag counts in this session, as it does in RabbitMQ's management API."""
         self._allowed: dict[Right, dict[str, str]] = defaultdict(dict)
-        """For each right, the keys that have passed the check, by name."""
-        self._groups: dict[str, str] = {}  # keys by name
+        """The cache of successful checks: `_allowed[right][name]` is the name's key."""
+        self._groups: dict[str, str] = {}  # the same for groups: maps an allowed name to its key
         self._latest_transaction: dict[str, tuple[str, str | None]] = {}
-        """The latest result of `transaction_owner`, by name."""
+        """Has at most one item: the name that was last passed to `transaction_owner`, and its result."""
         self.checks_routes = True
         """Whether publishes must call `check_routed`. False once that has found no deny rule for writes."""
         self.mirror_run = ""
@@ -88,7 +91,7 @@ class Guard:
         self._attachments: dict[Attachment, tuple[str, str]] = {}
         """The keys of each attached consumer's queue or topic, and of its group."""
         self._host_is_gone = False  # whether the session's virtual host is deleted, or being deleted
-        self._is_dry_run = False
+        self._is_dry_run = False  # True during `why_refused`
         self._predates_logins = not control.enforced()  # the session began while authentication was off
         self._update_host_is_gone()
 
@@ -123,8 +126,8 @@ class Guard:
     def changed_stream_key(self, right: Right, name: str) -> str:
         """Like `key`, for a change to a Redis stream or its groups.
 
-        While `plait mirror` copies into the stream, only the mirror may change it. It would overwrite other
-        changes.
+        While `plait mirror` copies into the stream, only the mirror may change it, because the mirror would
+        overwrite another client's changes.
         """
         key = self.key(right, name)
         mirrored = self.catalogue.mirrors.names.get(key)
@@ -166,6 +169,7 @@ class Guard:
         return self.used_group_key(name, operation)
 
     def may_view_group(self, key: str, topics: Iterable[str], operation: str = "describe") -> bool:
+        """Return whether the user may see a group and all its `topics`. "view" is the right to see progress."""
         allowed = self.acl("group", operation, key)
         if allowed is None:
             allowed = self.may_share("read", key) or self.may_share("view", key)
@@ -198,7 +202,7 @@ class Guard:
         The user needs no grant on the group, because the caller checks the user's right on the topic.
         """
         key = self.names.qualify(name)
-        if key:
+        if key:  # an empty name means that the request names no group
             self.check_acl("group", operation, key)
         return key
 
@@ -268,7 +272,10 @@ class Guard:
         return False
 
     def check_routed(self, topics: Iterable[Topic]) -> None:
-        """Refuse a publish if an ACL denies a destination. Otherwise the right on the exchange covers them all."""
+        """Refuse a publish to an exchange if an ACL denies writing to one of the `topics` that it is routed to.
+
+        The user needs no grant on those, because the right on the exchange covers them.
+        """
         self.checks_routes = self.has_denied_writes()
         if self.checks_routes:
             for topic in topics:
@@ -309,7 +316,7 @@ class Guard:
             self.refuse("login")
 
     def require_producer(self) -> None:
-        """Check that the user may publish somewhere. Read permission counts, since it allows sending replies."""
+        """Check that the user may publish somewhere. Read permission counts: a reader may reply to requests."""
         if self.unrestricted:
             return
         if not any(right in ("read", "write") for _, right in self._control.rules(self.user)):
@@ -318,7 +325,8 @@ class Guard:
     def require_producer_id(self) -> None:
         """Check that the user may get an idempotent producer's id.
 
-        As in Kafka, any write permission is enough, even if an ACL denies IdempotentWrite.
+        As in Kafka, any write permission is enough, even if an ACL denies IdempotentWrite. Without one, that ACL
+        decides. If there is no such ACL either, read permission is enough.
         """
         is_writer = any(right == "write" for _, right in self._control.rules(self.user))
         if not is_writer and not self.check_acl("cluster", "idempotent_write"):
@@ -449,7 +457,7 @@ class Guard:
 
     def localized(self, promise: Promise[T]) -> Promise[T]:
         """Return a promise of the same result with the client's names in place of keys."""
-        if not (self.names.prefix or self.names.escapes):
+        if not (self.names.prefix or self.names.escapes):  # every key equals the client's name
             return promise
         return promise.map(lambda result: localize(result, self.names))
 
@@ -498,9 +506,10 @@ class Guard:
     def _update_host_is_gone(self) -> None:
         """Note whether the session's virtual host is being deleted.
 
-        Once the deletion has removed the host from the catalogue, `_host_is_gone` keeps its last value.
+        A virtual host is a registered namespace. Once the deletion has removed the host from the catalogue,
+        `_host_is_gone` keeps its last value.
         """
-        if not self.names.name:
+        if not self.names.name:  # the default namespace
             return
         host = self.catalogue.definitions.hosts.of_namespace(self.names.name)
         if host is not None:

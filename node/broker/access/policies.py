@@ -88,11 +88,14 @@ class SessionPolicies(GuardedService):
     async def changes(
         self, *put: Policy, deleted: tuple[str, bool] | None = None, imported: bool = False
     ) -> Sequence[Change]:
-        """Return how the queues would change with the policies `put`, or without the `deleted` (name, operator).
+        """Return how the queues would change if the policies in `put` were set, or `deleted` were deleted.
 
-        Raises the errors of the real change. As in RabbitMQ, the user needs no right on the affected queues. But
-        it needs configure permission on one in two cases: a new policy has settings that only Plait knows, or the
-        queue was not declared over AMQP and may lose messages.
+        `deleted` is a policy's name, and whether it is an operator policy. Raises the errors of the real change.
+
+        As in RabbitMQ, the user normally needs no right on an affected queue. It needs configure permission if:
+
+        - a new policy has native settings, which only Plait knows, or
+        - the queue was not declared over AMQP, and the change may remove messages from it.
         """
         guard = self._guard
         broker = self._broker
@@ -105,7 +108,7 @@ class SessionPolicies(GuardedService):
         changes = await broker.previews.of_policies(policies_after)
         is_native = any(native_settings(policy.definition) for policy in put)
         async for topic, old, new in paced(broker.overview.clock, changes):
-            # `new` is None if the queue would be deleted.
+            # `old` and `new` are the queue's settings. Only a deletion has no `new`, and policies delete nothing.
             needs_right = is_native or (not old.rules.by_amqp and may_discard(old, new or old))
             if needs_right and not guard.may(topic.name, "configure"):
                 name = repr(topic.name) if guard.may_list(topic.name) else f"a {topic.kind} that it cannot list"

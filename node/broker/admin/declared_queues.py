@@ -118,13 +118,14 @@ class DeclaredQueues(BrokerService):
     async def delete(self, name: str, topic_id: int, if_empty: bool) -> bool:
         """Delete a queue if it still exists. Resolves with False if `if_empty` is set and it has ready messages.
 
-        Only the first partition decides that, so check the `status` of a queue with several partitions first.
+        This checks only the first partition for messages. If there are several, check their `status` first.
         """
         topic = self._catalogue.topic_by_id(topic_id)
         if topic is None or topic.name != name:
             return True
-        with suppress(NotFound):  # a queue that is marked for deletion also deletes itself
-            # `expire_if_empty` marks an empty queue for deletion, and returns whether it did.
+        # `expire_if_empty` marks an empty queue for deletion, and returns whether it did. A marked queue deletes
+        # itself, and may do so before the call below, which then raises NotFound.
+        with suppress(NotFound):
             if if_empty and topic.kind == "queue" and not await self._apply(topic, usage.expire_if_empty()):
                 return False
             await self._admin.delete(name, topic_id).wait()
@@ -143,8 +144,8 @@ class DeclaredQueues(BrokerService):
         try:
             head, _ = await self._peers.call(node, CHANNEL, AskOwner(owner).to_head(), timeout_ms=ASK_MS).wait()
         except PlaitError:
-            # The node may be stopping or starting, so return True, and the caller asks again. But nodes below
-            # level 7 never answer, so there the connection counts as open.
+            # The node may be stopping or starting, so return True, and the caller asks again. But below feature
+            # level 7 a node may not know this request at all, so there the connection counts as open.
             return self._catalogue.features >= LEVEL_7
         return not OwnerState.from_head(head).is_open
 
@@ -163,7 +164,7 @@ class DeclaredQueues(BrokerService):
         else:
             needed = 0
         counts = list((await self._ask_available(topic, self._counts_request(topic), needed)).values())
-        if counts[0].ending:  # about to be deleted automatically
+        if counts[0].ending:  # the queue is about to be deleted automatically
             return None
         expires = isinstance(topic.settings, QueueSettings) and topic.settings.expires_ms is not None
         if touch and expires and not await self._apply(topic, usage.touch()):
@@ -184,8 +185,8 @@ class DeclaredQueues(BrokerService):
     def _counts_request(self, topic: Topic) -> QueueCountsRpc:
         """Build the request for a partition's counts.
 
-        Before it answers, a leader must confirm that it still leads. If possible, the request includes the Raft
-        term of this node's replica as a *witness*, which saves the leader a round of heartbeats.
+        Before it answers, a leader must confirm that a majority is still in its Raft term. If this node has a
+        replica, the request can carry that replica's term as a *witness*, which may save a round of heartbeats.
         """
         if len(topic.groups) > 1 or self._catalogue.features < WitnessedCountsRpc.SINCE:
             return QueueCountsRpc()

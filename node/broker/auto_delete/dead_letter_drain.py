@@ -41,7 +41,10 @@ class DeadLetterProbe:
         return topic is not None and await self._pending(topic, QUEUE_SUBSCRIPTION)
 
     async def pending_after_sealing(self, topic_id: int) -> bool:
-        """Seal a queue that has a dead-letter target, and check it once more. Raises PlaitError."""
+        """Seal a queue that has a dead-letter target, and check it once more. Raises PlaitError.
+
+        Sealing needs feature level 8. An older cluster relies on the first check alone.
+        """
         topic = self._catalogue.topic_by_id(topic_id)
         if topic is None or not has_dead_letter_target(topic.settings) or self._catalogue.features < LEVEL_8:
             return False
@@ -65,6 +68,7 @@ class DeadLetterProbe:
             for call in calls:
                 stats = await call.wait()
                 _, leased, consumers = stats.shared.get(subscription, (0, 0, 0))
+                # A leased message, or one that a consumer is about to get, may still become a dead letter.
                 if stats.pending_dead_letters(subscription) or leased or consumers:
                     return True
         except PlaitError:  # the caller retries

@@ -1,7 +1,7 @@
 """Lists and restores a backup's entries: the definitions in the catalogue, and committed offsets.
 
-The *catalogue* is the cluster's replicated metadata. A *key* is a name with its namespace's prefix, as the
-cluster's metadata stores it.
+The *catalogue* is the cluster's replicated metadata. It stores each name as a *key*, with its namespace's prefix.
+"Strings" are Redis strings. Committed offsets are spread over several *coordinator* partitions.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ class Definitions(Struct, frozen=True):
 class Page(Struct, frozen=True):
     entries: bytes
     part: int
-    """The coordinator partition or the bucket of the next page, or NO_NEXT_PAGE."""
+    """Where the next page is: a coordinator partition for offsets, a hash bucket for strings, or NO_NEXT_PAGE."""
     after: str
     """The name after which the next page begins."""
 
@@ -103,7 +103,7 @@ class BackupEntries(BrokerService):
         if coordinator >= len(coordinators):
             return Page(b"", NO_NEXT_PAGE, after="")
         consumer_groups = await self._rpc.call(coordinators[coordinator], ListOffsetsRpc(after)).wait()
-        if not consumer_groups:
+        if not consumer_groups:  # this coordinator has no more, so go on to the next
             return Page(b"", part=coordinator + 1, after="")
         await self._metadata.read_barrier()
         entries = []
@@ -112,6 +112,7 @@ class BackupEntries(BrokerService):
                 topic = self._catalogue.topic_by_id(topic_id)
                 if topic is not None:
                     rows = [(row.partition, row.offset, row.leader_epoch, row.metadata) for row in offsets]
+                    # Offsets expire only in a group that no native client has committed to.
                     entries.append(
                         OffsetsEntry(group.name, topic.name, rows, native=not group.expires, kafka=group.is_kafka)
                     )
@@ -133,13 +134,13 @@ class BackupEntries(BrokerService):
                 await self._restore_strings([entry])
             case StringsEntry(entries):
                 await self._restore_strings(entries)
-            case DeadlineEntry(name, deadline_ms):
+            case DeadlineEntry(name, deadline_ms):  # the TTL of a topic that is a Redis key
                 await self._metadata.read_barrier()
                 topic = self._catalogue.topic(name)
                 if topic is not None:  # an earlier attempt may have expired it
                     expire = ChangeKeys("expire", [name], b"", "at", deadline_ms, topic_id=topic.topic_id)
                     await self._keys.change(expire).wait()
-            case _:
+            case _:  # any other definition, such as a queue or a user
                 nodes_to_avoid = self._metadata.unreachable_nodes()
                 for command in restore_commands(entry, self._catalogue, self._clock.wall_ms(), nodes_to_avoid):
                     await self._metadata.submit(command)
@@ -205,7 +206,8 @@ class BackupEntries(BrokerService):
             await self._rpc.call(coordinator, CommitOffsetsRpc(entry.group, topic.topic_id, positions)).wait()
         if not entry.kafka:
             return
-        # A negative offset is a native reader's unresolved start time. A Kafka commit would delete it.
+        # A negative offset encodes a native reader's start time that has not been looked up yet. The native commit
+        # has stored it, and a Kafka commit of it would delete it.
         rows = [row for row in rows if row.offset >= 0]
         for start in range(0, len(rows), OFFSETS_PER_COMMIT):
             batch = rows[start : start + OFFSETS_PER_COMMIT]

@@ -1,8 +1,10 @@
 """Sends this node's messages for temporary queues (temporary_queues.py), in order and without duplicates.
 
-Messages go straight to the queue's consumer for as long as it takes them. After that they take the usual path: an
-*accumulator* batches them for the queue's partition. A message resolves to 1 if it was delivered or stored, and to
-0 if the queue no longer exists.
+A temporary queue belongs to one connection, and its name tells that connection's node. Messages go straight to the
+queue's consumer, without being stored, until it refuses one. After that they take the usual path: an *accumulator*
+batches them for the queue's partition.
+
+A message resolves to 1 if it was delivered or stored, and to 0 if the queue no longer exists.
 """
 
 from __future__ import annotations
@@ -54,7 +56,7 @@ class TemporarySender(BrokerService):
         # If the queue has an accumulator, earlier messages took the usual path, and this one must follow them.
         if topic is not None and topic.groups[0] in self._accumulators:
             self._accumulators.of(topic, 0).put(message)
-        elif self._queues.deliver(queue, message.body, message.key, message.headers):
+        elif self._queues.deliver(queue, message.body, message.key, message.headers):  # to a consumer on this node
             message.resolve(1)
         else:
             self.waiting[queue] = deque([message])
@@ -64,7 +66,7 @@ class TemporarySender(BrokerService):
     def _wait(self, queue: str, message: WaitingMessage) -> None:
         """Queue a message behind earlier ones. If too many wait, slow its publisher down, or else refuse it."""
         if self._waiting_bytes[queue] > WAITING_BYTES_MAX:
-            if message.flow is None:
+            if message.flow is None:  # its publisher cannot be slowed down
                 message.reject(too_many_waiting_error(queue))
                 return
             message.flow.on_wait(too_many_waiting_error(queue), message)
@@ -74,6 +76,7 @@ class TemporarySender(BrokerService):
     async def _send(self, queue: str, waiting: deque[WaitingMessage]) -> None:
         """Deliver a queue's waiting messages directly, and pass the rest to its accumulator."""
         node = node_of_queue(queue)
+        # A temporary queue is added to the cluster's metadata (the catalogue) only after a delay.
         may_exist = self._catalogue.topic(queue) is not None or self._queues.may_be_deferred(queue)
         # If the consumer is on this node, `put` has already tried it.
         is_direct = may_exist and node != self._metadata.node_id
@@ -95,8 +98,8 @@ class TemporarySender(BrokerService):
     async def _look_up(self, queue: str, waiting: deque[WaitingMessage]) -> None:
         """Refresh the local metadata if it lacks the queue.
 
-        If that fails, reject the messages. Only those whose publisher can be slowed down (`flow`) wait for a
-        retry.
+        If that fails, reject the messages. After a retriable error, those whose publisher can be slowed down
+        (`flow`) keep waiting, and the refresh is tried again.
         """
         while self._catalogue.topic(queue) is None and not all(message.done for message in waiting):
             try:
@@ -115,10 +118,11 @@ class TemporarySender(BrokerService):
         payload = msgpack.encode([(message.body, message.key, message.headers) for message in sent])
         self._number += 1
         number = self._number
-        taken: int | None = None  # stays None if the node is lost, and its temporary queues with it
+        # How many messages the consumer took. It stays None if the node is lost, and its temporary queues with it.
+        taken: int | None = None
         unanswered = self._unanswered.setdefault(node, {})
         unanswered[number] = None
-        while not self._queues.is_lost(node):
+        while not self._queues.is_lost(node):  # a retry has the same number, so the node delivers nothing twice
             with suppress(PlaitError):
                 request = DeliverDirectly(queue, number, oldest_unanswered=next(iter(unanswered)))
                 head, _ = await self._peers.call(node, CHANNEL, request.to_head(), [payload]).wait()

@@ -71,7 +71,7 @@ class StreamWriter:
             raise too_large("entry", size_bytes, self._limit_bytes)
         if self._needs_key and append.key is None:
             raise BatchInvalid(f"the entry for {self._topic.name} {NO_KEY}; nothing was stored")
-        if self._meter is not None and self._meter.limits:
+        if self._meter is not None and self._meter.limits:  # the session has quotas
             self._meter.admit(self._topic.name, size_bytes)
         self._appenders.add(self.group, append, size_bytes, on_added)
 
@@ -146,6 +146,7 @@ def may_exhaust_ids(entry_id: int | None) -> bool:
 
 
 def _check_ids_left(topic: Topic, entry_id: int | None) -> None:
+    """Refuse an ID near the maximum, unless Redis created the topic. Other protocols' records need IDs too."""
     if may_exhaust_ids(entry_id) and not topic.settings.rules.by_redis:
         raise BadRequest(
             f"an ID with the time {ID_MAX >> SEQUENCE_BITS} could leave no IDs for other publishers to "

@@ -116,7 +116,10 @@ class ClassicCoordinator(Actor):
         return _after(self._replica.read_index(), issue)
 
     def join(self, name: str, member_id: str, is_new: bool, profile: MemberProfile) -> Promise[Joined]:
-        """Join a group, and wait until all its members have joined."""
+        """Join a group, and wait until all its members have joined.
+
+        An unknown `member_id` is accepted only with `is_new`, or if `issue_id` has handed it out.
+        """
         if (name, member_id) in self._issued:
             del self._issued[name, member_id]
             is_new = True
@@ -135,6 +138,7 @@ class ClassicCoordinator(Actor):
         group = self._groups.group(name)
         if group is not None and group.state == COMPLETING and group.leader == caller.member_id:
             return _after(self.submit(Assign(name, caller.member_id, caller.generation, assignments)), wait)
+        # Other members log nothing. Raft's ReadIndex confirms that this node still leads and is up to date.
         return _after(self._replica.read_index(), wait)
 
     def heartbeat(self, name: str, caller: Caller) -> Promise[None]:
@@ -160,7 +164,10 @@ class ClassicCoordinator(Actor):
     # Waiting requests
 
     def _poll_join(self, name: str, member_id: str, profile: MemberProfile, previous_id: str) -> Joined | None:
-        """`previous_id` is the previous member id of a static member that has restarted, or empty."""
+        """Return the response to a join, or None while the group waits for other members.
+
+        `previous_id` is the result of the Join command: a restarted static member's old member id, or else "".
+        """
         self._groups.member(name, member_id, profile.instance_id)  # raises if the member was removed
         group = self._groups.group(name)
         assert group is not None
@@ -278,7 +285,10 @@ class ClassicCoordinator(Actor):
             self._set_deadline(self._sessions, key, TIMEOUT_RETRY_MS)
 
     def _retry_rebalance_timeout(self, name: str, done: Promise[Any]) -> None:
-        """Time the phase again if it goes on: the command failed, or only absent static members remain."""
+        """Set a new deadline if a phase is still running after its timeout.
+
+        Either the command has failed, or it has kept the phase because only absent static members remain.
+        """
         group = self._groups.group(name)
         if group is not None and name in self._timed_phases and name not in self._rebalances:
             has_failed = done.error is not None

@@ -1,7 +1,8 @@
 """Limits the time that a fair queue spends on delivering records out of order.
 
-A record that overtakes others needs its own range in a lease, and often its own batch from disk. That is up to a
-thousand times the cost of the next record by age. Costs are estimated, to keep the simulator deterministic.
+In a fair queue, tenants take turns, so a quiet tenant's record may overtake older ones. Such a record needs its
+own offset range in a lease, and often its own batch from disk. That costs up to a thousand times as much as
+delivering the oldest record. Costs are estimated and not measured, to keep the simulator deterministic.
 """
 
 from __future__ import annotations

@@ -1,7 +1,11 @@
 """The leader's side of a dead-letter exchange: routes dead letters once, then sends them to each target.
 
 Dead letters wait in the partition's replicated outbox. Their targets are committed before anything is sent, so a
-new leader sends the same batches even if the bindings have changed. A target is identified by its Raft group.
+new leader sends the same batches even if the bindings have changed. A *target* is a queue or topic that the
+exchange routes to, and is identified by the Raft group of its first partition. A *copy* is one dead letter, or one
+range of them, for one target.
+
+The mover sends as an idempotent producer, with separate sequence numbers for each target.
 """
 
 from __future__ import annotations
@@ -48,8 +52,8 @@ PENDING_COPIES_MAX = 20_000
 SENDS_MAX = 32
 """Maximum batches that one partition builds and sends at a time."""
 PART_ATTEMPTS = 3
-"""Maximum sends in a row to one target. After the whole batch is refused, a second send may carry the part that
-fits, and a third the part that the target has from an earlier attempt.
+"""Maximum sends in a row to one target. The first has the whole batch. If the target refuses it, the second has
+the first records that fit. If the target already has more than those, the third repeats exactly what it has.
 """
 FULL_RETRY_MS = 10
 """The first delay before a target at its length limit is tried again. It doubles up to MOVE_RETRY_MS."""
@@ -89,7 +93,7 @@ class ExchangeMover:
         self._traffic = traffic
         self._term = 0  # 0 while this replica does not lead
         self._problem_by_task: dict[int, str] = {}
-        """Has a key (a target or ROUTING) for each running task. The value is the error that blocks it, or ""."""
+        """Maps each running task's key (a target or ROUTING) to the error that blocks the task, or to ""."""
         self._send_slots = trio.Semaphore(SENDS_MAX)
 
     @property
@@ -119,8 +123,8 @@ class ExchangeMover:
             return False
         if key != ROUTING:
             return key in outbox.routed.pending
-        # `former` is a dead-letter queue that the exchange has replaced. The next batch may have been sent there
-        # already, so routing waits until that queue has stored or refused the batch.
+        # The "head" is the outbox's next batch. `former` is the dead-letter queue that was set before the
+        # exchange. The head may have been sent there already, so wait until that queue has stored or refused it.
         if outbox.former:
             return False
         has_room = outbox.routed.copies < PENDING_COPIES_MAX
@@ -174,7 +178,7 @@ class ExchangeMover:
                 for record in await read_records(self._source, offset, min(entry.last, offset + MOVE_RECORDS)):
                     targets, is_cycle = await self._targets(route, entry, record)
                     if must_have_target and not targets and not is_cycle:
-                        if choices:
+                        if choices:  # route the earlier records now; the next call raises for this one
                             return choices
                         raise Unavailable("a dead letter has no route; bind a queue to the dead-letter exchange")
                     # Neighbours with the same outcome share a choice, but only within one outbox entry.
@@ -198,11 +202,12 @@ class ExchangeMover:
         queue = self._origin.queue
         headers = record.headers
         counts = death_counts(headers, route, queue, REASONS[entry.reason], entry.log_time_ms)
+        # As in RabbitMQ, a headers exchange can match the x-first-death-* and x-last-death-* headers.
         deaths = [(name, value.encode()) for name, value in first_and_last_deaths(counts).items()]
         matches = await self._router.match(
             queue, route.exchange, routing_keys(headers, route), [*headers, *deaths]
         )
-        cycle = cycle_queues(counts)
+        cycle = cycle_queues(counts)  # the queues to which the record must not return
         targets = sorted(match.groups[0] for match in matches if match.name not in cycle)
         is_cycle = bool(matches) and not targets
         return targets, is_cycle
@@ -239,6 +244,7 @@ class ExchangeMover:
             except PlaitError as error:
                 records = _acceptable_records(error, sequence)
                 may_accept_prefix = 0 < records <= total
+                # Below feature level 7, the log has no command that confirms only a part of a batch.
                 if attempt == PART_ATTEMPTS or not may_accept_prefix or self._context.features() < LEVEL_7:
                     raise
         return records

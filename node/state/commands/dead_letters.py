@@ -39,7 +39,7 @@ def set_target(
     state.outbox.set_target(queue, version)
     shared = state.shared.get(QUEUE_SUBSCRIPTION)
     budget = DISCARD_RUNS_MAX
-    if shared is None or state.outbox.target.queue:
+    if shared is None or state.outbox.target.queue:  # there are no messages, or they still have a target
         return
     while state.outbox.has_head and budget > 0:
         is_requeued = requeue and state.outbox.head().reason == DELIVERIES
@@ -65,10 +65,12 @@ def pin_target(state: State, _: int, log_time_ms: int, subscription: str, queue:
 
 @command(312, since=8)
 def fence_outbox(state: State, _: int, log_time_ms: int, producer_id: int, epoch: int, sequence: int, /) -> None:
-    """Make this queue, a former target of another partition's outbox, refuse that outbox's batch at `sequence`.
+    """Make this queue refuse a batch of dead letters that may still be in flight to it.
 
-    Does nothing if the batch is already stored here. A copy that this queue's leader proposed before the command
-    was applied is still stored, and the sender's retry then finds it.
+    Unlike the other commands, this one runs in the former target. The outbox sends as the idempotent producer
+    `producer_id`, and the batch begins at `sequence`. Does nothing if the batch is already stored here.
+
+    If this queue's leader had already proposed the batch, it is stored after all, and the sender's retry finds it.
     """
     known = state.producers.get(producer_id)
     if known is not None:
@@ -77,7 +79,8 @@ def fence_outbox(state: State, _: int, log_time_ms: int, producer_id: int, epoch
         newest_sequence, _, _ = known.batches[-1]
         if known.epoch == epoch and newest_sequence == sequence:  # the batch is stored
             return
-    # Raise the epoch by recording an empty batch, after which that epoch still starts at sequence 0.
+    # Fence the producer by recording a batch of the next epoch. The batch is empty, so that the new epoch's first
+    # real batch can still have sequence number 0.
     state.producers.record(
         producer_id,
         epoch + 1,

@@ -36,7 +36,10 @@ class Declaration(Struct, frozen=True):
     cost: int | Callable[..., int] = 1
     """The share of ENTRY_RANGES_MAX that it takes, or a function of (`Costs`, *arguments) that estimates that."""
     settles: bool = False
-    """Whether its arguments begin (subscription, items), and it can be split by items with the same effect."""
+    """Whether it settles leases, like an ack.
+
+    Its arguments then begin with (subscription, items), and the leader may split it into several by its items.
+    """
     step: int | None = None
     """If the work is unbounded, the number of a command that does one bounded step of it. The leader proposes that
     one instead, repeatedly, with the same arguments followed by a budget.

@@ -1,8 +1,10 @@
 """Command handlers that requeue records after a deadline, a consumer disconnect or a node restart.
 
 The `_step` variants do a bounded amount of work and return True if more may remain. `@command(6, step=65)` means
-that the leader proposes the bounded command 65 in place of command 6. A variant's `*step` holds its last
-arguments, which `_loss_and_budget` decodes.
+that the leader proposes the bounded command 65 in place of command 6. A variant's last arguments, `*step`, are a
+`Loss` and a work budget. The `Loss` says how the leases ended, which decides whether those deliveries count.
+
+`state.shared` has the queue, or a topic's shared subscriptions. `state.usage` tracks the attached consumers.
 
 An "incarnation" identifies one run of a node's process, and rises with each restart.
 
@@ -101,7 +103,7 @@ def _loss_and_budget(step: tuple[Any, ...]) -> tuple[Loss, int]:
 def _is_stale(consumer: str, node: int, incarnation: int) -> bool:
     """Return whether the consumer connected through `node` before that node restarted as `incarnation`."""
     connection = connection_of(consumer)
-    if not connection:
+    if not connection:  # the lease belongs to no connection, so a restart does not end it
         return False
     own_node, own_incarnation, *_ = connection
     return own_node == node and own_incarnation < incarnation
