@@ -1,9 +1,16 @@
 """The records and object names of an archive: backup formats 2 and 3 (docs/reference/backup-format.md).
 
-A *checkpoint* is one numbered, incremental backup in an archive. A *pack* is a stored object that holds many
-compressed *blobs*. An *extent* is a blob with the messages of one range of offsets. A partition's *tier* is its
-old records, which only the archive has. It is divided into *spans*, and each span has a stored *list* of its
-extents. An *offer* proposes new or replacement spans to a partition.
+A *checkpoint* is one numbered, incremental backup in an archive. Its data is in compressed *blobs*, and a *pack*
+is a stored object that holds many of them. An *extent* is a blob with the messages of one range of offsets.
+
+    checkpoint
+        index: one `SavedPart` for each Raft group
+            state: blobs
+            extents: the messages that the nodes have too
+            tier: the old messages, which only the archive has
+                spans: each has a stored list of extents
+
+With an *offer*, the archiver proposes new or replacement spans to a partition.
 
 A cluster's *feature level* rises once all its nodes run a release that supports the new level. Plait 0.3 has level
 8, and 0.4 has level 9.
@@ -49,9 +56,9 @@ class SavedPart(Struct, array_like=True, frozen=True, gc=False):
     tier: Tier = NO_TIER
     """The tier in the saved state."""
     has_tier_copy: bool = False
-    """Whether `extents` cover the tier too, because the nodes use another archive."""
+    """Whether `extents` include a copy of the tier's records, because the tier is in another archive."""
     offer: Offer | None = None
-    """A pending offer. Checkpoints repeat it while the partition could accept it, which protects its packs."""
+    """A pending offer. Each checkpoint repeats it while it could still be accepted, so that its packs are kept."""
 
     @property
     def spans(self) -> tuple[Span, ...]:
@@ -140,12 +147,12 @@ class Checkpoint(Struct, frozen=True):
     deltas: list[Blob]
     """Each blob holds a `Delta`. Applied in order to an empty index, they give this checkpoint's index."""
     lent: dict[int, int] = {}
-    """By Raft group: the last checkpoint in which a restored topic used that group's tier packs.
+    """Maps a Raft group to the last checkpoint in which a restored topic used that group's tier packs.
 
     Only version 0.3 uses this, to keep those packs. In format 2, the writer carries it over to allow a downgrade.
     """
     archive_id: str = ""
-    """A random id that changes only with `--take-over`. This and the next two ids are empty in format 2."""
+    """A random id that changes only with `--take-over`. Format 2 leaves it, `id` and `parent_id` empty."""
     id: str = ""
     parent_id: str = ""
     """The id of the previous checkpoint."""

@@ -45,7 +45,7 @@ def shared_packs(size_bytes: int, batches: int) -> PackKind:
 
 
 def own_packs(group: int) -> PackKind:
-    """Return the kind for a busy tiered partition, whose readers then get several extents per request."""
+    """Return the kind that gives a busy tiered partition its own packs, so that a read gets several extents."""
     return PackKind("extents of one tiered partition", f"{TIER_MARK}{group}")
 
 
@@ -59,7 +59,7 @@ class _OpenPack(Struct):
 
 
 class PackWriter:
-    """A blob is stored once `flush` has returned. A pack whose upload fails is kept, and sent again."""
+    """Writes blobs. They are durable once `flush` has returned. A pack whose upload fails is sent again later."""
 
     def __init__(self, archive: Archive, random: Random, number: int) -> None:
         self._archive = archive

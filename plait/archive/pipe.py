@@ -19,7 +19,11 @@ class Frame(NamedTuple):
     number: int
     """The same in a request and its response."""
     is_error: bool
-    """From the broker: the request failed. From the child: it has ended, with any error text as the payload."""
+    """In a frame from the broker, this means that the request has failed.
+
+    In a frame from the child, it means "I have ended", even after a success. The payload is then the error
+    message, or empty if the child succeeded.
+    """
     payload: bytearray
 
 

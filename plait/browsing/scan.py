@@ -38,7 +38,7 @@ SEARCH_WIDTH = 125
 """Offsets in the first window of a search."""
 _Rank = tuple[bool, int, int]
 _UNOPENED: Position = OFFSET_MAX, UNREAD
-"""The position of a partition that was unavailable on every page so far."""
+"""The position of a partition that no page has read yet: on the first page, or because it was unavailable."""
 
 
 class Query(Struct, frozen=True):
@@ -83,7 +83,8 @@ async def scan(
     async def open_partition(number: int) -> None:
         position = resumed.get(number, _UNOPENED)
         resume_at, time_ms = position
-        low, high, end = await _range(source, number, query, None if position == _UNOPENED else resume_at)
+        is_resumed = position != _UNOPENED
+        low, high, end = await _range(source, number, query, resume_at if is_resumed else None)
         ends[number] = end
         scans[number] = PartitionScan(number, low, high, time_ms, query.order == "newest", width)
 
@@ -96,13 +97,14 @@ async def scan(
         # There is nothing to read, but only a read checks the permission and that the subscription exists.
         await source.read(opened[0], ends[opened[0]], count=1, max_bytes=0)
     messages = await _merge(source, ordered, query)
+    # Build the next page's cursor.
     unfinished = next((scanner for scanner in ordered if not scanner.is_done), None)
-    if unfinished is None and query.order != "tail":
+    if unfinished is None and query.order != "tail":  # this is the last page
         after = None
-    elif unfinished is not None and query.order == "offset":
+    elif unfinished is not None and query.order == "offset":  # partitions are read in turn, so one is enough
         next_offset, _ = unfinished.position
         after = f"{unfinished.partition}:{next_offset}"
-    else:
+    else:  # a merge needs every partition's position, and one that was left out keeps its old one
         reached = resumed | {number: scans[number].position for number in opened}
         after = format_positions(query.order, topic_id, [reached.get(number, _UNOPENED) for number in numbers])
     scanned = sum(scanner.scanned for scanner in ordered)
@@ -160,11 +162,12 @@ async def _range(source: Source, partition: int, query: Query, resume_at: int | 
         bounds = await source.locate(partition, max(0, since_ms))
     else:
         bounds = await source.locate(partition, "start")
-    low = bounds.offset
+    low = bounds.offset  # the offset that `locate` has found
     high = bounds.end
     offset = query.offset
     if offset is not None and offset < 0:
         offset += bounds.end
+    # A backward scan starts at `high`, and a forward scan at `low`. A cursor overrides the query's start.
     if is_backward:
         if resume_at is not None:
             high = min(high, resume_at)
@@ -221,6 +224,7 @@ async def _merge(source: Source, scans: Sequence[PartitionScan], query: Query) -
             message = first.matches.popleft().message
             messages.append(message)
             size_bytes += size_of(message.record)
+        # It must read more. End the page instead if the user's quota or one of the page's limits is used up.
         elif first.is_throttled or _is_over_budget(cost, query) or is_past_deadline():
             break
         else:

@@ -137,8 +137,9 @@ class Transaction:
         accumulator.add(data, key, pairs, timestamp_ms, partition)
         if partition not in accumulator.joined:
             self._to_join[to.name, partition] = None
-            has_full_batch = accumulator.buffered_bytes > 0  # open batches are not counted
-            if has_full_batch:  # it can be sent before the commit
+            # Joining can wait for the commit, unless a full batch is ready to be sent earlier.
+            has_full_batch = accumulator.buffered_bytes > 0  # batches that are still filling are not counted
+            if has_full_batch:
                 await self._join()
         if accumulator.is_full:
             await accumulator.wait_for_space()
@@ -152,7 +153,8 @@ class Transaction:
         self._check_open()
         # The reservation fails if the message has already been acked, nacked or rejected.
         if message.reserve_settlement():
-            # The tracker's incarnation changes when the broker drops the consumer, which ends all its leases.
+            # The tracker holds a consumer's leases. Its incarnation changes when the broker drops the consumer,
+            # which ends them all.
             if message.lease.incarnation != message.lease.tracker.incarnation:
                 self._failure = lease_lost(message.partition, message.offset, "ack")
                 raise self._failure
@@ -160,7 +162,7 @@ class Transaction:
             self._unsent_acks.append(message)
             self._all_acks.append(message)
             self._to_join[message.lease.tracker.source, message.partition] = None
-        elif not any(acked is message for acked in self._unsent_acks):
+        elif not any(acked is message for acked in self._unsent_acks):  # repeating an ack here is harmless
             # The message was settled outside this transaction, so a commit could repeat its work.
             self._failure = LeaseLost(
                 f"The message at offset {message.offset} of partition {message.partition} was already "
@@ -192,11 +194,13 @@ class Transaction:
         Raises LeaseLost, StaleGeneration, TransactionAborted, ProducerFenced or a publish error if the transaction
         was aborted. Raises OutcomeUnknown if no broker reported the outcome before the deadline.
         """
+        # `_check_open` raises for misuse, such as a second commit, and for an earlier `_failure`. Only the latter
+        # must abort the transaction, so it is left to the second call, inside the `try`.
         must_abort = not self._ended and self._failure is not None
         if not must_abort:
-            self._check_open()  # misuse, such as a second commit, raises without an abort
+            self._check_open()
         try:
-            self._check_open()  # an earlier `_failure` is raised here, so that the transaction is aborted below
+            self._check_open()
             self._committing = True
             await self._prepare()
         except PlaitError as error:
@@ -233,7 +237,7 @@ class Transaction:
             await self.commit()
         elif isinstance(error, Exception):
             await self.abort()
-        else:
+        else:  # cancelled or interrupted
             self._abort_soon()
 
     def _begin_request(self) -> BeginTransaction:
@@ -276,8 +280,8 @@ class Transaction:
         for accumulator in self._accumulators.values():
             accumulator.flush()
         if any(message.deliveries > 1 for message in self._unsent_acks):
-            # This is a retry, so the publishes may fail again. Learn that before the acks lock their messages,
-            # because the broker requeues a locked message without a retry delay.
+            # A message was redelivered, so an earlier attempt has failed, and the publishes may fail again. Find
+            # that out before the acks lock their messages: an abort requeues a locked message without any delay.
             await self._wait_for_publishes()
         await self._lock_acks()
         await self._stage_offsets()
@@ -413,7 +417,7 @@ class Transaction:
         """End the transaction in this client, and nack the messages whose acks were never sent."""
         self._ended = True
         for message in self._unsent_acks:
-            # A `Worker` nacks its own messages, so that its retry delay applies.
+            # `keep_after_abort` is True for a `Worker`'s message. The worker nacks it, with its own retry delay.
             if isinstance(message, Leased) and message.keep_after_abort():
                 self._all_acks = [acked for acked in self._all_acks if acked is not message]
             else:

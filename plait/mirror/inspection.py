@@ -1,7 +1,10 @@
-"""The commands that change nothing: the dry run, and the comparison of both brokers.
+"""The `plait mirror` commands that change nothing: the dry run, and the comparison of both brokers.
 
-A "name" is a queue, topic or stream, and `task.previous` is Plait's record of its last mirror. `link.guard(task)`
-catches a permanent error and stores it in `task.problem`, which stops only that task.
+A mirror copies between Plait and another broker. Its *route* identifies that broker and the direction.
+
+A "name" is a queue, topic or stream. An `Item` describes one at the source, and a task is the work of copying it.
+`task.previous` is Plait's record of the name's last mirror. `link.guard(task)` catches a permanent error and
+stores it in `task.problem`, which stops only that task.
 """
 
 from __future__ import annotations
@@ -79,7 +82,7 @@ def _compare_all(link: Link) -> dict[str, list[str]]:
     """Return the differences between the brokers, by name, for the link's direction."""
     context = link.context
     differences = {}
-    for name, local in context.local.items():
+    for name, local in context.local.items():  # Plait's own queues and topics
         record = context.mirrored.get(local.name)
         is_on_this_route = record is not None and record.route == context.job.route
         if is_on_this_route and not local.is_queue and context.wants(name):
@@ -93,7 +96,7 @@ def _compare_all(link: Link) -> dict[str, list[str]]:
                 differences[item.name] = ["it is not mirrored"]
         elif task.previous.route.direction == context.job.direction:
             with link.guard(task):
-                if task.previous.identity != item.identity:
+                if task.previous.identity != item.identity:  # the source has recreated it since it was mirrored
                     raise admission.recreated_error(context, task)
                 differences[item.name] = link.compare(task)
             compared.append(task)

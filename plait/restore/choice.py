@@ -58,9 +58,9 @@ LATEST = When()
 async def choose_archive(archives: list[Archive], target: Target | None, *, prefers_own: bool) -> Archive:
     """Choose among the archives of several clusters in one store. Raises BackupInvalid if that is ambiguous.
 
-    An archive whose restore has begun comes first. Next, with `prefers_own`, comes the target cluster's own
-    archive. Without it, the other clusters' come next, because the target is a new cluster whose own archive is
-    still empty.
+    If a restore from one of them has begun, that one is chosen. Otherwise `prefers_own` chooses the target
+    cluster's own archive. Without that flag, the target is a new cluster whose own archive is still empty, so the
+    choice is among the other archives.
     """
     if target is None or len(archives) == 1:
         return only_one(archives)
@@ -79,7 +79,10 @@ async def choose_archive(archives: list[Archive], target: Target | None, *, pref
 
 
 async def cluster_id_of(archive: Archive) -> str:
-    """Return the id in the checkpoints, because a copy's folder can have any name."""
+    """Return the id of the cluster that wrote an archive.
+
+    It is read from a checkpoint, because a copy's folder can have any name. The folder's name is the fallback.
+    """
     with suppress(BackupInvalid):  # another cluster may have another encryption key
         return (await _last_readable(archive)).cluster_id
     return archive.cluster_id
@@ -132,7 +135,7 @@ async def newest_first(archive: Archive, after: int = 0, *, sparse: bool = False
             return
         yield number
         oldest = await archive.first_number(after)
-        if not 0 < oldest < number:
+        if not 0 < oldest < number:  # no older one is left
             return
         number = await _last_between(archive, oldest, number - distance)
         if sparse:
@@ -141,7 +144,8 @@ async def newest_first(archive: Archive, after: int = 0, *, sparse: bool = False
 
 async def _last_between(archive: Archive, known: int, limit: int) -> int:
     """Bisect for the highest checkpoint number up to `limit`. Checkpoint `known` exists, and is the fallback."""
-    probe = limit - 1  # gaps are rare, so try the limit itself first
+    # Each step asks for the first number after `probe`. Gaps are rare, so the first step looks for `limit` itself.
+    probe = limit - 1
     while known < limit:
         next_number = await archive.first_number(after=probe)  # 0 if there is none
         if 0 < next_number <= limit:
@@ -172,7 +176,7 @@ async def _check_is_past(archive: Archive, time_ms: int, now_ms: int) -> None:
     if time_ms <= now_ms + FUTURE_MS_MAX:
         return
     last = await _last_readable(archive)
-    if time_ms > last.time_ms:  # otherwise only the clock is behind
+    if time_ms > last.time_ms:  # otherwise the archive has reached that time, and `now_ms` is merely behind
         raise BackupInvalid(
             f"{format_time(time_ms)} is in the future: it is now {format_time(now_ms)}; nothing was written: "
             "check the date and the time zone, or give no time for the latest checkpoint"

@@ -6,9 +6,10 @@ A *marker* is an empty topic that shows which backup a whole cluster is being re
 *loading*, and refuses publishes, until it is restored. A *standby* is a cluster that keeps loading another
 cluster's archive until it is promoted.
 
-A *checkpoint* is one incremental backup in an archive. `target` describes the cluster as it was before this run.
+A *checkpoint* is one incremental backup in an archive. An *entry* is one definition, such as a queue or a user.
+`target` describes the cluster as it was before this run, and `existing` has its entries.
+
 A *source id* records which saved queue or topic a loading one comes from.
-`backup.share_tiers` decides whether records in tiered storage can stay in the archive, and writes nothing.
 """
 
 from __future__ import annotations
@@ -63,11 +64,12 @@ class Restore:
         """The cluster's own users and settings that took precedence over those in the backup."""
         self.warnings: list[str] = []
         self.paused: list[str] = []
-        """The queues and topics whose expiry it has left paused."""
+        """The queues and topics whose expiry this run has left paused."""
 
     async def everything(self, backup: Backup) -> None:
         """Load a whole backup into an empty cluster, or resume that."""
         self.check_is_free(backup, backup.manifest.id)
+        # This decides whether records in tiered storage can stay in the archive. It writes nothing.
         await backup.share_tiers(self.cluster)
         await self.check_settings(backup)
         if not self.target.markers:  # otherwise the run that wrote the marker has verified the backup
@@ -97,7 +99,7 @@ class Restore:
         """Check that the nodes' logins and limits suit a whole backup."""
         # An AuthenticationEntry is present in the entries of a cluster that requires logins.
         loses_logins = AuthenticationEntry() in backup.definitions and AuthenticationEntry() not in self.existing
-        # This backup's marker shows that an earlier run has passed this check.
+        # A marker is named after its backup's id. If this backup has one, an earlier run has passed this check.
         may_lose_logins = self._allow_anonymous or backup.manifest.id in self.target.markers
         if loses_logins and not may_lose_logins:
             raise BadRequest(
@@ -121,8 +123,9 @@ class Restore:
         self.has_written = True
 
         if self.target.markers:
-            # Delete before writing the marker. Version 0.3 does not record a partition's checkpoint, so a later
-            # run that finds the marker assumes that all remaining partitions belong to this backup.
+            # An earlier run has left queues and topics. Delete those that do not suit this backup, and only then
+            # write its marker. Version 0.3 does not record a partition's checkpoint, so a later run that finds
+            # the marker assumes that all remaining partitions belong to this backup.
             loading = await self._mark_as_loading(misfits, marker)
             await loader.drop_others(loading, misfits)
         await put_marker(self.cluster, marker)
@@ -192,7 +195,7 @@ class Restore:
         """Leave out the names in use. The broker refuses them too, but only after others have been written."""
         # A name that an interrupted run was loading from this backup exists, but does not count as in use.
         continued = Loader(self.cluster, backup, scope="single", names=names).continued(self.target.loading)
-        # Each name in use, with its description for the error.
+        # Maps each new name that is in use to its description for the error.
         live = {
             new: repr(new) for old, new in names.items() if new in self.existing_topics and old not in continued
         }

@@ -101,7 +101,7 @@ async def restore_checkpoint(
             await _continue_cluster(restore, archive, backup, when)
             return checkpoint, backup.manifest
         return checkpoint, await restore_backup(restore, backup, selection)
-    except Damaged:
+    except Damaged:  # objects also go missing when the archiver deletes an expired checkpoint
         if not await backup.has_expired():
             raise
         restore.target = await restore.cluster.run(DescribeTarget())
@@ -110,7 +110,10 @@ async def restore_checkpoint(
 
 
 async def _choose(restore: Restore, archive: Archive, when: When) -> Checkpoint:
-    """Choose a checkpoint. An age counts from the cluster's clock, which is likelier to match the archive's."""
+    """Choose a checkpoint, and warn if archiving has stopped or this machine's clock is off.
+
+    "Now" is by the cluster's clock, which is likelier than this machine's to match the archive's times.
+    """
     local_ms = local_time_ms()
     now_ms = restore.target.time_ms or local_ms
     checkpoint = await choose_checkpoint(archive, when, now_ms, restore.warnings)
@@ -134,7 +137,7 @@ def local_time_ms() -> int:
 
 
 async def restore_for_node(cluster: Cluster, url: str, key: bytes, job: RestoreJob) -> None:
-    """Carry out a request of the HTTP API, and put the outcome into `job`."""
+    """Carry out a request of the HTTP API, and put the outcome into `job`. `key` decrypts the archive at `url`."""
     request = job.request
     if request.into_existing:
         selection = Selection((request.name,), into=request.new_name)
@@ -196,8 +199,8 @@ async def _find_interrupted(restore: Restore, archive: Archive, selection: Selec
         backup_ids = [target.loading[name] for name in names if name in target.loading]
     numbers = checkpoint_numbers(backup_ids, await cluster_id_of(archive)) if backup_ids else set()
     origin = None
-    # From version 0.4, partitions record their origin. With --into, it may be the only trace of the checkpoint,
-    # because the staging queue may have finished loading.
+    # From version 0.4, partitions record their origin. With --into, look for one even if `numbers` is empty: a
+    # staging queue that has finished loading is no longer in `loading`.
     if target.knows_origins and (numbers or selection.into):
         origin = await find_origin(restore.cluster, names)
     if origin and origin.number:  # the number is 0 for a backup directory
@@ -216,7 +219,8 @@ async def _choose_again(
     number = interrupted.numbers[0]
     advice = _how_to_change(selection, interrupted.names)
     # A fixed `when` is a number or a time, which means the same checkpoint in every run.
-    is_repeated = not when.is_fixed and when.label == (interrupted.request or LATEST.label)
+    first_request = interrupted.request or LATEST.label
+    is_repeated = not when.is_fixed and when.label == first_request
     if is_repeated and len(interrupted.numbers) == 1:
         if await archive.has_expired(number):
             raise BackupInvalid(f"an interrupted restore needs checkpoint {number}, which has expired; {advice}")
@@ -248,6 +252,7 @@ async def _continue_cluster(restore: Restore, archive: Archive, backup: Archived
         survey.check_history(archive, backup.checkpoint.number)
     await backup.share_tiers(restore.cluster)
     await restore.check_settings(backup)
+    # Skip verification only if an earlier run has verified this same checkpoint, and nothing is loaded again.
     if survey.misfits or backup.manifest.id not in restore.target.markers:
         await backup.verify(held=survey.held)
     restore.warnings += backup.unreadable_tiers(survey.tiered)

@@ -1,8 +1,8 @@
 """Compares what a standby or an interrupted restore holds with a checkpoint. It changes nothing.
 
-A *checkpoint* is one numbered, incremental backup, and a *history* is one cluster's unbroken chain of them. A
-partition's *import* receives its message batches, and then its snapshot. Its *origin* is the latest checkpoint
-that has changed it.
+A *checkpoint* is one numbered, incremental backup, and a *history* is one cluster's unbroken chain of them. Each
+partition is restored by an *import*, which receives the message batches and then a snapshot. The import's *origin*
+is the latest checkpoint that it has received data from. Its `export_id` identifies the saved partition.
 
 An import can move on to a later checkpoint of the same history, unless its snapshot has begun to arrive. A queue
 or topic with a partition that cannot reach the wanted checkpoint is a *misfit*: the restore deletes it, and loads
@@ -32,12 +32,13 @@ from plait.wire.errors import InUse, NotFound, Unavailable
 class Survey(Struct):
     misfits: set[str] = set()
     held: dict[tuple[str, int], int] = {}
-    """By name and partition, except for misfits: the offset below which the cluster has the batches."""
+    """Maps (name, partition) to the offset below which the cluster has the batches. Misfits are left out."""
     tiered: set[str] = set()
     """The topics, except for misfits, whose old records an earlier run has left in the archive."""
     reached: int = 0
     """The highest checkpoint number that the cluster's data is known to have reached."""
     is_other_history: bool = False
+    """Whether the cluster's data comes from another history than the wanted checkpoint's."""
 
     def check_history(self, archive: Archive, number: int) -> None:
         """Raise BackupInvalid if loading checkpoint `number` would replace the data of another archive."""
@@ -62,15 +63,16 @@ class Survey(Struct):
 async def take_survey(
     cluster: Cluster, target: Target, archive: Archive, backup: ArchivedBackup, opened: Iterable[str] = ()
 ) -> Survey:
-    """Survey the loading queues and topics, and those in `opened`, which a restore may have finished.
+    """Survey the loading queues and topics, and also those in `opened`, which an earlier run may have finished.
 
     Raises InUse if loading the checkpoint would delete messages that clients have published to this cluster.
     """
     checkpoint = backup.checkpoint
     begun = checkpoint_numbers(target.markers, checkpoint.cluster_id)
-    is_resumed = begun == {checkpoint.number}
+    is_resumed = begun == {checkpoint.number}  # all earlier runs were restoring this same checkpoint
     is_newest = not await archive.last_number(after=checkpoint.number)
-    # `loading` maps each name to a source id. That id contains the number of the underlying full backup.
+    # `loading` maps each name to a text that identifies the saved topic. It contains the number of the full
+    # backup that the topic's checkpoint builds on, so the cluster has reached at least that number.
     full_copies = checkpoint_numbers(target.loading.values(), checkpoint.cluster_id)
     survey = Survey(reached=max(full_copies, default=0))
     if not target.knows_origins:  # some node runs version 0.3, and cannot describe its imports
@@ -90,7 +92,8 @@ async def take_survey(
         survey.reached = max(survey.reached, latest.number)
         survey.is_other_history = not await is_same_history(archive, backup.origin, latest)
 
-    continued = Loader(cluster, backup, "cluster").continued(target.loading)  # loading from the same saved topic
+    # The names that are loading from the same saved topic as the one in this checkpoint.
+    continued = Loader(cluster, backup, "cluster").continued(target.loading)
     for name, statuses in imports.items():
         if name in target.loading:
             fits = name in continued and len(statuses) <= backup.topics[name].settings["partitions"]
@@ -110,7 +113,8 @@ async def take_survey(
             elif not _can_reach(status, backup.origin, is_resumed=is_resumed, is_newest=is_newest):
                 fits = False
             elif saved.spans and status.start > saved.tier.start:
-                # The saved partition has tiered records (`spans`), and the import has skipped some or all of them.
+                # The partition has old records that only the archive stores (its tier), and the import began
+                # after the first of them.
                 survey.tiered.add(name)
         if fits and not survey.is_other_history:
             survey.held |= {(name, partition): status.end for partition, status in enumerate(statuses)}
@@ -134,9 +138,12 @@ def _check_unused(misfits: set[str], imports: dict[str, list[ImportStatus]], num
 def _can_reach(status: ImportStatus, wanted: Origin, *, is_resumed: bool, is_newest: bool) -> bool:
     """Return whether an import from the same history can end in the state of `wanted`.
 
-    One that has followed a later checkpoint cannot: it has freed, or never received, what was consumed meanwhile.
+    It cannot if it has followed a later checkpoint, because it lacks the messages that were consumed in between.
+    `is_final` means that its snapshot has begun to arrive.
     """
-    if status.origin is None:  # version 0.3 recorded none
+    # Version 0.3 recorded no origin. Such an import must be from this checkpoint, or else be able to move on and
+    # have no later checkpoint that it could be from.
+    if status.origin is None:
         return is_resumed or (is_newest and not status.is_final)
     return status.origin.leads_to(wanted, is_final=status.is_final)
 
@@ -145,7 +152,8 @@ async def is_same_history(archive: Archive, wanted: Origin, loaded: Origin) -> b
     """Return whether `loaded` can be from the archive of `wanted`, wherever that is stored now."""
     if loaded.archive_id and wanted.archive_id and loaded.archive_id != wanted.archive_id:
         return False
-    # Older checkpoints have no id, and two copies with one id can have been continued separately.
+    # Older checkpoints have no id, and two copies with one id can have been continued separately. So also compare
+    # the time of the loaded checkpoint, if this archive can still read it.
     with suppress(Damaged):
         return (await archive.checkpoint(loaded.number)).time_ms == loaded.time_ms
     return True

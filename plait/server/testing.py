@@ -1,6 +1,7 @@
 """Sets up `plait serve --testing`, whose HTTP controls move time, inject faults and restart the broker.
 
-The server's core is deterministic, so this module does the controls' file access and the restart itself.
+The controls (node/testing/) are part of the deterministic core, which does no I/O of its own. So this module
+accesses files for them, and restarts the process.
 
 The controls can delete data, so they exist only with --testing, in a data directory that has its marker file. The
 *journal* is their record of the published messages, for tests to inspect.
@@ -56,7 +57,7 @@ class FileLog:
     def append(self, *event: object) -> list[list[Any]]:
         # The leading newline ends any partial line that a killed node has left.
         os.write(self._file, b"\n%b\n" % msgspec.json.encode(event))
-        return self._read_until(os.lseek(self._file, 0, os.SEEK_CUR))
+        return self._read_until(os.lseek(self._file, 0, os.SEEK_CUR))  # up to and including this event
 
     def truncate(self) -> None:
         if not self.is_shared:
@@ -122,8 +123,8 @@ class Testing:
         await trio.sleep(RESPONSE_S)
         flags = [f"--{name.replace('_', '-')}={address}" for name, address in self._addresses.items() if address]
         if self._settings.native.endswith(":0") and not self._settings.peer:
-            # The native port is now fixed, so the peer port would default to the next one, which may be taken.
-            # The original native address has port 0, so as the peer address it picks any free port.
+            # `flags` has fixed the native port. The peer port would then default to native + 1, which may be
+            # taken. To get any free peer port, pass the configured native address, which ends in ":0".
             flags.append(f"--peer={self._settings.native}")
         self._marker.write_bytes(msgspec.msgpack.encode(self.controls.journal))
         os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:], *flags])

@@ -4,9 +4,11 @@ The nodes no longer have these records, so the merger downloads them. It works o
 they share packs: one request then serves them all. It deletes nothing. The old packs go when the last checkpoint
 that needs them has expired.
 
-A *pack* is a stored object that holds many compressed *blobs*. An *extent* is a blob with the messages of one
-range of offsets. A partition's *tier* is its old records, which only the archive has. It is divided into *spans*,
-and each span has a stored *list* of its extents.
+    tier: a partition's old records, which only the archive has
+        span: a section of the tier, with a stored *list* of its extents
+            extent: the messages of one range of offsets, as a compressed *blob*
+
+A *pack* is a stored object that holds many blobs.
 
 A *checkpoint* is one numbered, incremental backup. The merger runs while one is being written. A *rewrite* is a
 run of extents that become one new extent.
@@ -61,7 +63,7 @@ class Merger:
         """Return replacements for some spans, by Raft group. Spans whose lists were never read are skipped."""
         replacements: dict[int, list[Span]] = {}
         windows = [window for saved in parts for window in self._windows(saved)]
-        # Large windows go first, or new small ones could use up the time of every checkpoint.
+        # Large windows go first. New small ones keep appearing, and could use up the time of every checkpoint.
         large = []
         small = []
         for window in windows:
@@ -81,7 +83,7 @@ class Merger:
                     if replacements and trio.current_time() > until_s:
                         return replacements
                     await self._merge_windows(download_group, replacements)
-        except StoreFailed:  # give up the merge, not the checkpoint, whose own writes reveal a lasting failure
+        except StoreFailed:  # the checkpoint goes on; if the failure lasts, its own writes will fail too
             return replacements
         self.has_backlog = False
         return replacements
@@ -127,7 +129,7 @@ class Merger:
         for window in windows:
             if not all(span in lists for span in window.spans):
                 continue
-            start = window.saved.tier.start
+            start = window.saved.tier.start  # retention has deleted the records before this offset
             extents = [extent for span in window.spans for extent in lists[span] if extent.end > start]
             rewrites = plan_rewrites(extents, self._findings.sparse_tier_packs, self._findings.damage)
             fits_in_fewer_spans = len(extents) <= (len(window.spans) - 1) * SPAN_EXTENTS
@@ -146,7 +148,7 @@ class Merger:
         for jobs in split_by_weight(all_jobs, job_bytes, DOWNLOAD_BYTES):
             data = await self._download([extent.blob for _, rewrite in jobs for extent in rewrite])
             for window, rewrite in jobs:
-                if all(extent.blob in data for extent in rewrite):
+                if all(extent.blob in data for extent in rewrite):  # skip a rewrite with a damaged extent
                     position = window.extents.index(rewrite[0])
                     window.extents[position : position + len(rewrite)] = await self._rewrite(rewrite, data)
         for window in windows:
@@ -168,7 +170,7 @@ class Merger:
         return data
 
     async def _rewrite(self, rewrite: Rewrite, data: dict[Blob, bytes]) -> list[Extent]:
-        """Return one new extent, or several if a restore could not send that many batches in a page."""
+        """Join the extents into one, or into several if they have more batches than a restore sends at once."""
         merged = []
         for extents in split_by_weight(rewrite, lambda extent: count_batches(data[extent.blob]), PAGE_BATCHES):
             joined = join_batches(data[extent.blob] for extent in extents)

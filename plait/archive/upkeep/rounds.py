@@ -6,8 +6,8 @@ agrees. Meanwhile the `Scrub` reads objects to find corrupt ones. A *hold* prote
 the cluster still reads.
 
 A *checkpoint* is one numbered, incremental backup. *Tiered* records are those that the nodes have offloaded, so
-that only the archive has them. A partition refers to them through *spans*, whose stored lists of blobs `SpanLists`
-caches.
+that only the archive has them. A partition refers to them through *spans*. Each span has a stored list of the
+blobs with its records, and `SpanLists` caches those lists.
 """
 
 from __future__ import annotations
@@ -56,10 +56,10 @@ class _Round(Struct):
     expiry: Expiry | None
     """Which checkpoints are kept. None if this round deletes no packs, and only looks for damage."""
     no_restore_after: int | None
-    """The latest checkpoint's number when the round saw that no restore was running.
+    """The number of the latest checkpoint at the moment when the round saw that no restore was running.
 
-    A restore may be about to use old tiered records, so deleting those requires a checkpoint after that moment.
-    None if a restore was running, or `expiry` is None.
+    A restore can bring old tiered records back into use, which only a later checkpoint shows. So deleting tiered
+    records requires a checkpoint above this number. None if a restore was running, or `expiry` is None.
     """
     references: References | None = None
     sweep: Sweep | None = None
@@ -88,10 +88,7 @@ class Upkeep:
         self._hold_warning = ""
         self._failed_reads: Counter[str] = Counter()
         self.is_merge_due = False
-        """Whether the next checkpoint should merge small blobs of tiered records.
-
-        It is set once per round's period.
-        """
+        """Whether the next checkpoint should merge small blobs of tiered records. Set once every `_period_s`."""
         self.failure = ""
         """Why the last step or round failed."""
 
@@ -115,6 +112,7 @@ class Upkeep:
             self.failure = f"old objects were not deleted or checked: {error.message}"
             if isinstance(error, ReadFailed):
                 self._count_failed_read(error)
+        # Keep only the lists of this checkpoint's spans cached, including spans that are only proposed so far.
         in_use = (saved.spans + saved.offered_spans for saved in index.values())
         self._lists.forget_lists_except({span.blob for spans in in_use for span in spans})
 
@@ -165,7 +163,7 @@ class Upkeep:
         self._end_round()
 
     async def _begin_round(self, latest: Checkpoint, until_s: float) -> _Round | None:
-        """Delete the expired checkpoints. Return None if that needs more time."""
+        """Delete the expired checkpoints, and return the new round. Return None if `until_s` came first."""
         oldest_listed = await self._archive.first_number() or latest.number
         expiry = None
         if self._settings.keep_ms is not None:
@@ -195,7 +193,8 @@ class Upkeep:
     async def _read_holds(self, expiry: Expiry) -> None:
         """Load the holds that are in force, delete the others, and warn if another cluster still renews one."""
         self._holds = await prune_holds(self._archive, expiry.oldest.number)
-        latest_full_copy = expiry.latest.series  # a hold from before this checkpoint causes no warning
+        # A hold is fresh if it is recent, and no older than the latest checkpoint that was a full copy.
+        latest_full_copy = expiry.latest.series
         fresh_from = max(expiry.latest.number - FRESH_HOLD_CHECKPOINTS, latest_full_copy)
         self._hold_warning = ""
         if any(hold.checkpoint >= fresh_from for hold in self._holds):

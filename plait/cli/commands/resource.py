@@ -125,6 +125,7 @@ async def describe(client: Client, options: Options, kind: Kind, name: str) -> N
         print()
     partitions = _partition_rows(description)
     print_table(partitions, _partition_columns(kind, description))
+    # With tiered storage, a partition's old records are only in the archive.
     tiered = [partition for partition in partitions if "archived_bytes" in partition]
     if tiered:
         print()
@@ -224,6 +225,7 @@ async def _add_consumers(client: Client, queues: Sequence[Description]) -> None:
     except PlaitError:  # an older broker has no overview
         return
     for queue in queues:
+        # Every consumer attaches to all partitions, so the queue's count is also that of each partition.
         for partition in queue.details.get("partitions_detail", []):
             if consumers.get(queue.name) and not partition.get("consumers"):
                 partition["consumers"] = consumers[queue.name]
@@ -235,7 +237,7 @@ def _row(description: Description) -> dict[str, Any]:
     if any(partition["failure"] for partition in details):
         return row | {"records": warnings.DAMAGED, "backlog": warnings.DAMAGED}
     if not all(partition["replicas"] for partition in details):
-        # The connected node lacks a replica, and reports zeros.
+        # The connected node has no replica of some partition. It lists no replicas for it, and zeros as figures.
         return row | {"records": "unknown", "backlog": "unknown"}
     return row | {
         "records": sum(partition["end"] - partition["start"] for partition in details),
@@ -275,7 +277,7 @@ def _partition_rows(description: Description) -> list[dict[str, Any]]:
 
 def _pending_dead_letters(description: Description) -> list[str]:
     """Describe dead letters that have not reached the dead-letter queue, one line per cause of delay."""
-    waiting: Counter[str] = Counter()
+    waiting: Counter[str] = Counter()  # by the problem that blocks them, which is "" if there is none
     for partition in description.details.get("partitions_detail", []):
         waiting[partition.get("dead_letters_problem", "")] += partition.get("dead_letters", 0)
     target = description.settings.get("dead_letter") or "the queues of its dead-letter exchange"
@@ -297,6 +299,7 @@ def _subscription_row(subscription: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def print_tenants(tenants: Sequence[Mapping[str, Any]]) -> None:
+    """Print a fair queue's or subscription's busiest tenants, among which deliveries are shared out."""
     if tenants:
         labels = {"": "(none)", None: "(not read yet)"}
         rows = [{**row, "tenant": labels.get(row["tenant"], row["tenant"])} for row in tenants]

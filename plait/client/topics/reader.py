@@ -38,7 +38,7 @@ class FetcherSet:
     def __init__(
         self, connection: Connection, nearest: bool, record_filter: Filter | None = None, *, endless: bool = False
     ) -> None:
-        """`nearest` allows follower reads. `endless` keeps `done` false, as a group may assign more partitions."""
+        """`nearest` allows follower reads. A group's member sets `endless`, because it may get more partitions."""
         self.connection = connection
         self.nearest = nearest or bool(connection.rack)
         self.filter = record_filter
@@ -77,7 +77,10 @@ class FetcherSet:
             callback(count)
 
     def on_out_of_range(self, fetcher: Fetcher, error: OffsetOutOfRange) -> int | None:
-        """Skip and count the records that retention removed, resuming at the log start offset."""
+        """Count the records that retention removed, and return the log start offset, at which to resume.
+
+        Return None if the error has another cause, such as a position beyond the end of the log.
+        """
         start = error.start
         if type(start) is not int or start <= fetcher.position:
             return None
@@ -174,8 +177,8 @@ class Reader:
         self._fetching: FetcherSet | None = None
         self._current: Iterator[Received] = iter(())
         """The unread messages of the current slice. A FETCH response (a chunk) is decoded one slice at a time."""
-        self._slices: Iterator[Iterator[Received]] = iter(())
-        self._stop_at: dict[int, int] = {}
+        self._slices: Iterator[Iterator[Received]] = iter(())  # the current chunk's remaining slices
+        self._stop_at: dict[int, int] = {}  # with `to_end`: each partition's end offset
         self._closed = False
         self._stopped = False
 
@@ -326,20 +329,22 @@ class Reader:
         """
         start, at_ms = encode_position(position)
         began_ms = 1_000 * anyio.current_time()
-        for limit_s in (LOCATE_RECHECK_S, None):  # a short attempt, and then one without a limit
+        # Try briefly. If that times out, refresh `unavailable`, and try without a limit unless it has the
+        # partition. So the code after the loop runs only for an unavailable partition.
+        for limit_s in (LOCATE_RECHECK_S, None):
             if partition in self._topic.unavailable:
                 break
             with anyio.move_on_after(limit_s):
                 return await locate(self._connection, self._topic, partition, position)
             await self._topic.refresh()
-        # The partition may have new records by the time it is back. So start at the first record that is stored
-        # after this call began, by the broker's clock.
         if start == "end":
+            # The end may have moved on by the time the partition is back. So start at the first record that is
+            # stored after this call began, by the broker's clock.
             return pending_start(LOG_TIME, ceil(began_ms + self._topic.clock_offset_ms))
         is_datetime = at_ms >= 0
         if is_datetime:
             return pending_start(TIMESTAMP, at_ms)
-        return pending_start(OFFSET, start if isinstance(start, int) else 0)
+        return pending_start(OFFSET, start if isinstance(start, int) else 0)  # "beginning" is offset 0
 
 
 async def locate(connection: Connection, name: str | PinnedTopic, partition: int, position: Position) -> Located:
@@ -357,7 +362,7 @@ async def locate(connection: Connection, name: str | PinnedTopic, partition: int
 
 
 def encode_position(position: Position) -> tuple[str | int, int]:
-    """Encode a position as (keyword or offset, Unix milliseconds or -1). Raises BadRequest."""
+    """Encode a datetime as ("beginning", Unix ms), and any other position as (position, -1). Raises BadRequest."""
     if isinstance(position, datetime):
         if position.tzinfo is None:
             raise BadRequest(

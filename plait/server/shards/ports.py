@@ -3,9 +3,10 @@
 All shards accept on the configured client addresses. Each also has ports of its own, for peers and for the clients
 that go to a partition's leader. The supervisor keeps them bound, so a shard that restarts gets the same ones.
 
-A shard is one of several node processes on a host. Shard N's own client port is the configured port + offset + N.
-Its peer port is the configured one + 2 * offset + N, except that shard 0 uses the configured one itself. A `step`
-is what is added to a configured port: offset + N, or 2 * offset + N.
+A shard is one of several node processes on a host. Its own ports are a `step` above the configured ones:
+
+    shard N's client port = configured client port + offset + N
+    shard N's peer port   = configured peer port + 2 * offset + N    (shard 0 has the configured one itself)
 """
 
 from __future__ import annotations
@@ -27,8 +28,8 @@ class Ports:
     def __init__(self, configured: Addresses, offset: int, count: int, numbers: Iterable[int]) -> None:
         """Bind all ports. Raises OSError or SettingsError.
 
-        `offset` is --shard-port-offset. `numbers` are the shards to run. Those from `count` on are left over from
-        a higher --shards, and run only until their replicas have moved.
+        `offset` is --shard-port-offset, and `count` is --shards. `numbers` are the shards to run. Those from
+        `count` on are left over from an earlier, higher --shards, and run only until their replicas have moved.
         """
         self.reserved: dict[Address, list[socket.socket]] = {}
         """The bound sockets of each listen address. A shard's own client address also has the shared sockets."""
@@ -78,7 +79,8 @@ class Ports:
         peer, advertised = self._reserve_own(
             "peer", configured.peer, configured.peer_advertised or (local_host, 0), step
         )
-        # It joins through the first shard. The advertised address comes first, since TLS certificates name that.
+        # This shard joins the cluster through shard 0. It tries the advertised address before the local one,
+        # since TLS certificates name that.
         join = [(local_host, first_port)]
         if first_advertised is not None:
             join.insert(0, first_advertised)
@@ -183,7 +185,11 @@ def _flag(setting: str) -> str:
 
 
 def _advertised(advertised: Address | None, configured: Address, bound: Address, step: int) -> Address | None:
-    """Shift an advertised port as the listener's was, so that port mappings are predictable."""
+    """Return the address to advertise for a listener that was `configured` on one port and `bound` on another.
+
+    If the advertised port is 0 or the configured one, it becomes the bound one. Any other is a port mapping, and
+    is shifted by the same `step` as the listener, so that the operator can predict it.
+    """
     if advertised is None:
         return None
     _, advertised_port = advertised
@@ -225,7 +231,8 @@ def _bind(family: int, address: tuple[object, ...]) -> socket.socket | None:
     bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, has_fixed_port)  # for connections in TIME_WAIT
     bound.bind(address)
     if has_fixed_port:
-        # Undo SO_REUSEADDR. Linux remembers it for the port until a socket listens there, so listen for a moment.
+        # Undo SO_REUSEADDR, which would let another program bind this port too. Linux remembers the option for
+        # the port until a socket listens there, so listen for a moment.
         bound.listen()
         bound.shutdown(socket.SHUT_RD)
         bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 0)
