@@ -1,6 +1,7 @@
 """The ready set: leasable offsets in delivery order, by descending priority and then by offset.
 
-Only records with a stored state (inflight_window.py) are listed. The rest of the backlog is delivered after them.
+A record is *leasable* if it may be delivered to a consumer now. This set lists only the records that have a stored
+delivery state (inflight_window.py). The rest of the backlog is delivered after them. Ranges are inclusive.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ class ReadyQueue:
     def remove(self, first: int, last: int) -> None:
         """Remove a range from every priority level."""
         removed = self.default_level.remove(first, last)
-        remaining = last - first + 1 - removed
+        remaining = last - first + 1 - removed  # each offset is in at most one level, so the search can end early
         if not remaining or not self._higher_levels:
             return
         for priority, level in list(self._higher_levels.items()):

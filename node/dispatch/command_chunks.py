@@ -4,10 +4,10 @@ A command's cost is the number of stored offset ranges that it updates. An ackno
 that costs too much is split into several commands.
 
 A command whose cost is unknown, such as expiring leases, is repeated in bounded steps until no work is left. If
-the leader fails midway, the next leader finishes the work, because it detects it or the requester retries.
+the leader fails midway, the next leader finds the remaining work itself, or the requester retries.
 
 A command is the list [number, *arguments]. A settle command names its records as "items": (lease id, first offset,
-last offset).
+last offset). `costs(subscription, first, last)` is an item's cost, and ENTRY_RANGES_MAX the budget of one entry.
 """
 
 from __future__ import annotations
@@ -74,6 +74,7 @@ def _split_command(
         cost = costs(subscription, first, last)
         if cost <= ENTRY_RANGES_MAX:
             return ((max(1, cost), (command, waiter)),)
+    # First cut up any item that is too costly by itself. Then pack the items into chunks.
     if any(costs(subscription, first, last) > ENTRY_RANGES_MAX for _, first, last in items):
         items = [piece for item in _merge_items(items) for piece in cut(subscription, item, ENTRY_RANGES_MAX)]
         command = [number, subscription, items, *other_arguments]

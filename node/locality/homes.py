@@ -100,7 +100,7 @@ class Homes:
 
     async def _review(self, counts: Traffic) -> None:
         """Move the partitions whose clients are elsewhere, and shed some more if this node is overloaded."""
-        by_group: dict[int, Counter[int]] = defaultdict(Counter)
+        by_group: dict[int, Counter[int]] = defaultdict(Counter)  # Raft group -> requests by the clients' host
         async for (group, node), requests in paced(self._clock, counts.items()):
             by_group[group][self._catalogue.host_of(node)] += requests
         following: list[_Move] = []
@@ -140,6 +140,7 @@ class Homes:
         if not rack or rack == self._catalogue.rack_of(self._node_id):
             return None
         nearby = [voter for voter in goals.voters if voter.rack == rack and self._is_healthy(voter.node_id)]
+        # `observe` records this window's rack, and returns whether the traffic has been there for long enough.
         if not nearby or not self._trends.observe(group, rack):
             return None
         busiest = max(nearby, key=lambda voter: by_host[voter.host_id])
@@ -154,7 +155,7 @@ class Homes:
         return _Move(group, home.host_id if home is not None else 0, after, by_host.total())
 
     async def _apply(self, moves: list[_Move], limit: int, why: str) -> list[_Move]:
-        """Record the busiest moves to nodes that can take them, and return those."""
+        """Store up to `limit` moves, the busiest first, whose new leaders have CPU to spare. Return those."""
         leaders = sorted({move.leader for move in moves})
         with_spare = [node for node in leaders if await self._cpu.has_spare(node)]
         possible = [move for move in moves if move.leader in with_spare]

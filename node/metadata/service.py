@@ -101,6 +101,7 @@ class Metadata:
         )
         self.node_id = node_id
         self.incarnation = 0
+        """The number of this start of the node, or 0 until `join` has registered it."""
         self.has_archive = environment.objects is not None
         self.create_deferred: Callable[[str], Awaitable[None]] = lambda name: resolved(None).wait()
         """Adds a temporary queue of this name to the catalogue, if there is one.
@@ -197,7 +198,7 @@ class Metadata:
             command = CreateLocalTopic(*fields, owner, self.catalogue.host_of(self.node_id))
         elif owner and self.catalogue.features >= LEVEL_7:
             command = CreateOwnedTopic(*fields, owner)
-        # If it already exists with these settings, the command may be unnecessary.
+        # Skip the command if the topic certainly exists with these settings already.
         existing = self.catalogue.existing_topic(command) if self.catalogue.topic(name) else None
         if existing is not None and self.is_known_to_exist(existing):
             return existing
@@ -330,8 +331,8 @@ class Metadata:
     def has_confirmed_changes(self) -> bool:
         """Return whether the local catalogue has every change that was confirmed to a client (visibility.py).
 
-        A change is confirmed without waiting for nodes that seem down. So this node needs one read barrier after
-        each event that may have made it seem down, such as a broken link.
+        The node that confirms a change does not wait for nodes that seem down. So this node needs one read barrier
+        after each event that may have made it seem down, such as a broken link.
         """
         group = self.replica.group
         if self.catalogue.features < LEVEL_9 or self.copier.is_copying:
@@ -362,12 +363,16 @@ class Metadata:
                     await self.read_barrier()
             await self.wait_for_version(version)
 
-        if not self.incarnation:  # the start count, which is 0 until this node has registered
+        if not self.incarnation:  # this node has not registered yet
             return rejected(Unavailable(f"node {self.node_id} is starting, and catches up before it serves"))
         return spawn(self._tasks, "catalogue/catch up", catch_up())
 
     def may_be_behind(self) -> bool:
-        """Return whether the local catalogue may lack changes that were made while this node was away."""
+        """Return whether the local catalogue may lack changes that were made while this node was away.
+
+        That is so while no leader is known. It is also so for CATCH_UP_MS after the leader may have taken this
+        node to be down, unless a read barrier has succeeded since.
+        """
         interrupted_ns = self._peers.interrupted_ns(self.leader)
         is_recent = self._clock.monotonic_ns() - interrupted_ns < CATCH_UP_MS * 1_000_000
         return not self.leader or (is_recent and self._last_barrier_ns < interrupted_ns)
@@ -385,8 +390,10 @@ class Metadata:
             )
 
     async def _catch_up(self, leader: int) -> None:
+        # `cause` always describes a failure of the step that comes next.
         cause = f"the catalogue's leader, node {leader}, did not answer"
         try:
+            # A witness tells the leader this replica's Raft term, which may save it a round of heartbeats.
             witness = witness_of(self.replica.group) if self.catalogue.features >= LEVEL_9 else None
             version = await self._rpc.read(leader, witness)
             cause = f"node {self.node_id} is behind the catalogue's leader"
@@ -466,8 +473,9 @@ class Metadata:
         if leader:
             version, value, error = await self._rpc.submit(leader, payload)
             await self.wait_for_version(version)
+            # A topic in the response lacks the settings that policies add (its `overlay`). The local one has them.
             local = self.catalogue.topic_by_id(value.topic_id) if isinstance(value, Topic) else None
-            if local is not None and local.overlay is not None:  # the response lacks the settings from policies
+            if local is not None and local.overlay is not None:
                 value = local
         else:
             result: Result = await self.replica.submit(payload).wait()
@@ -491,7 +499,8 @@ class Metadata:
     def _confirmed_version(self, witness: Witness | None) -> Promise[int]:
         """Confirm leadership and return the catalogue version that a linearizable read must see.
 
-        A `witness` is the asking node's Raft term, which may be enough to confirm the leadership.
+        The cheapest proof is tried first: the `witness`, which has the asking node's Raft term, then a question to
+        the voters, and last a ReadIndex.
         """
         if witness is not None and is_confirmed_by(self.replica.group, witness):
             return resolved(self.catalogue.version)

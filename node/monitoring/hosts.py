@@ -67,7 +67,10 @@ class HostMonitor:
 
 
 def host_status(shards: Sequence[Node], reports: Mapping[int, dict[str, Any]]) -> dict[str, Any]:
-    """Return a host's entry in the cluster's status, given its nodes and the reports of all that responded."""
+    """Return a host's entry in the cluster's status, given its nodes and the reports of all that responded.
+
+    The entry starts as the report of the first shard that responded. Host-wide figures then replace some fields.
+    """
     first = shards[0]
     heard = [reports[node.node_id] for node in shards if node.node_id in reports]
     status = {

@@ -1,4 +1,11 @@
-"""Builds the descriptions of topics, queues and subscriptions that clients see."""
+"""Builds the descriptions of topics, queues and subscriptions that clients see.
+
+Each partition reports its `PartitionStats`, and the `describe_*` functions combine them.
+
+A *shared subscription* consumes a topic like a queue, and a queue has exactly one, named QUEUE_SUBSCRIPTION. A
+record is *leased* while its delivery awaits an ack. A *fair* subscription serves its *tenants* in turn; a record's
+tenant comes from its key or a header.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +36,7 @@ class PartitionStats(Struct, frozen=True):
     shared: dict[str, tuple[int, int, int]] = field(default_factory=dict)
     """(backlog records, leased records, consumers) for each shared subscription."""
     stuck: dict[str, list[str]] = field(default_factory=dict)
-    """By shared subscription, the codes that say why its messages do not move. Only a leader reports them."""
+    """Maps a shared subscription to the codes that say why its messages do not move. Only a leader reports any."""
     attended: frozenset[str] = frozenset()
     """The shared subscriptions that have a consumer or were polled recently."""
 
@@ -52,7 +59,7 @@ def partition_stats(partition: Partition) -> PartitionStats:
     shared = {
         name: (
             subscription.backlog_records(state.next_offset),
-            # Soft leases exist only in the leader's memory.
+            # Add the "soft" leases, which exist only in the leader's memory and not in the replicated state.
             subscription.window.leased_count + dispatcher.soft.records(name),
             dispatcher.consumer_count(name),
         )
@@ -76,7 +83,7 @@ def partition_stats(partition: Partition) -> PartitionStats:
     if state.is_queue:
         fields |= _dead_letter_fields(partition)
     fields |= _discard_fields(partition)
-    if state.tier.spans or local_retention(partition.topic.settings):
+    if state.tier.spans or local_retention(partition.topic.settings):  # tiered storage is in use or enabled
         fields |= _tier_fields(partition)
     return PartitionStats(fields, shared)
 
@@ -261,7 +268,10 @@ def describe_subscriptions(
 
 
 def _failure_fields(partitions: Sequence[PartitionStats]) -> dict[str, Any]:
-    """Describe the partitions that are out of service. A replica's own failure is preferred as the cause."""
+    """Describe the partitions that are out of service.
+
+    `failure` is the first error that a replica reports. If there is none, it lists the leaderless partitions.
+    """
     fields: dict[str, Any] = {}
     for stats in partitions:
         if stats.partition["failure"] and not stats.is_unavailable:
@@ -280,15 +290,17 @@ def _topic_subscription_fields(
     """Return the fields that a topic's shared subscription has and a queue does not."""
     if subscription is None:
         return {}
-    # (partition, lowest unsettled offset, records lost to retention), as `_subscription_fields` reports them.
-    progress = [
-        (stats.partition["partition"], *stats.partition["subscriptions"][subscription.name])
-        for stats in partitions
-        if subscription.name in stats.partition.get("subscriptions", {})
-    ]
+    positions = []
+    trimmed_records = 0  # lost to retention
+    for stats in partitions:
+        reported = stats.partition.get("subscriptions", {})  # from `_subscription_fields`
+        if subscription.name in reported:
+            lowest_unsettled_offset, trimmed = reported[subscription.name]
+            positions.append([stats.partition["partition"], lowest_unsettled_offset])
+            trimmed_records += trimmed
     return {
-        "positions": [[number, floor] for number, floor, _ in progress],
-        "trimmed_records": sum(trimmed for _, _, trimmed in progress),
+        "positions": positions,
+        "trimmed_records": trimmed_records,
         "discarded": _discarded(partitions, subscription.name),
         **_busiest_tenants(partitions, subscription.name),
         "durable": subscription.settings.durable,

@@ -10,8 +10,12 @@ Terms:
 - A "merged" batch holds single records of several idempotent producers, which a node has combined.
 - Producer ids from OUTBOX_PRODUCERS on belong to the broker itself, when it moves dead letters or redrives them.
 - To "lease" a record is to assign it to a consumer. Most records can be leased before their batch commits.
+- "Admission" applies backpressure and the backlog limits. A queue's "length limit" is separate from those: it is
+  RabbitMQ's max-length, which counts only ready messages.
+- The "outbox" lists this queue's dead letters that have yet to reach their dead-letter queue.
 
-`refuse` confirms the leadership before it rejects a publish for good: a deposed leader may have outdated state.
+`refuse`, which `_reject` also calls, confirms the leadership before it rejects a publish for good. That is because
+a deposed leader may have outdated state.
 """
 
 from __future__ import annotations
@@ -109,8 +113,7 @@ class Publish(Struct):
     batch: Buffer
     header: BatchHeader
     client: str
-    """The publishing connection's id, for per-client limits. Prefixed with its node id if forwarded.
-    """
+    """The publishing connection's id, for per-client limits. Prefixed with its node id if forwarded."""
     origin: ForwardId = NO_FORWARD_ID
     """The forwarded request id, which deduplicates retries between nodes."""
     promise: Promise[Published] = field(default_factory=Promise)
@@ -124,7 +127,7 @@ class Publish(Struct):
     producers: bytes = b""
     """If the batch merges several publishes, the producer of each record, as the log entry stores them."""
     entry_node: int = 0
-    """For an SDK client that has connected here only to reach the leader, the node of its main connection."""
+    """The node of the client's main connection, if it has opened another one here just to reach this leader."""
     permit: Permit | None = None
     """The in-flight capacity that admission has reserved, until the publish commits or fails."""
     throttle_ms: int = 0
@@ -235,7 +238,7 @@ class PublishHandler:
         """Whether a full queue drops the routed dead letters of a Raft group, instead of making them wait."""
         self.proposed_next = state.next_offset  # the offset after the last proposed record
         self._unleasable: list[int] = []
-        """For each batch with records that must commit before they are leased, the first such offset."""
+        """Some records cannot be leased before their batch commits. This has each batch's first such offset."""
         self._newest_expiry_ms = 0  # with a length limit: when the first TTL in the newest batch ends, or 0
         self.proposals: list[tuple[Proposal, Publish]] = []
         self.openings: Openings | None = None
@@ -263,7 +266,7 @@ class PublishHandler:
         return self._unleasable[0] if self._unleasable else self.proposed_next
 
     def awaits_eviction(self) -> bool:
-        """Return whether expiry must wait, because the newest records are due but the length limit has yet to act.
+        """Return whether expiry must wait for the length limit to act on the newest records, whose TTL has ended.
 
         RabbitMQ applies the limit before the TTL. The order decides which reason their dead letters carry.
         """
@@ -303,8 +306,8 @@ class PublishHandler:
         header = publish.header
         outcome = self._admission.request(
             now_ns,
-            publish.client,  # as the owner
-            publish.client,  # as the producer
+            publish.client,  # the owner, whose waiting publishes `release_client` cancels
+            publish.client,  # the producer, the unit of fair queueing
             header.count,
             len(publish.batch),
             self.backlog(),
@@ -313,7 +316,7 @@ class PublishHandler:
         )
         if isinstance(outcome, (Admit, Evict, Refuse)):
             self._decide(publish, outcome, now_ns)
-        else:
+        else:  # backpressure: it waits until `tick` gets an outcome for its ticket
             self._waiting[outcome.ticket] = publish
             if publish.origin != NO_FORWARD_ID:
                 self._by_forward_id[publish.origin] = publish
@@ -322,9 +325,10 @@ class PublishHandler:
         """Return the potentially slow check to run before `offer`, or None if the batch needs none.
 
         The check takes a limit on the decoded bytes. The caller stores its result in `publish.header_options`.
-        `queued` says that earlier batches of the client are still being checked, which this one must not overtake.
+        `queued` says that earlier batches of the client are still being checked. This one then gets a check even
+        if it has no options, so that it does not overtake them.
         """
-        if self.settings is not None:
+        if self.settings is not None:  # a queue
             if self.settings.rules.has_strict_priorities:
                 return partial(parse_options, publish.batch, publish.header, is_strict=True)
             if not queued and has_no_options(publish.batch, publish.header):
@@ -509,10 +513,11 @@ class PublishHandler:
             return
         publish.permit = outcome.permit
         publish.throttle_ms = outcome.throttle_ms
-        if publish.promise.abandoned and not publish.retries:
+        if publish.promise.abandoned and not publish.retries:  # nobody waits for the result any more
             self._reject(publish, Closed("the publish was cancelled and not stored"))
             self._release_permit(publish, now_ns)
             return
+        # The publish that this one must follow may have been refused during the wait.
         if waited and publish.after and not self._follows_accepted(publish):
             self.on_failed(publish, behind_refused_error(), now_ns)
             return
@@ -571,9 +576,10 @@ class PublishHandler:
             return None
         rejected = self.length.rejected(header.count, publish.sizes, end, publish.zero_ttl)
         fitting_records = next(rejected, header.count)  # the number of records before the first rejected one
-        # What exceeds the limit by itself can never fit. `admits_oversized` lets it in once no message waits.
+        # A batch that is larger than the whole limit could never fit. So `admits_oversized` makes an exception for
+        # it while no other message waits in the queue.
         if is_from_exchange:
-            # Dead letters can be resent in parts, so this applies only to the first, which blocks the others.
+            # Dead letters can be resent in parts. So only the first record, which blocks the others, may need it.
             first_is_rejected = fitting_records == 0
             allows_records = limit.records != 0
             if first_is_rejected and allows_records and self.length.admits_oversized(1, publish.sizes[:1], end):
@@ -609,7 +615,7 @@ class PublishHandler:
             )
             self._release_permit(publish, now_ns)
             return
-        if stamp.skipped:
+        if stamp.skipped:  # rebuild the batch without the appends that got no ID
             publish.batch = appends.batch(publish.header.base_timestamp_ms)
             publish.header = read_header(publish.batch)
         self._propose(publish, stamp.encode())
@@ -653,7 +659,7 @@ class PublishHandler:
         batch = publish.batch
         if self.stamps_append_time:
             batch = with_max_timestamp(batch, self.log_time_ms, append_time=True)
-        parts = assigned(batch, self.proposed_next, self.term)
+        parts = assigned(batch, self.proposed_next, self.term)  # with its base offset and leader epoch set
         attributes = self._attributes(publish)
         if self.length.limit is not None:
             expiries_ms = (attrs.expires_at_ms for attrs in attributes if attrs.expires_at_ms)
@@ -699,6 +705,7 @@ class PublishHandler:
         records_max = self._admission.limits.backlog_records
         bytes_max = self._admission.limits.backlog_bytes
         if (length := self.length.limit) is not None:
+            # Where there is no backlog limit, use the length limit.
             records_max = records_max or length.records
             bytes_max = bytes_max or length.size_bytes
         records = self._state.outbox.records

@@ -1,6 +1,8 @@
 """Raft replica for state machines that return one result per command: the catalogue and the coordinators.
 
 Every replica applies committed commands. Only the leader accepts new commands and returns their results.
+
+The replica is an actor: `submit` posts each command to its mailbox, and `handle` later gets all that are queued.
 """
 
 from __future__ import annotations
@@ -110,7 +112,7 @@ class CommandReplica(Actor):
     def handle(self, messages: list[tuple[bytes, Promise[Any]]]) -> None:
         """Propose the submitted commands as one batch."""
         assert self.group is not None
-        entries = [self._proposals(command) for command, _ in messages]
+        entries = [self._proposals(command) for command, _ in messages]  # one list of entries per command
         try:
             first_index = self.group.propose([entry for proposals in entries for entry in proposals], self._term)
         except PlaitError as error:
@@ -124,7 +126,7 @@ class CommandReplica(Actor):
 
     def _proposals(self, command: Any) -> list[Proposal]:
         """Return a command's log entries. The last one gives its result."""
-        return [Proposal(KIND_COMMANDS, 0, 0, command)]
+        return [Proposal(KIND_COMMANDS, 0, 0, command)]  # offset 0 and count 0: a command holds no messages
 
     def _apply(self, entry: Entry) -> Any:
         return self.machine.apply_command(entry.index, bytes(entry.payload))

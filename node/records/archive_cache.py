@@ -1,8 +1,10 @@
 """A node's downloads from the archive, which its partitions share.
 
 The archive is an object store, and holds a partition's old batches in blobs called extents.
-An extent is downloaded whole, while a consumer may take a few records from each of many partitions in turn.
-Evicting the least recently used extent would then download one for every fetch. So each download is in a pool:
+A `Source` says which blob to download.
+
+An extent is downloaded whole, while a consumer may take a few records from each of many partitions in turn. With
+plain LRU eviction, every such fetch would download a whole extent again. So each download is in a pool:
 
     running   on its way
     ahead     read ahead, and no reader has reached it yet
@@ -214,9 +216,11 @@ class ArchiveCache:
         self._is_expiring = False
 
     def _make_room(self, new_bytes: int) -> None:
-        # A grown cache keeps some spare downloads too, for redeliveries and for readers that follow each other.
+        # Above CACHE_BYTES, evict spare downloads, but keep about half that size of them: they serve redeliveries,
+        # and readers that follow each other.
         while self._size_bytes + new_bytes > CACHE_BYTES and self._spare.size_bytes > CACHE_BYTES // 2:
             self._evict(self._spare.oldest())
+        # Above the hard limit, evict from every pool, beginning with the least needed.
         limit_bytes = self._limit_bytes
         for pool in (self._spare, self._ahead, self._held):
             while pool.slots and self._size_bytes + new_bytes > limit_bytes:

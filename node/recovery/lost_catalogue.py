@@ -30,13 +30,13 @@ async def estimate_coordinators(logs: Mapping[int, SurvivingLog]) -> int:
         if group not in logs:
             continue
         if await _holds_user_data(logs[group]):
-            return min(count, group - 1)
-        count = max(count, group)
+            return min(count, group - 1)  # the coordinators end before this group
+        count = max(count, group)  # this group is a coordinator, or empty
     return count
 
 
 async def _holds_user_data(source: SurvivingLog) -> bool:
-    # Only messages and Redis strings take offsets.
+    # A coordinator's log uses no message offsets. Only messages and Redis strings do.
     if source.log.last_offset > 0 or await holds_strings(source):
         return True
 

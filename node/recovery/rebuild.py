@@ -113,6 +113,7 @@ class Recovery:
         self._is_catalogue_lost = False
         self._partitions: dict[int, ReplayedPartition] = {}
         self._coordinators: dict[int, CoordinatorState] = {}
+        # Redis strings (SET and GET) have a Raft group of their own, in an internal topic.
         self._strings: dict[int, tuple[StringState, SurvivingLog | None]] = {}
         self._orphan_strings: SurvivingLog | None = None
         self._warnings: list[str] = []
@@ -140,7 +141,8 @@ class Recovery:
         self._align_mirrors(self._partitions | orphans)
         disk = environment.random.getrandbits(DISK_BITS) | 1  # never 0
         self._fork(node_id, disk, version)
-        unconfirmed.update(self._adopt(orphans))  # their replicas are unknown
+        # Nothing says where the orphans' other replicas were, so all of them are unconfirmed.
+        unconfirmed.update(self._adopt(orphans))
         if self._orphan_strings is not None:
             await self._adopt_strings(self._orphan_strings)
         problems = (problem for survivor in self._survivors for problem in survivor.store.problems)
@@ -224,8 +226,9 @@ class Recovery:
         source = self._logs.get(METADATA_GROUP)
         if source is not None:
             self._catalogue = await replay_catalogue(source, stop_at_gap=False)
-            # Raft group ids are allocated in order. If a lost entry created a topic, every later topic would get
-            # the ids, and so the data, of another. Then use only the entries before the gap.
+            # That replay has skipped any gaps in the log. But Raft group ids are allocated in order. If a lost
+            # entry created a topic, every later topic now has the ids, and so the data, of another. The catalogue
+            # then disagrees with the logs on disk, and only the entries before the gap can be used.
             if source.has_gaps and not self._matches_logs(source):
                 self._catalogue = await replay_catalogue(source, stop_at_gap=True)
         if not self._catalogue.cluster_id:
@@ -306,12 +309,13 @@ class Recovery:
         assignment = self._catalogue.assignment(group)
         assert assignment is not None, "the group is in the catalogue"
         nodes = [node.node_id for node in self._catalogue.nodes()]
-        only_node = nodes[0] if len(nodes) == 1 else 0  # the owner of a directory without an identity, if known
+        # A directory without an identity can be attributed only if the cluster had one node. 0 matches no node.
+        only_node = nodes[0] if len(nodes) == 1 else 0
         complete_on = set()  # the nodes whose log of the group has survived to its end
         for survivor in self._survivors:
             if survivor.has_end_of(group):
                 complete_on.add(survivor.identity.node_id if survivor.identity else only_node)
-        if assignment.settled:
+        if assignment.settled:  # no replica was being moved, so the voters are known
             lost_voters = [node for node in assignment.voters.values() if node not in complete_on]
             return 2 * len(lost_voters) > len(assignment.voters)  # a majority can commit without the survivors
         # The replicas were moving, so any of them may have been a voter, and all must have survived.
@@ -352,9 +356,10 @@ class Recovery:
     def _align_mirrors(self, partitions: dict[int, ReplayedPartition]) -> None:
         """Make each partition agree with the catalogue on whether `plait mirror` still copies to it."""
         following = [record for record in self._catalogue.mirrors.names.values() if record.stage == "following"]
-        inbound_epochs: dict[int, int] = {}  # by Raft group: the epoch of the mirror that copies into it
+        inbound_epochs: dict[int, int] = {}  # Raft group -> the epoch of the mirror that copies into it
         for mirrored in following:
             topic = self._catalogue.topic(mirrored.name)
+            # The direction "from" means from another broker into Plait.
             if topic is not None and topic.kind == "topic" and mirrored.route.direction == "from":
                 inbound_epochs |= dict.fromkeys(topic.groups, mirrored.epoch)
         for group, partition in partitions.items():
@@ -375,6 +380,7 @@ class Recovery:
         )
         starts = max(node.incarnation, old.starts if old else 0)
         identity = NodeIdentity(node_id, disk, starts, founders={node_id: disk})
+        # The name that the node shows to peers has the new cluster id, and then the old cluster's name.
         name = identity.cluster_id + RECOVERED_FROM + (old.cluster if old else catalogue.cluster_id)
         self._identity = replace(identity, cluster=name[:CLUSTER_ID_LENGTH_MAX])
         catalogue.fork(identity.cluster_id, replace(node, disk=disk), version, SKIPPED_GROUPS)

@@ -2,9 +2,7 @@
 
 Rule: a record is discarded only if it is unreadable, or if no survivor knows that its transaction committed.
 
-A *serial* identifies one transaction of a producer: it packs the producer's epoch and a transaction number. A
-partition's open transactions and a coordinator's earlier outcomes keep the serial in a field named `epoch`. Only a
-coordinator's current transaction has both `serial` and the bare `epoch`.
+A *serial* identifies one transaction of a producer: it packs the producer's epoch and a transaction number.
 
 A *lease* is a delivery that awaits its ack. `state.shared` has the delivery state of a queue, or of each shared
 subscription of a topic. An *outbox* lists the dead letters that have yet to reach their dead-letter queue, and a
@@ -57,7 +55,7 @@ def end_transactions(
 def _end_in_partition(partition: ReplayedPartition, committed: set[tuple[int, int]]) -> None:
     state = partition.state
     for producer_id, transaction in list(state.transactions.open.items()):
-        serial = transaction.epoch
+        serial = transaction.epoch  # despite its name, this field holds the whole serial
         commits = (producer_id, serial) in committed
         is_undecided = transaction.committed is None
         if is_undecided and not commits:
@@ -83,8 +81,10 @@ def _end_in_coordinator(coordinator: CoordinatorState, committed: set[tuple[int,
         if active is not None and not active.is_decided:
             producer_id = active.producer_id
             commits = (producer_id, active.serial) in committed
-            if commits and active.number:  # only a Kafka producer's transactions are numbered
-                # This is the command of Kafka's EndTxn, which names the bare epoch.
+            is_kafka = active.number > 0  # only a Kafka producer's transactions are numbered
+            if commits and is_kafka:
+                # EndTransaction can only abort a Kafka transaction. A commit needs the command of Kafka's EndTxn,
+                # which takes the producer's bare epoch and not the serial.
                 table.apply(CompleteTransaction(name, producer_id, active.epoch, commits, log_time_ms=0))
             else:
                 table.apply(EndTransaction(name, producer_id, active.serial, commits, ABORT_REASON, log_time_ms=0))
@@ -96,7 +96,10 @@ def _end_in_coordinator(coordinator: CoordinatorState, committed: set[tuple[int,
 def _committed(
     partitions: Collection[ReplayedPartition], coordinators: Collection[CoordinatorState]
 ) -> Iterator[tuple[int, int]]:
-    """Yield the (producer id, serial) of each transaction that is known to be committed."""
+    """Yield the (producer id, serial) of each transaction that is known to be committed.
+
+    Both fields named `epoch` that are read here hold a whole serial.
+    """
     for partition in partitions:
         for producer_id, unfinished in partition.state.transactions.open.items():
             if unfinished.committed:
@@ -134,8 +137,10 @@ def align_mirror(state: PartitionState, inbound_epoch: int | None) -> None:
     if inbound_epoch is None:
         state.mirror = replace(mirror, is_locked=False)
         return
-    # The log may end before the entry with which the mirror locked it. Then it holds only copied records.
-    lost_lock_entry = mirror.epoch < inbound_epoch and state.next_offset == mirror.copied_end
+    # The surviving log may lack the entry with which this mirror locked the partition. Restore the lock, unless a
+    # client has published after the records that were copied.
+    has_no_client_records = state.next_offset == mirror.copied_end
+    lost_lock_entry = mirror.epoch < inbound_epoch and has_no_client_records
     if mirror.is_locked or lost_lock_entry:
         state.mirror = replace(mirror, epoch=inbound_epoch, is_locked=True, is_finished=False)
     else:  # the mirror has finished, and the catalogue has lost the entry that says so
@@ -177,8 +182,9 @@ def discard_unreadable(partition: ReplayedPartition) -> None:
         outbox = subscription.outbox if subscription is not None else state.outbox
         _unlock_dead_letters(shared, outbox, lost)
         for first, last in lost:
-            while first <= last:
-                dropped, first = purge(shared, state.log_time_ms, first, last + 1, leased=True)  # one step
+            resume_at = first
+            while resume_at <= last:  # each `purge` does a bounded amount of work
+                dropped, resume_at = purge(shared, state.log_time_ms, resume_at, last + 1, leased=True)
                 shared.dropped_now[DAMAGED] += dropped
     state.redrive = Redrive()
     state.discards.collect(state.shared, replicated=True)
@@ -192,6 +198,7 @@ def _unlock_dead_letters(shared: SharedSubscription, outbox: Outbox, lost: Seque
 
     Both are marked as dead letters, and `purge` would skip them.
     """
+    # Empty the outbox, including what was already routed to a target, and put back all that is not lost.
     pending = [routed.entry for batch in outbox.routed.unfinished() for routed in batch.ranges]
     pending += outbox.entries()
     outbox.clear()

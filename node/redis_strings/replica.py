@@ -1,10 +1,12 @@
 """A replica of the Redis strings' Raft group: proposes writes, loads values, and removes expired strings.
 
-A small value is in the in-memory index. A large one has a log entry of its own, from which it is loaded for each
-read. Such an entry is *dead* once its string was replaced or removed, and storage can then reclaim it.
+A small value is in the in-memory index, a hash table of numbered *buckets*. A large value has a log entry of its
+own, from which it is loaded for each read:
+- The entry takes one log *offset* per KiB, and the index stores its first offset.
+- It is *dead* once its string was replaced or removed, and storage can then reclaim it.
+- If a write returns the old value, as GETDEL does, the entry is *pinned*: it stays readable for a while.
 
-A large value takes one log *offset* per KiB. One that a write has returned, as GETDEL does, is *pinned*: it stays
-readable for a while. A *rewind* sets the log's time and the deadlines back after a clock error.
+A *rewind* sets the log's time and the deadlines back after a clock error.
 
 Rule: only the leader removes expired strings, through the log, and not while a jump of the clock may be the cause.
 """
@@ -38,7 +40,10 @@ from replication.storage.log import GroupLog
 
 SWEEP_MS = 1_000
 SWEEP_MS_MAX = 60_000
-"""The shortest and the longest wait for the next sweep. The latter bounds the effect of a change of the clock."""
+"""The shortest and the longest wait for the next sweep, which removes expired strings.
+
+The maximum bounds how late a sweep can be after the clock has changed.
+"""
 SWEEP_BUCKETS = 256
 READ_VALUES = 128
 READ_OFFSETS = 1_024
@@ -123,7 +128,7 @@ class StringReplica(CommandReplica):
 
     def _proposals(self, command: Any) -> list[Proposal]:
         """Return an entry for each large value, followed by the entry of the command that refers to them."""
-        head, *values = command
+        head, *values = command  # the result of `encode_command`: the command itself, and then its large values
         proposals = []
         # If Raft refuses the proposal, its offsets stay unused, which does no harm.
         for value in values:
@@ -149,7 +154,7 @@ class StringReplica(CommandReplica):
                 reason="storage_full",
                 retry_after_ms=STORAGE_FULL_RETRY_MS,
             )
-        if pressure.storage != "none":
+        if pressure.storage != "none":  # a majority has room, but this node's own disk is busy or nearly full
             reason = "storage_busy"
             resource = "disk capacity"
         elif pressure.memory_percent >= 100:
@@ -229,6 +234,7 @@ class _Sweeper(Actor):
         if state.is_rewinding and not (self._has_running_task or self.stopped):
             self._has_running_task = True
             self._replica._tasks.spawn(self.name, self._finish_rewind)
+        # The leader has work when the next string expires or the next pin ends. A follower has no such work.
         due_ms = min(state.due_ms, state.unpin_ms) if self._replica.ready else inf
         if state.freed_bytes * RELEASE_SHARE > state.index.size_bytes:
             due_ms = 0  # as soon as possible
@@ -236,6 +242,7 @@ class _Sweeper(Actor):
             wait_ms = int(min(max(due_ms - self._replica.now_ms, SWEEP_MS), SWEEP_MS_MAX))
             deadline_ns = self.host.clock.monotonic_ns() + wait_ms * 1_000_000
             self._planned_ms = due_ms
+            # The new alarm replaces the current one (`alarm_ns`), so keep the earlier of the two times.
             self.host.alarm(min(deadline_ns, self.alarm_ns or deadline_ns), self, None)
 
     def handle(self, messages: list[Any]) -> None:

@@ -76,10 +76,10 @@ class FindOffsetRpc(MailboxRpc[Located]):
     """Look up the start offset, the end offset, or the first offset at or after a timestamp (ms)."""
 
     at: str | int
-    """"start", "end" or a timestamp.
+    """"start", "end", a timestamp, or a negative number.
 
-    A negative number encodes the offset or time at which a subscription asked to start while the partition had no
-    leader (plait/wire/native/pending.py).
+    If a partition has no leader when a subscription asks to start at some offset or time, that position is kept
+    as a negative number (plait/wire/native/pending.py). This request then resolves it to a real offset.
     """
 
     def message(self, promise: Promise[Located]) -> object:
@@ -118,9 +118,9 @@ class DescribeRpc(PartitionRpc[PartitionStats]):
         shared: dict[str, list[Any]] = {}
         for name, (backlog, leased, consumers) in result.shared.items():
             shared[name] = [backlog, leased, consumers]  # older nodes read and send only these
-            # Two optional parts follow: whether the subscription is attended (it has a consumer or was polled
-            # recently), and the codes that say why it is stuck. Without them, the receiver takes it as not stuck,
-            # and as attended if it has consumers.
+            # Two more parts follow: whether the subscription is attended (it has a consumer or was polled
+            # recently), and the codes that say why it is stuck. They are left out if the receiver would assume
+            # the same anyway: that it is not stuck, and that it is attended exactly if it has consumers.
             stuck = result.stuck.get(name, [])
             is_attended = name in result.attended
             if stuck or (is_attended and not consumers):
@@ -231,7 +231,7 @@ class WasRestoredRpc(PartitionRead[bool]):
 
 @rpc(30, HEADER_NO_RESULT)
 class SettingsBarrierRpc(Rpc[None]):
-    """Wait until a partition has applied a settings change, identified by its cluster metadata `version`."""
+    """Wait until a partition has applied the settings of this `version` of the cluster's metadata (catalogue)."""
 
     version: int
 

@@ -17,12 +17,12 @@ from msgspec.structs import replace
 from node.slow_hosts.delays import CAUSES, Cause, Delays, RecentDelays
 
 SLOW_SECONDS = 6
-"""A host records its delays once a second. It is judged by the Nth highest recent delay, where this is N."""
+"""A host measures its delays once a second. It is slow if a delay was too high in 6 of the last 12 seconds."""
 PEER_SECONDS = 3
-"""A host reports its Nth highest recent delay to its peers, where this is N.
+"""A host reports to its peers the delay that it has reached in 3 of those seconds.
 
-It is less than SLOW_SECONDS, so the reported delay rises sooner than the judged one. When all hosts slow down
-together, each therefore sees that its peers are slow too, and does not set itself aside.
+When all hosts slow down together, their reports thus rise after 3 s, and each judges itself only after 6 s. By
+then it sees that its peers are slow too, and does not set itself aside.
 """
 FACTOR = 3
 """A host becomes slow at this multiple of its peers' delay, plus the cluster's tolerance."""
@@ -83,6 +83,7 @@ def find_slowness(
         if cause not in own or peers_ms is None:
             continue
         # A busy event loop notices late that a write or request has completed, which is no fault of the device.
+        # So the disk or network is never expected to be faster than this host's own "loop" delay.
         expected_ms = peers_ms if cause == "cpu" else max(peers_ms, own.get("loop", 0))
         if own[cause] > factor * expected_ms + tolerance_ms:
             return Slowness(cause, own[cause], peers_ms)
@@ -90,7 +91,11 @@ def find_slowness(
 
 
 def _majority_delay_ms(peers: Sequence[Delays], cause: Cause) -> int | None:
-    """Return the delay within which a majority of the hosts stays, or None if too few peers report one."""
+    """Return the delay within which a majority of the hosts stays, or None if too few peers report one.
+
+    This host is the one being judged, so peers alone must form that majority. With four peers, it takes three of
+    the five hosts, and the result is the third lowest delay.
+    """
     delays_ms = sorted(delays[cause] for delays in peers if cause in delays)
     hosts = len(delays_ms) + 1  # with this one
     majority = hosts // 2 + 1

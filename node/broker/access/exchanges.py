@@ -138,20 +138,23 @@ class SessionExchanges(MeteredService):
     ) -> Promise[int]:
         """Route a message. Resolve to the number of copies once all are committed, or to 0 if it is unroutable.
 
-        `headers` are pairs, or faster, the result of `packed_headers`. `more_keys` are more routing keys (CC and
-        BCC). Messages of one `client` keep their order, and are stored even if it disconnects. Never raises:
-        rejects with NotFound for a missing exchange, PermissionDenied (also for an internal exchange),
-        RecordTooLarge, BadRequest or BatchInvalid if nothing was stored, OutcomeUnknown if only some copies were.
-        With `flow`, each copy waits for its own destination through any overload or failover.
-        `key` is the message's own key, as in Kafka.
+        - `headers` are pairs, or else the result of `packed_headers`, which is faster.
+        - Messages of one `client` keep their order, and are stored even if it disconnects.
+        - `key` is the message's own key, as in Kafka. `more_keys` are more routing keys (CC and BCC).
+        - With `flow`, each copy waits for its own destination through any overload or failover.
+
+        Never raises. If nothing was stored, it rejects with NotFound for a missing exchange, PermissionDenied
+        (also for an internal exchange), RecordTooLarge, BadRequest or BatchInvalid. If only some copies were
+        stored, it rejects with OutcomeUnknown.
         """
         publisher = self._broker.exchange_publisher
         try:
             plan = self._plans.get((exchange, routing_key))
             if plan is None or more_keys or self._plans_version != self._catalogue.version:
                 plan = self._plan(exchange, routing_key, more_keys, headers)
-            if plan is not None and client not in publisher.held:  # a held client has earlier messages waiting
-                # A message without destinations may only lack a binding that this node has not seen yet.
+            # A client in `held` has earlier messages that wait for the catalogue. This one must not overtake them.
+            if plan is not None and client not in publisher.held:
+                # A message may look unroutable only because this node has not seen a new binding yet.
                 # Such a message is routed again below, unless this node's catalogue is known to be current.
                 is_route_final = plan.targets or not publisher.may_be_behind()
                 if is_route_final:
@@ -237,9 +240,10 @@ class SessionExchanges(MeteredService):
         """Authorize and route. Return None if a name is unknown and the local catalogue may be behind."""
         routing_keys = [routing_key, *more_keys]
         if exchange == DEFAULT_EXCHANGE:
-            # The default exchange routes to the queues that the routing keys name. This is an ordered set.
-            keys = {self._default_destination(name): None for name in routing_keys}
-            # Temporary queues that their node has not created yet are missing from the catalogue.
+            # The default exchange routes to the queues that the routing keys name.
+            keys = {self._default_destination(name): None for name in routing_keys}  # an ordered set
+            # A temporary queue has its node's id in its name, and exists only on that node at first. While the
+            # catalogue lacks it, it is "deferred" and not unknown.
             deferred = [key for key in keys if node_of_queue(key) and self._catalogue.topic(key) is None]
             destinations = Destinations(existing(self._catalogue, list(keys)), deferred=deferred)
             has_unknown_queue = len(destinations.topics) + len(deferred) < len(keys)
@@ -327,6 +331,7 @@ class SessionExchanges(MeteredService):
         """
         names = self._guard.names
         key = names.prefix + (exchange or DEFAULT_EXCHANGE_ALIAS)
+        # `owner` splits a key into its namespace and its name there.
         if not names.prefix and names.owner(key) != ("", key):
             key = ESCAPE + key
         return key

@@ -47,8 +47,9 @@ from replication.runtime.promise import Promise
 class BrokerSession:
     """The operations of `Broker` for one principal in one namespace. Call `close` when the client leaves.
 
-    Arguments and results use the client's names. Errors do not: pass them through `names.error`. A refused
-    operation raises PermissionDenied, or rejects with it if the decision needs a lookup.
+    Arguments and results name things as the client does, without the namespace's prefix. Error messages have the
+    prefix, so pass them through `names.error`. A refused operation raises PermissionDenied, or rejects with it if
+    the decision needs a lookup.
     """
 
     def __init__(
@@ -63,7 +64,7 @@ class BrokerSession:
         """Raises NameInvalid.
 
         With `qualified_names`, "shop.orders" in the default namespace means "orders" in the namespace "shop".
-        With `monitoring`, a user who has that tag sees more in lists.
+        With `monitoring`, a user who has RabbitMQ's "monitoring" tag sees more in lists.
         """
         self.limits = broker.limits
         self.limits_reached = broker.access.limits_reached
@@ -72,7 +73,7 @@ class BrokerSession:
         guard = Guard(broker.access, principal, self.names, monitoring)
         self._guard = guard
         self.audit = guard.log
-        """Records a change that a gateway composes of ordinary operations."""
+        """Writes to the audit log, for a change that a gateway composes of ordinary operations."""
         new_meter = broker.new_meter or Meter  # a test broker has its own, which injects faults
         meter = cast(Meter, new_meter(broker, guard))
         self.meter = meter
@@ -116,7 +117,8 @@ class BrokerSession:
         self.producers = SessionProducers(broker, guard)
         self._declarations = broker.overview.client_declarations
         self._control = broker.access
-        self._control.listeners[self._guard.reconcile] = None  # an ordered set, called when permissions change
+        # `listeners` is an ordered set of the callbacks that run when permissions change.
+        self._control.listeners[self._guard.reconcile] = None
 
     def connect(
         self,
@@ -147,7 +149,7 @@ class BrokerSession:
 
         After such a deletion, the client's publishes would be dropped without an error.
         """
-        self._declarations.add(self, Declared(self.names.qualify(name), "", ()))
+        self._declarations.add(self, Declared(self.names.qualify(name), "", ()))  # no subscription, no settings
 
     def note_earlier_declaration(self, name: str, subscription: str, settings: list[str]) -> None:
         """Note what an SDK client declared before it reconnected. Raises PermissionDenied."""

@@ -27,7 +27,10 @@ class SessionTransactions(GuardedService):
     def __init__(self, broker: Broker, guard: Guard) -> None:
         super().__init__(broker, guard)
         self._begun: dict[str, TransactionKey] = {}
-        """The transactions that this session began, by id with namespace. They need no check of their owner."""
+        """The transactions that this session began, by their id with the namespace's prefix.
+
+        This is only a cache, which saves asking the coordinator who owns them.
+        """
 
     def begin(self, name: str, timeout_ms: int, attempt: int = 0) -> Promise[ProducerEpoch]:
         name = self._guard.transaction_key(name)
@@ -46,11 +49,13 @@ class SessionTransactions(GuardedService):
         return begun.map(remember)
 
     def join(self, key: TransactionKey, partitions: Sequence[tuple[str, int]]) -> Promise[None]:
-        """Add partitions to publish to or acknowledge in. Those requests check the specific right."""
+        """Add partitions in which the transaction will publish or acknowledge.
+
+        Read or write permission is enough here. Each later publish or ack checks the one that it needs.
+        """
         guard = self._guard
         joined = [(guard.names.qualify(name), number) for name, number in partitions]
         for name in dict(joined):  # each name once
-            # Either right is enough.
             if not guard.may(name, "read"):
                 guard.require("write", name)
         return self._run_in_transaction(key, lambda qualified: self._broker.transactions.join(qualified, joined))
@@ -133,7 +138,7 @@ class SessionTransactions(GuardedService):
         async def run() -> T:
             try:
                 info = await self._broker.transactions.describe(name).wait()
-            except NotFound:
+            except NotFound:  # an unused id has no owner
                 pass
             else:
                 reuses_ended_id = is_begin and info.state in (STATES[COMMITTED], STATES[ABORTED])

@@ -1,5 +1,7 @@
 """Combines a user's grants and Kafka ACLs in one namespace into the rules of each right.
 
+A *grant* is one of Plait's own permissions, such as "read", with the patterns of the names that it covers.
+
 A user has a right on a name if a grant or an allow ACL matches the name, and no deny ACL does. A `Rule` is a
 compiled pattern. Its `matches` returns None if matching takes too much work, and that never gives access.
 """
@@ -23,7 +25,7 @@ Right = TopicOperation | Literal["configure", "view", "any", "use", "group", "mo
 leaders) and "delete_any" come only from ACLs on the cluster.
 """
 Acls = dict[tuple[str, str], list[tuple[bool, Rule]]]
-"""(allows, rule) pairs by (resource, operation), with the deny rules first."""
+"""Maps (resource type, operation) to its (allows, rule) pairs, with the deny rules first."""
 
 CONFIGURE: tuple[Right, ...] = ("create", "delete", "alter", "alter_configs")
 _ANY = ("read", "write", "configure", "view", "create")
@@ -86,6 +88,7 @@ def compile_rights(granted: Permissions, acls: Acls) -> dict[Right, list[Rule]]:
         rules = _allow_rules(right, grants, acls)
         denied = _deny_rules(right, acls)
         if denied:
+            # Drop the rules that are wholly denied, and narrow the others.
             rules = [_without(rule, denied) for rule in rules if not _is_covered(rule, denied)]
         if rules:
             rights[right] = rules
@@ -116,7 +119,7 @@ def _deny_rules(right: Right, acls: Acls) -> list[Rule]:
 
 def _is_covered(rule: Rule, denied: list[Rule]) -> bool:
     """Return whether one deny rule matches every name that `rule` does. Only names and prefixes are examined."""
-    # A resource is (name, is_prefix), and "*" is the empty prefix.
+    # A resource is (name, is_prefix), and "*" is the empty prefix. Any other kind of pattern gives None.
     resource = ("", True) if rule.text == "*" else resource_of(rule.text)
     if resource is None:
         return False

@@ -95,7 +95,7 @@ class ArchiveRestores(BrokerService):
     async def _jobs_by_node(self) -> dict[int, list[RestoreJob]]:
         """Return the recent restores of each node that uses the same archive as this one.
 
-        If this node has no archive, that of the first responding node counts.
+        If this node has no archive, the archive of the first peer that reports one is used instead.
         """
         own = self._metadata.node_id
         peers = self._peers
@@ -105,10 +105,10 @@ class ArchiveRestores(BrokerService):
         }
         sources = {own: convert(await self._ask(own, ListRestores()), RestoreSource)} if self._local else {}
         for node, call in calls.items():
-            with suppress(PlaitError):
+            with suppress(PlaitError):  # a node without an archive refuses the request
                 head, _ = await call.wait()
                 sources[node] = convert(RestoreResult.from_head(head).fields, RestoreSource)
-        url = next((source.url for source in sources.values()), "")
+        url = next((source.url for source in sources.values()), "")  # this node's entry comes first, if it has one
         return {node: source.restores for node, source in sources.items() if source.url == url}
 
     async def _ask(self, node: int, request: Message) -> dict[str, Any]:

@@ -39,8 +39,11 @@ class ReceiveOptions(Struct):
     mergeable: bool = False
     """Whether the request may be merged with concurrent ones, and share their lease.
 
-    Its id must begin with "counted:" (`COUNTED_REQUEST`), as those of SQS do. It must have neither `hold` nor
-    `whole_groups`, never be retried or cancelled by its id, and need no access to exclusive queues.
+    Such a request must:
+    - have an id that begins with "counted:" (`COUNTED_REQUEST`), as those of SQS do;
+    - have neither `hold` nor `whole_groups`;
+    - never be retried or cancelled by its id;
+    - need no access to exclusive queues.
     """
     partition: int | None = None
     """The only partition to ask. `max_records` may then be 0, to wait for records without leasing them."""
@@ -57,15 +60,18 @@ class ReceivedRecords(Struct):
     ready: int
     """The number of records that are left and not leased."""
     settle_until_applied: Callable[[int, str, Sequence[tuple[int, int, int]]], Promise[None]]
-    """Settles records of this queue like `Attachment.settle_until_applied`."""
+    """Takes (partition, action, items), like `Attachment.settle_until_applied`.
+
+    The action is, for example, an ack or a release. Each item is (lease id, first offset, last offset).
+    """
     times: dict[int, list[LeaseTimes]]
-    """By partition, one for each of its runs."""
+    """Parallel to `runs`: `times[partition][i]` belongs to `runs[partition][i]`."""
     available: bool = False
     """For a request with `max_records` 0, whether there are records to lease."""
 
     @property
     def is_isolated(self) -> bool:
-        """Whether this is a suspected poison message or a last attempt, which no other record may accompany."""
+        """Whether a record must be delivered alone: it is a suspected poison message, or on its last attempt."""
         return any(leased.isolation_ms for runs in self.runs.values() for leased in runs)
 
     def split(self, callers: int, max_records: int) -> list[ReceivedRecords]:
@@ -74,7 +80,8 @@ class ReceivedRecords(Struct):
         Return one share for each caller, and a last one with the records that are left over.
         """
         total = sum([leased.run.count for runs in self.runs.values() for leased in runs])
-        share_size, larger_shares = divmod(min(total, callers * max_records), callers or 1)
+        for_callers = min(total, callers * max_records)
+        share_size, larger_shares = divmod(for_callers, callers or 1)  # there may be no callers
         # How many more records each share can take. The first shares get one extra if the division is uneven.
         room = [share_size + 1] * larger_shares + [share_size] * (callers - larger_shares)
         room.append(total)  # the last share can take whatever is left
@@ -87,7 +94,7 @@ class ReceivedRecords(Struct):
         index = 0  # of the share that is being filled
         for partition, runs in self.runs.items():
             for (lease_id, deliveries, run, isolation_ms), times in zip(runs, self.times[partition], strict=True):
-                byte_positions = positions(run.body)
+                byte_positions = positions(run.body)  # where each record starts, and where the last one ends
                 taken = 0
                 while taken < run.count:
                     while not room[index]:

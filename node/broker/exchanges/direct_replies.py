@@ -61,7 +61,9 @@ class DirectReplies:
         self._receivers.pop((namespace, address), None)
 
     def send(self, namespace: str, address: str, reply: bytes) -> Promise[int]:
-        """Send a reply, and resolve with 1 if its client took it, or else 0. An empty one only checks the address.
+        """Send a reply, and resolve with 1 if its client took it, or else 0.
+
+        An empty `reply` is not delivered. It only checks that a client receives at the address.
 
         Rejects if the address's node is reachable but the reply could not be sent or was not confirmed.
         """

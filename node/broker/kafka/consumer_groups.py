@@ -101,13 +101,15 @@ class KafkaGroups(BrokerService):
             await self._metadata.read_barrier()
             heartbeat = replace(heartbeat, topics=await match(heartbeat.topic_names or [], heartbeat.regex or ""))
         elif heartbeat.epoch > 0 and (heartbeat.topic_names or heartbeat.regex):
-            # This only checks the rights and the regex, before the coordinator stores the subscription.
+            # An existing member sends a subscription. Before the coordinator stores it, let `match` raise for a
+            # missing right or an invalid regex. The result is not needed.
             await match(heartbeat.topic_names or [], heartbeat.regex or "")
         status = await self._call(heartbeat.group, ConsumerHeartbeatRpc(heartbeat)).wait()
         has_left = status.epoch < 0
         if has_left or await match(status.topic_names, status.regex) == status.topics:
             return status
-        await self._metadata.read_barrier()  # a node that is behind must not take topics away
+        # The topics differ. Catch up and match again, because a node that is behind must not take topics away.
+        await self._metadata.read_barrier()
         topics = await match(status.topic_names, status.regex)
         return await self._call(heartbeat.group, ConsumerHeartbeatRpc(replace(heartbeat, topics=topics))).wait()
 
@@ -141,6 +143,7 @@ def _check_heartbeat(heartbeat: Heartbeat) -> None:
             f"the topic names have {characters:,} characters, and the limit is {SUBSCRIPTION_CHARACTERS_MAX:,}; "
             "subscribe with a regular expression"
         )
+    # With SUSPEND_EPOCH (-2), a static member stops but keeps its partitions. No epoch is lower.
     if heartbeat.epoch < SUSPEND_EPOCH:
         raise BadRequest(f"the member epoch must be at least {SUSPEND_EPOCH}, got {heartbeat.epoch}")
     if heartbeat.epoch == SUSPEND_EPOCH and heartbeat.instance_id is None:

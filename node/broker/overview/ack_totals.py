@@ -8,8 +8,9 @@ from collections.abc import Hashable
 class AckTotals:
     """Turns the counts that partition leaders report into totals that only grow.
 
-    Each replica counts acks from its own start, so a count jumps when the leader changes. A total therefore adds
-    up only the growth from one overview to the next within one Raft term.
+    An *overview* is one collection of the counts of all partitions. Each replica counts acks from its own start,
+    so a count jumps when the leader changes. A total therefore adds up only the growth from one overview to the
+    next within one Raft term.
     """
 
     def __init__(self) -> None:
@@ -23,6 +24,7 @@ class AckTotals:
         For a consumer group, `count` is its committed offset and `floor` the partition's start offset. The next
         growth is measured from at least there, so that records which retention removed do not count as read.
         """
+        # A new key's total starts at its count.
         last_term, last_count, total = self._before.get(key, (term, count, count))
         if term == last_term:
             total += max(0, count - last_count)

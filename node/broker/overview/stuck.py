@@ -29,7 +29,10 @@ NO_MAJORITY = "no_majority"
 DEAD_LETTERS = "dead_letters"
 RETRY_DELAY = "retry_delay"
 MAY_DELAY = "may_delay"
-"""Three *purposes*: why a queue may need no consumer. MAY_DELAY could also be a work queue with a TTL."""
+"""These three codes are *purposes*, which say why a queue may need no consumer.
+
+MAY_DELAY is a queue with a TTL and a dead-letter target: either a delay queue or an ordinary work queue.
+"""
 UNREAD = "unread"
 """A code that accompanies "no_consumers" for a consumer group or stream subscription."""
 _UNREAD = Stuck(
@@ -53,7 +56,7 @@ _STALLED = f"{STALLED_MS // 1000} s"
 _STALLS = frozenset({"prefetch_full", "blocked_group", "unacknowledged", "redelivering", "open_transaction"})
 """The reasons that do not apply while any partition makes progress."""
 _LIMITS = {"limit_reached": ":", "backpressure": ":", "quota": ";"}
-"""The codes that get one reason for each limit, with the character that ends the limit's name in their cause."""
+"""The codes that can occur once for each limit. Their cause is the limit's name, this character, and details."""
 _REASONS = (
     Stuck(
         "no_quorum",
@@ -190,7 +193,7 @@ _REASONS = (
 
 def explain(codes: Iterable[str], consumers: int = 0) -> list[Stuck]:
     """Turn the codes of several partitions into reasons. `consumers` is nonzero if any partition has one."""
-    causes: dict[str, dict[str, str]] = {}  # by code, and then by the limit's name or ""
+    causes: dict[str, dict[str, str]] = {}  # code -> the limit's name, or "" if it has none -> cause
     for text in codes:
         code, _, cause = text.partition(" ")
         limit = ""
@@ -220,7 +223,7 @@ def _relevant_codes(codes: Iterable[str], consumers: int) -> set[str]:
     relevant = set(codes)
     if consumers:  # a pull consumer need not visit every partition
         relevant.discard("no_consumers")
-    if PROGRESS in relevant:
+    if PROGRESS in relevant:  # some partition is making progress
         relevant -= _STALLS
     if "paused" in relevant:
         relevant -= {"prefetch_full", "rate_limited", "redelivering"}
@@ -238,10 +241,13 @@ def _in_place_of_no_consumers(reasons: list[Stuck], replacement: Stuck) -> list[
 
 
 def with_purpose(reasons: list[Stuck], purpose: str, acked: int | None) -> list[Stuck]:
-    """Replace "no_consumers" in a queue that needs none. `purpose` is its code from `DeadLetterQueues`, or ""."""
+    """Replace "no_consumers" in a queue that needs none.
+
+    `purpose` is DEAD_LETTERS, RETRY_DELAY, MAY_DELAY or "". `acked` counts the queue's acks, if that is known.
+    """
     if not purpose:
         return reasons
-    if purpose == MAY_DELAY and acked:  # a work queue that has lost its consumers
+    if purpose == MAY_DELAY and acked:  # it has had consumers, so it is probably a work queue that has lost them
         return _with_advice(reasons, "no_consumers", _UNLESS_DELAY)
     reason = _DELAY_QUEUE if purpose == MAY_DELAY else explain([purpose])[0]
     return _in_place_of_no_consumers(reasons, reason)

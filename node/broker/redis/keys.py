@@ -75,13 +75,14 @@ class KeyService(BrokerService):
         """React to a command that the local catalogue has applied. None means that it has loaded a snapshot."""
         if result is None or isinstance(result.command, CreateTopic | DeleteTopic):
             self._topics = None
-        # These can move any deadline, or the log time, so make the next `refresh` check them all.
+        # A snapshot, a clock correction or a restore can move any deadline, or the log time. So make the next
+        # `refresh` check all deadlines.
         if result is None or isinstance(result.command, RewindTime | FinishRestore):
             self._next_expiry_ms = 0
             self._expiries_announced_ms = 0
         elif isinstance(result.command, DeleteTopic):
             self._removed_version = self._catalogue.version
-        elif isinstance(result.command, ChangeKeys) and result.command.topic_id:
+        elif isinstance(result.command, ChangeKeys) and result.command.topic_id:  # a topic's deadline has changed
             deadline_ms = self._table.deadlines.get(result.command.names[0], inf)
             self._next_expiry_ms = min(self._next_expiry_ms, deadline_ms)
         changed = self.changed
@@ -94,7 +95,8 @@ class KeyService(BrokerService):
     def peek(self, name: str) -> KeyState | None:
         """Look up a topic or queue in the local catalogue, which may be behind.
 
-        An expired one is still returned, with `ttl_ms` 0, until a `refresh` has told the other nodes of that.
+        An expired one is still returned, with `ttl_ms` 0, until a `refresh` has made sure that the other nodes
+        know of its expiry.
         """
         topic = self._catalogue.topic(name)
         if topic is None or topic.internal:
@@ -137,7 +139,10 @@ class KeyService(BrokerService):
 
     @spawned("keys-create")
     async def create_topic(self, name: str, settings: dict[str, Any], user: str = "") -> None:
-        """Create a topic unless the name is in use. Then call `peek`, since another client may have deleted it."""
+        """Create a topic unless the name is in use.
+
+        The caller must `peek` afterwards, since another client may already have deleted the topic again.
+        """
         await self._delete_if_expired([name])
         with suppress(AlreadyExists, NotFound):
             await through_failover(self._clock, lambda: self._admin.create("topic", name, settings, user).wait())
@@ -181,7 +186,10 @@ class KeyService(BrokerService):
         )
 
     async def _record_expiries(self) -> None:
-        """Move the log time, which all nodes share, past the topic deadlines that this node has reached."""
+        """Make the topics that have expired by this node's clock count as expired on all nodes.
+
+        ExpireKeys does that by moving the log time, which all nodes share, past their deadlines.
+        """
         if self._first_topic_deadline_ms() <= self._now_ms():
             await self.submit(ExpireKeys(log_time_ms=0))  # `submit` fills in the time
         self._next_expiry_ms = self._first_topic_deadline_ms()
@@ -241,7 +249,8 @@ class KeyService(BrokerService):
         ]
 
     async def _expire(self, names: list[str]) -> None:
-        # Once the log time has passed a deadline, no command can extend it, so the deletion is safe.
+        # First advance the log time. Once it has passed a deadline, no command can extend that deadline, so the
+        # deletion is safe.
         await self.submit(ExpireKeys(log_time_ms=0))
         for name in names:
             topic = self._catalogue.topic(name)

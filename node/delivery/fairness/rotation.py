@@ -30,7 +30,10 @@ class Tenant(Struct, gc=False):
     """Its available records, and some that have been leased or removed since they were listed."""
     is_new: bool
     was_served: bool = False
-    """Whether it got records since its last turn because the queue fell back to delivering the oldest first."""
+    """Whether it has been served out of turn since its last turn.
+
+    That happens when the queue falls back to delivering the oldest record first.
+    """
     turns_skipped: int = 0
     """The turns in a row that it missed for having too many records in flight."""
 

@@ -1,4 +1,4 @@
-"""Exports a point-in-time copy of a partition in pages, for a backup before feature level 8.
+"""Exports a point-in-time copy of a partition in pages, for backups of older clusters (below feature level 8).
 
 The leader takes a snapshot, and keeps the records that it refers to on disk until they are exported. An export
 exists only in that leader's memory, so it must start again after a leader change.
@@ -89,7 +89,7 @@ class Exporter:
         is_queue = self._partition.state.is_queue
         page = Page(PAGE_FORMAT, export_id, is_queue, offset, batches, len(export.snapshot), position, chunk)
         position += len(chunk)
-        is_last = position == len(export.snapshot)
+        is_last = position == len(export.snapshot)  # the snapshot comes after all batches
         if is_last:
             self._end(export_id)
         offset = batches[-1].end if batches else offset
@@ -100,7 +100,7 @@ class Exporter:
         state = self._partition.state
         await partition.read_index().wait()
         self._end_stale()
-        self._exports.pop(export_id, None)
+        self._exports.pop(export_id, None)  # a client that begins again replaces its earlier export
         if partition.leader is None:
             raise partition.refusal()
         if state.imported.is_active or len(self._exports) >= EXPORTS_MAX:

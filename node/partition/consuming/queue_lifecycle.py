@@ -1,18 +1,23 @@
 """Exclusive consumers, auto-delete and queue expiry: the leader's side of node/state/queue_usage.py.
 
-The leader of a queue's first partition decides. A consumer may attach while that partition is down, so the other
-partitions also refuse consumers while an exclusive one is attached. The first partition's leader registers
-consumers in the replicated state when these features need them, records idle time with UNUSED commands, and
-deletes the queue from the catalogue once it has expired. An auto-delete queue expires as soon as its last consumer
-cancels, or RECONNECT_GRACE_MS after that consumer disconnects.
+The leader of a queue's first partition decides. It registers consumers in the replicated state (`usage`) when
+these features need them, records idle time with UNUSED commands, and deletes the queue once it has expired. An
+auto-delete queue expires as soon as its last consumer cancels, or RECONNECT_GRACE_MS after it disconnects.
+
+A consumer may attach while the first partition is down. So the other partitions also refuse consumers while an
+exclusive one is attached to them.
 
 Rule: a queue is deleted only after its first partition has committed that it has expired. A queue with a
 dead-letter target does not expire while any partition has pending dead letters. From LEVEL_8 on, it is also
 "sealed" before its deletion: every partition stops serving, so that no further dead letter can appear.
 
-`usage.counted_ms` is the log time up to which idle time has been counted. Every registration, detach and `touch`
-sets it, so an unchanged value shows that the queue has not been used since. `usage.unused_ms` is the idle time
-counted so far, and `usage.consumed` says that the queue has had a consumer.
+The fields of `usage`:
+- `counted_ms` is the log time (the leader's clock, as stored in the log) up to which idle time has been counted.
+  Every registration, detach and `touch` sets it, so an unchanged value shows that the queue was not used since.
+  The other partitions count no idle time. There, a nonzero value only means "has had an exclusive consumer".
+- `unused_ms` is the idle time counted so far.
+- `consumed` says that the queue has had a consumer.
+- `consumers` are the registered consumers, and `exclusive` is the id of the exclusive one, or "".
 """
 
 from __future__ import annotations
@@ -157,6 +162,8 @@ class QueueLifecycle:
     def attach(self, consumer: Consumer, attached: list[str]) -> list[Any] | None:
         """Check that a consumer may attach, and return the command to apply first, if any.
 
+        `attached` lists the consumers that this leader already serves.
+
         Raises NotFound if the queue has expired, and InUse or Unavailable on an exclusivity conflict.
         """
         if self._state.usage.expired:
@@ -164,7 +171,8 @@ class QueueLifecycle:
         if not self._is_first_partition:
             if not consumer.options.exclusive and self._dispatcher.has_exclusive():
                 raise self._refusal(HAS_EXCLUSIVE)
-            is_new = consumer.options.since_ms == UNRANKED  # no other partition has admitted it
+            # The first leader to admit a consumer fills in its attach time, so UNRANKED means that none has.
+            is_new = consumer.options.since_ms == UNRANKED
             if is_new and self._awaits_exclusive():
                 raise self._reattaching_error()
             # This partition counts no idle time. Its `counted_ms` is a flag, set by the `touch` below.
@@ -176,7 +184,7 @@ class QueueLifecycle:
         name = consumer.consumer_id
         usage = self._state.usage
         exclusive = consumer.options.exclusive
-        if usage.exclusive not in ("", name):
+        if usage.exclusive not in ("", name):  # another consumer is the exclusive one
             raise self._conflict(consumer, [usage.exclusive], HAS_EXCLUSIVE)
         if any(other != name and attaching.options.exclusive for other, attaching in self._attaching.items()):
             raise Unavailable(f"an exclusive consumer is attaching to {self._topic.name}; try again")
@@ -195,7 +203,7 @@ class QueueLifecycle:
         """Return the error for a receive request if the queue has expired or has an exclusive consumer."""
         if self._state.usage.expired:
             return self._refusal(QUEUE_EXPIRED)
-        if is_node_owner(owner):  # AMQP's basic.get ignores an exclusive consumer
+        if is_node_owner(owner):  # the lease owner of AMQP's basic.get, which ignores an exclusive consumer
             return None
         is_attaching = any(consumer.options.exclusive for consumer in self._attaching.values())
         if self._state.usage.exclusive or is_attaching or self._dispatcher.has_exclusive():
@@ -223,7 +231,9 @@ class QueueLifecycle:
             del self._attaching[consumer.consumer_id]
         if isinstance(result, PlaitError):
             return result
-        if result and self._is_first_partition:  # there, the result is 0 or the code of a refusal
+        # On the first partition, the result is 0 or the code of a refusal. Elsewhere the command was a `touch`,
+        # whose result does not matter.
+        if result and self._is_first_partition:
             return self._refusal(result)
         return None if still_attaching else Unavailable("the consumer left before it was attached")
 
@@ -321,6 +331,7 @@ class QueueLifecycle:
             return None
         if self._expiry_changed:
             return 0
+        # Check again after one step of the expiry period, or at the expiry itself if that comes first.
         counted_ms = max(usage.counted_ms, self._term_start_ms)
         step_ms = (self._expires_ms + IDLE_STEPS - 1) // IDLE_STEPS  # rounded up
         remaining_ms = self._expires_ms - usage.unused_ms
@@ -330,11 +341,12 @@ class QueueLifecycle:
     def idle_command(self, log_time_ms: int, attached: Callable[[], list[str]]) -> list[Any] | None:
         """Return the UNUSED command that records the queue's idle time, if it is due.
 
-        If a consumer is still attached, its node was wrongly declared dead; return a command that registers it
-        again. A waiting receive request only resets the idle time.
-
-        If dead letters may be pending, return None and start a task that waits until no partition has any. That
-        task then reschedules this check.
+        No consumer is registered at that point. There are three exceptions to the UNUSED command:
+        - `attached` still lists somebody. If that is a consumer, its node was wrongly declared dead, so register
+          it again. If it is a waiting receive request, only reset the idle time (`touch`).
+        - `expires_ms` has changed. Reset the idle time.
+        - Dead letters may be pending. Return None, and start a task that waits until no partition has any. That
+          task then reschedules this check.
         """
         due_ms = self.next_ms()
         if due_ms is None or due_ms > log_time_ms:
@@ -386,7 +398,7 @@ class QueueLifecycle:
             return True
         await context.refresh_catalogue()
         queue = context.topic(self._topic.name)
-        if queue is None or queue.topic_id != self._topic.topic_id:
+        if queue is None or queue.topic_id != self._topic.topic_id:  # it has been deleted already
             return True
         await seal(queue, context.submit_to_leader)
         return not await context.has_pending_dead_letters(queue)

@@ -41,7 +41,7 @@ class LagCheck:
         self._term = 0
         self._asked_ns = 0
         self._is_asking = False
-        self._lags_until_ns = 0
+        self._lags_until_ns = 0  # when the last "no" expires, or 0 if the last answer was not a "no"
 
     def lags(self, now_ns: int) -> bool:
         """Return whether this replica is known to lag. Call it for each read, since it also renews the answer."""
@@ -55,7 +55,7 @@ class LagCheck:
             self._term = self._group.term
             self._asked_ns = now_ns
             self._is_asking = True
-            self._group.readers_until_ns = now_ns + READERS_NS
+            self._group.readers_until_ns = now_ns + READERS_NS  # until then, it applies entries without delay
             self._ask().then(self._on_answer)
         return False
 

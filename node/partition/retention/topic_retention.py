@@ -97,6 +97,7 @@ def trim_commands(topic: Topic, state: PartitionState, log_time_ms: int) -> list
     assert steps[-1] <= start_offset, "a trim must stop at the retention point"
     assert steps[-1] <= state.last_stable_offset, "a trim must not reach into an open transaction"
     commands: list[list[Any]] = [retention.trim(offset) for offset in steps]
+    # A subscription's `outbox` lists the records that it has yet to move to its dead-letter queue.
     drop_dead_letters_before = retention_point(state, topic.settings, log_time_ms, DEAD_LETTER_RETENTION_FACTOR)
     for name, subscribed in state.topic_subscriptions.items():
         first = subscribed.outbox.first_offset(default=drop_dead_letters_before)  # an empty outbox loses none
@@ -104,7 +105,8 @@ def trim_commands(topic: Topic, state: PartitionState, log_time_ms: int) -> list
             _logger.warning(
                 "dead letters lost, nobody takes them", topic=topic.name, subscription=name, first=first
             )
-            # A plain trim stops at pending dead letters. This one first drops those of every subscription.
+            # A plain trim stops at pending dead letters. So replace the first trim with one that drops those
+            # that are too old. It does so for all subscriptions, which is why the loop ends here.
             commands[0] = retention.trim_dead_letters(steps[0], drop_dead_letters_before)
             break
     return commands
@@ -122,6 +124,7 @@ def trim_steps(state: PartitionState, start_offset: int) -> Iterator[int]:
     """Yield intermediate offsets up to `start_offset`, so that no single trim blocks the event loop for long."""
     offset = state.start_offset
     # A trim takes time for each run (consecutive records in one delivery state) of each shared subscription.
+    # One log entry may handle ENTRY_RANGES_MAX runs, so divide that budget among the subscriptions.
     runs_per_subscription = max(1, ENTRY_RANGES_MAX // max(1, len(state.shared)))
     for _ in range(TRIMS_MAX):
         if offset >= start_offset:

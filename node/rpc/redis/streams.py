@@ -1,8 +1,9 @@
 """RPCs on a topic partition as a Redis stream.
 
-An *append* is one XADD. A request's *stamp* records the IDs that the leader has assigned to its appends.
-`partition.failure` is None exactly while the local replica leads and serves.
-An unknown outcome is `forgotten` if a retry cannot learn it either.
+- An *append* is one XADD. A request's *stamp* records the IDs that the leader has assigned to its appends.
+- `partition.failure` is None exactly while the local replica leads and serves.
+- An OutcomeUnknown is marked `forgotten` if a retry cannot learn the outcome either.
+- `@rpc` gives an RPC its number and encoding. `since` is the feature level that the cluster needs for it.
 """
 
 from __future__ import annotations
@@ -111,6 +112,7 @@ class AppendRpc(PartitionRpc[list[int]]):
             if tuple(stored.request) == request_id:  # a retry of a request that has been applied
                 promise.resolve(stored.outcomes())
                 return
+        # A later request of this sender has been applied. This one may have been too, and since been forgotten.
         if recent and tuple(recent[-1].request) > request_id:
             promise.reject(OutcomeUnknown("the append was retried after a later one", forgotten=True))
         elif request_id in in_flight:  # a retry while the first attempt is still running
@@ -144,8 +146,8 @@ class AppendRpc(PartitionRpc[list[int]]):
 
         def on_published(done: Promise[Published]) -> None:
             if done.error is None and request.stamp is not None and not request.stamp.runs:
-                # No append was stored. The refusals may depend on earlier proposals, so they hold only once
-                # those have committed. An empty command behind them shows when that is.
+                # No append got an ID, so nothing was proposed. But the refusals may be based on earlier proposals,
+                # which could still fail. So propose a command that deletes nothing, and respond once it commits.
                 if partition.leader is None:
                     outcomes.reject(partition.refusal())
                     return
@@ -163,8 +165,9 @@ class AppendRpc(PartitionRpc[list[int]]):
 class PipelinedAppendRpc(AppendRpc):
     """An AppendRpc that is sent while the same node's request with the number `after` is still in flight.
 
-    If it cannot directly follow that one, it returns an empty list, and the sender resends it alone. An error
-    would not do: after a lost response, the RPC client would report it as an unknown outcome.
+    If it cannot be stored directly after that request, the result is an empty list, and the sender resends it
+    alone. This is not an error, because after a lost response the RPC client would turn an error into an unknown
+    outcome.
     """
 
     after: int
@@ -182,7 +185,7 @@ class ReadStreamRpc(StreamRpc[Page]):
 
     async def run(self, partition: Partition) -> Page:
         read = partial(partition.stream.read, self.first_id, self.last_id, self.count, self.reverse)
-        end = partition.state.last_stable_offset
+        end = partition.state.last_stable_offset  # taken before the read, so that `wait` misses no new entry
         entries = await read()
         if not entries and self.max_wait_ms:
             await move_to_task()  # a StreamRpc starts outside a trio task, but a timeout needs one
@@ -287,8 +290,8 @@ class SetStreamIdRpc(StreamRpc[str]):
                 ids.proposed_id = None
             applied.complete(result)
 
-        # Propose it directly. Through the mailbox it might be proposed in a later Raft term, for which
-        # `proposed_id` was not set.
+        # Add the command straight to this leader's proposals. `stream.submit` would queue it in the partition's
+        # mailbox, from which it might be proposed in a later Raft term, where `proposed_id` is not set.
         command = streams.set_id(proposed_end, self.last_id, self.entries_added, self.max_deleted_id)
         partition.leader.proposals.add(command, on_result)
         partition.schedule_turn()
@@ -297,7 +300,7 @@ class SetStreamIdRpc(StreamRpc[str]):
 
 
 def check_gaps(partition: Partition) -> None:
-    """Raise LimitReached if the stream cannot remember more deleted entries."""
+    """Raise LimitReached if the stream cannot remember more *gaps*, the runs of offsets of deleted entries."""
     if partition.state.compaction.is_full:
         raise LimitReached(
             f"{partition.name} has {GAPS_MAX:,} separate runs of deleted entries; trim it, or upgrade every node",

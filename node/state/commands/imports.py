@@ -3,6 +3,12 @@
 Whatever names the other cluster's producers, consumers, nodes, Raft groups or catalogue versions is dropped or
 replaced, because those ids mean something else here.
 
+An import is `begin`, then the message batches, then the snapshot in chunks (`add_chunk`), and last `finish`. A
+standby keeps its import open, and follows one *checkpoint* (incremental backup) of its source after another.
+
+`state.shared` has the delivery state of a queue, or of each shared subscription of a topic. An *outbox* lists the
+dead letters that have yet to reach their dead-letter queue, and a *redrive* moves dead letters back.
+
 Each handler takes (state, lease id, log time, *arguments), and `since` is its feature level; see declaration.py.
 """
 
@@ -116,8 +122,8 @@ def finish(state: Importable, _: int, log_time_ms: int) -> None:
     if isinstance(incoming, Exception):
         # The leader decoded the same snapshot before it proposed this command, so this replica is faulty.
         raise incoming
-    # `tier.spans` are the offset ranges that the source had moved to the archive, and `dropped` are the offsets
-    # that the import left out. If any of those is still needed, the partition keeps reading from the archive.
+    # The `tier` is the old records that the source had moved to its archive. The import may have left them out
+    # (`dropped`). If one of those is still needed, keep the tier, so that the partition reads it from the archive.
     tier = incoming.tier
     retained = incoming.retained_entries() if tier.spans else ()
     lacks_batches = any(state.imported.dropped.count_within(first, last) for first, last in retained)
@@ -153,7 +159,8 @@ def _match_subscriptions(incoming: Importable, state: Importable) -> None:
     for name, local in state.topic_subscriptions.items():
         subscription = exported.get(name)
         has_filter = local.filtered_until != NO_FILTER
-        if subscription is None or has_filter != (subscription.filtered_until != NO_FILTER):
+        had_filter = subscription is not None and subscription.filtered_until != NO_FILTER
+        if subscription is None or has_filter != had_filter:
             start = incoming.start_offset
             filtered_until = start if has_filter else NO_FILTER
             subscription = TopicSubscription(local.subscription_id, SharedSubscription(start), filtered_until)

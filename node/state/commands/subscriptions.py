@@ -3,6 +3,9 @@
 A subscription that is recreated under the same name gets a higher id. Commands carry the id, so that a late one
 never changes or deletes the newer subscription.
 
+A shared subscription consumes a topic like a queue. Its `shared` has the delivery state of its records, and its
+`outbox` has the dead letters that have yet to reach its dead-letter queue.
+
 Each handler takes (state, lease id, log time, *arguments), and `since` is its feature level; see declaration.py.
 """
 
@@ -21,7 +24,7 @@ from node.state.subscriptions import NO_FILTER, TopicSubscription
 
 @command(7)
 def subscribe(state: State, _: int, log_time_ms: int, subscription: str, offset: int, /) -> None:
-    """Create a shared subscription without a catalogue id."""
+    """Create only a shared subscription's delivery state. Unlike `create`, this gives it no id or rules."""
     if subscription not in state.shared:
         state.shared[subscription] = SharedSubscription(max(offset, state.start_offset))
         state.transactions.reset_subscription(subscription)
@@ -105,15 +108,17 @@ def delete(state: State, _: int, log_time_ms: int, name: str, subscription_id: i
 
 @command(37, since=5)
 def seek(state: State, _: int, log_time_ms: int, name: str, subscription_id: int, offset: int, /) -> int | None:
-    """Restart a subscription at an offset."""
+    """Restart a subscription at an offset. Return the clamped offset, or None if the subscription is gone."""
     subscription = _find(state, name, subscription_id)
     if subscription is None:
         return None
     start = _clamp(state, offset)
     subscription.shared.dropped_now[SEEK] += skipped_by_seek(subscription.shared, start)
     subscription.shared.seek(start)
-    has_filter = subscription.filtered_until != NO_FILTER
-    subscription.shared.window.filtered_until = start if has_filter else NO_FILTER
+    # A filter must check the records again from the new position on.
+    window = subscription.shared.window
+    has_filter = window.filtered_until != NO_FILTER
+    window.filtered_until = start if has_filter else NO_FILTER
     state.transactions.reset_subscription(name)
     return start
 
@@ -155,7 +160,7 @@ def dead_lettered(
 ) -> bool:
     """Confirm that a subscription's oldest pending dead letters are stored in its dead-letter queue.
 
-    `epoch` (level 6) is the producer epoch with which they were sent.
+    `epoch` is the producer epoch with which they were sent. It is None below feature level 6.
     """
     subscription = _find(state, name, subscription_id)
     if subscription is None:

@@ -51,8 +51,10 @@ def undo_rewind(state: Shiftable, _: int, log_time_ms: int) -> None:
 
 
 def _shift(state: Shiftable, shift: TimeShift) -> None:
+    """Apply a shift to all stored times. `shift.of(time)` moves a time only if it is at or after `since_ms`."""
     # Find the first record stored at or after `since_ms`. Earlier ones were stored at a correct time, and keep
-    # their delays and TTLs. With a retention of 0, `trim_point` gives the first offset stored after a time.
+    # their delays and TTLs. `trim_point` serves as a search here, and trims nothing: with a retention of 0, it
+    # returns the first offset stored after the given time.
     first_offset = state.time_index.trim_point(shift.since_ms - 1, retention_ms=0, retention_bytes=None)
     state.log_time_ms = shift.of(state.log_time_ms)
     state.time_index.shift_times(shift.of)
@@ -85,5 +87,5 @@ def _shift_stream_group(group: StreamGroup, shift: TimeShift) -> None:
     for consumer in group.consumers.values():
         consumer.seen_ms = shift.of(consumer.seen_ms)
         consumer.active_ms = shift.of(consumer.active_ms)
-        consumer.polled_ms = 0
+        consumer.polled_ms = 0  # only the leader knows this time, so it is cleared and not shifted
     group.pending.shift_times(shift)

@@ -25,7 +25,10 @@ class PendingEntry(NamedTuple):
     delivered_ms: int
     deliveries: int
     sequence: int = 0
-    """Breaks ties between entries with equal `delivered_ms`. Below feature level 9 it is 0, so IDs break ties."""
+    """Breaks ties between entries with equal `delivered_ms`.
+
+    It is 0 until all nodes support it (feature level 9). The IDs then break the ties.
+    """
     shifts: int = 0
     """How many of the list's time shifts are already applied to `delivered_ms`. Snapshots leave this out."""
 
@@ -73,7 +76,7 @@ class PendingEntries:
         return (key & ID_MAX for key in self._by_time)  # a key's low bits are the ID
 
     def put(self, entry_id: int, entry: PendingEntry) -> None:
-        """Add or replace an entry. Its time must be current, because no earlier shift is applied to it."""
+        """Add or replace an entry. Its `delivered_ms` is taken to include all time shifts so far."""
         if entry.shifts != len(self._shifts):
             entry = entry._replace(shifts=len(self._shifts))
         previous = self._entries.get(entry_id)

@@ -50,7 +50,10 @@ class SessionClassicGroups(GuardedService):
         return self._broker.classic_groups.heartbeat(self._key(group), caller)
 
     def leave(self, group: str, members: list[tuple[str, str | None]]) -> Promise[list[str]]:
-        """Remove (member id, instance id) pairs. An instance id alone is no secret, so it needs a check."""
+        """Remove members, given as (member id, instance id).
+
+        Knowing a member id is permission enough. An instance id is no secret, so a removal by it alone is checked.
+        """
         key = self._key(group)
         if all(member_id for member_id, _ in members):
             return self._broker.classic_groups.leave(key, members)
@@ -91,8 +94,8 @@ class SessionClassicGroups(GuardedService):
     def _may_view(self, report: GroupReport) -> bool:
         """Return whether the user may see a group, which needs an ACL or a right on all subscribed topics.
 
-        If the group subscribes to nothing, a right on one of the topics with committed offsets is enough. If all
-        were needed, another user could hide the group by committing an offset in some other topic.
+        If the group subscribes to nothing, a right on any one topic with committed offsets is enough. Requiring
+        all of them would let another user hide the group, by committing an offset in some other topic.
         """
         guard = self._guard
         key = report.name
@@ -108,7 +111,10 @@ class SessionClassicGroups(GuardedService):
         return [topic.name for topic in map(self._guard.catalogue.topic_by_id, report.topic_ids) if topic]
 
     def _if_readable(self, key: str, request: Callable[[], Promise[T]], deletes: bool = False) -> Promise[T]:
-        """Run a request if the user has a right on the group, or else may read all of the group's topics."""
+        """Run a request if the user has a right on the group, or else may read all of the group's topics.
+
+        If the request `deletes` the group, the topics in which it has offsets count too.
+        """
         guard = self._guard
         if guard.unrestricted:
             return request()
@@ -118,7 +124,7 @@ class SessionClassicGroups(GuardedService):
         promise: Promise[T] = Promise()
 
         def check(report: GroupReport | None) -> None:
-            if report is None:
+            if report is None:  # the group does not exist, so it has no topics to check
                 return
             topics = list(report.topics)
             if deletes:

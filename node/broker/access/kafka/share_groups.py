@@ -91,7 +91,8 @@ class SessionShareGroups(GuardedService):
     ) -> ShareGroup | None:
         """Describe a group, without the topics that the user may not view. Return None if it does not exist.
 
-        A caller that is about to change the group passes that `operation`. The group must then have no members.
+        A caller that is about to change the group passes its Kafka `operation`, such as "delete". The user then
+        needs that right, and the group must have no members.
         """
         guard = self._guard
         must_be_empty = operation != "describe"
@@ -103,8 +104,8 @@ class SessionShareGroups(GuardedService):
         if described is None:
             return None
         members = described.members if with_members else []
-        # Without an ACL on the group, the user must be able to view all of the group's topics. With such an
-        # ACL, the user must only be able to view the topics assigned to the members that are returned.
+        # Without an ACL that allows the operation on the group, the user needs view permission on all its topics.
+        # With one, the user needs it only on the topics that are assigned to the returned members.
         if not guard.acl("group", operation, key):
             guard.require_group_topics(key, described.topics)
         elif members:

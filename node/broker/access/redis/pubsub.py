@@ -1,4 +1,7 @@
-"""Permission checks for pub/sub. A channel needs the same rights as a topic of that name."""
+"""Permission checks for pub/sub. A channel needs the same rights as a topic of that name.
+
+The session's `Guard` checks the rights. `guard.names` is the session's namespace, and `guard.names.name` its name.
+"""
 
 from __future__ import annotations
 
@@ -25,14 +28,17 @@ class SessionPubSub(MeteredService):
         """The client's subscriptions, oldest first. Read-only."""
 
     def subscribe(self, kind: SubscriptionKind, names: Sequence[bytes], deliver: Deliver) -> list[int]:
-        """Subscribe to all names, or to none if one is refused. Return the count of this kind after each.
+        """Subscribe to all names, or to none if one is refused.
+
+        For each name, return how many subscriptions of this kind the client has once that name is added.
 
         `deliver` gets the messages of all the session's subscriptions, from the channels that the user may read.
         """
         for name in names:
             check_name(name)
             if kind is SubscriptionKind.PATTERN:
-                # A pattern needs read permission on any one name. `_deliver` checks each channel.
+                # For a pattern, it is enough that the user may read something in the namespace. This call raises
+                # otherwise. `_deliver` later checks the channel of each message.
                 self._guard.shared_key("read", "pattern", _text(name))
             else:
                 self._guard.require("read", self._key(name))
@@ -100,7 +106,8 @@ class SessionPubSub(MeteredService):
         return self._client(kind, name, channel, message)
 
     def _key(self, channel: bytes) -> str:
-        """Return the channel's name with the namespace's prefix, which `qualify` omits for an empty name."""
+        """Return the channel's name with the namespace's prefix."""
+        # `qualify` leaves an empty name empty, but an empty channel name needs the prefix too.
         return self._guard.names.qualify(_text(channel)) or self._guard.names.prefix
 
 

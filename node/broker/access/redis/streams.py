@@ -36,15 +36,17 @@ class SessionStreams(MeteredService):
     """Reads and changes streams.
 
     Removing entries needs the configure permission, like deleting a topic's records. So does an ID so high that it
-    could leave none for later entries. `changed_stream_key` checks a right like `key`, and also refuses a stream
-    that `plait mirror` is copying into.
+    could leave none for later entries.
+
+    The guard's `key` and `changed_stream_key` both check a right and return the key. The latter also refuses a
+    stream that `plait mirror` is copying into.
     """
 
     def append(self, name: str, append: Append) -> Promise[int]:
         return self._broker.streams.append(self._key_for(name, append), append, self._meter)
 
     def writer(self, name: str, append: Append) -> StreamWriter:
-        """Return a writer for appends with the same ID and trim as this one."""
+        """Return a writer for appends like `append`, whose ID and trim decide which rights are checked."""
         return self._broker.streams.writer(self._key_for(name, append), self._meter)
 
     def read(
@@ -86,7 +88,7 @@ class SessionStreams(MeteredService):
 
     def _key_for(self, name: str, append: Append) -> str:
         if append.trim is not None or may_exhaust_ids(append.id):
-            self._guard.changed_stream_key("configure", name)
+            self._guard.changed_stream_key("configure", name)  # raises without this further right
         return self._guard.key("write", name)
 
 
@@ -122,8 +124,11 @@ class SessionStreamAdmin(GuardedService):
     """The idempotence settings of streams, and deletes that take account of their groups."""
 
     async def delete(self, name: str, ids: Sequence[int], ref: References, group: bytes | None) -> list[int]:
-        """Delete entries, after acknowledging them in `group` if it is given. Return an Outcome for each."""
-        if group is not None:
+        """Delete entries, after acknowledging them in `group` if it is given. Return an Outcome for each.
+
+        `ref` is Redis's KEEPREF, DELREF or ACKED option.
+        """
+        if group is not None:  # acknowledging needs further rights; these calls raise without them
             self._guard.key("read", name)
             self._guard.group_key(group.decode(errors="replace"))
         key = self._guard.changed_stream_key("configure", name)
