@@ -1,7 +1,7 @@
 """Rate limits on failed logins.
 
-Every limit is per source address, so a client cannot lock out users at other addresses. At its own address, its
-failures do not count against other users who have logged in from there before. Open connections are not affected.
+Every limit is per source address, so a client cannot lock out users at other addresses. A user who has logged in
+from an address before is also exempt from the limit that all users there share. Open connections are not affected.
 """
 
 from __future__ import annotations
@@ -83,6 +83,7 @@ class _Buckets(Generic[K]):
     """Token buckets, each stored as the time when it is full again."""
 
     def __init__(self, burst: int, interval_ms: int) -> None:
+        # A bucket still has a token if it will be full again within this time.
         self._tolerance_ms = (burst - 1) * interval_ms
         self._interval_ms = interval_ms
         self._full_at_ms: OrderedDict[K, int] = OrderedDict()

@@ -20,7 +20,10 @@ INHERITED = {
     "kafka_tombstone_ms": ("tombstone_ms", "delete.retention.ms"),
     "kafka_compact_lag_ms": ("compact_lag_ms", "min.compaction.lag.ms"),
 }
-"""(topic setting, Kafka config) by cluster setting. A topic that sets either one does not inherit the value."""
+"""Maps a cluster setting to the topic setting that inherits it, and to that setting's name as a Kafka config.
+
+A topic that sets either of the two does not inherit the value.
+"""
 _SOURCE = "cluster setting "
 _UNSET = TopicSettings()
 
@@ -36,7 +39,7 @@ def with_defaults(declared: Settings, policies: Overlay | None, defaults: Mappin
     """Apply the `defaults` for which neither the topic nor a policy has a value.
 
     An `Overlay` holds the settings in effect and where each comes from. `policies` is the topic's overlay so far,
-    or None if no policy applies. It is returned as it is if no default applies.
+    or None if no policy applies. If no default applies either, `policies` is returned unchanged.
     """
     attributes = declared.attributes or {}
     if not defaults or not isinstance(declared, TopicSettings) or not declared.rules.by_kafka:

@@ -2,11 +2,11 @@
 
 A name has one mirror at a time. Its direction changes only after it is finished, so messages cannot loop.
 
-A *run* is one execution of `plait mirror`. It claims each name that it copies, and its reports are its heartbeats.
-A *route* is the direction, protocol and URL of the copying. A name is in the stage "following" while it is copied,
-"opening" once the cutover is decided, and then "finished". Its *epoch* grows with each run that claims it.
-
-`plait mirror finish` requests the cutover, which the run may refuse.
+- A *run* is one execution of `plait mirror`. It claims each name that it copies, and its reports are heartbeats.
+- A name's *epoch* grows with each run that claims it.
+- A *route* is the direction ("from" or "to" the other broker), protocol and URL of the copying.
+- A name's *stage* is "following" while it is copied, "opening" once the cutover is decided, and then "finished".
+  `plait mirror finish` requests the cutover, which the run may refuse.
 """
 
 from __future__ import annotations
@@ -41,10 +41,13 @@ class Mirrors(Struct):
 
     names: dict[str, Mirrored] = {}
     heartbeats: dict[str, Heartbeat] = {}
-    """By run."""
+    """Maps each run to its latest heartbeat."""
 
     def apply(self, encoded: bytes, topics: Topics, next_version: int, now_ms: int) -> bool:
-        """Return whether the catalogue gets a new version. Raises InUse or NotFound, and then changes nothing."""
+        """Apply a change, and return whether it gives the catalogue (the cluster's metadata) a new version.
+
+        That version, `next_version`, is also a claim's epoch. Raises InUse or NotFound, and then changes nothing.
+        """
         change = _CHANGES.decode(encoded)
         match change:
             case Claim():
@@ -117,6 +120,7 @@ class Mirrors(Struct):
                 self.names[mirrored.name] = replace(mirrored, lag=progress.lag, problem=progress.problem)
 
     def _advance(self, change: Advance) -> None:
+        """Move names to a later stage: all of them, or none if one has changed hands."""
         for name, epoch in change.epochs.items():
             if name not in self.names or self.names[name].epoch != epoch:
                 raise InUse(f"{name} was deleted or taken over by another mirror; it was not finished")

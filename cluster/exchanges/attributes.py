@@ -36,7 +36,7 @@ class RoutingAttributes:
     def merged(self, owner: Owner, changes: Mapping[str, str | None], scale: int = 1) -> dict[str, str]:
         """Return the attributes after `changes`, in which None removes one. Raises LimitReached.
 
-        `scale` multiplies the cluster's limit, which depends on the feature level.
+        `scale` multiplies TOTAL_BYTES_MAX. It depends on the cluster's feature level.
         """
         combined = {**self.get(owner), **changes}
         values = {name: value for name, value in sorted(combined.items()) if value is not None}

@@ -65,7 +65,10 @@ class _TrieNode(msgspec.Struct, eq=False, gc=False):
 
 
 class TopicMatcher:
-    """A trie of pattern words, run as a nondeterministic automaton: each word visits a node at most once."""
+    """A trie of the patterns' words, in which "*" matches one word and "#" matches any number.
+
+    `match` follows all possible paths at once, so each word of a routing key visits a node at most once.
+    """
 
     def __init__(self) -> None:
         self._root = _TrieNode(repeats=False)
@@ -90,13 +93,13 @@ class TopicMatcher:
             del path[-1].children[words.pop()]
 
     def match(self, routing_key: str, headers: HeaderValues) -> Iterable[Binding]:
-        active: dict[_TrieNode, None] = {}
+        active: dict[_TrieNode, None] = {}  # the set of nodes that the words so far can lead to
         _activate(active, self._root)
         for word in _words(routing_key):
             previous = active
             active = {}
             for node in previous:
-                if node.repeats:
+                if node.repeats:  # "#" takes this word too, and stays active
                     _activate(active, node)
                 _activate(active, node.children.get(word))
                 _activate(active, node.children.get("*"))
@@ -119,7 +122,7 @@ class HeadersMatcher:
 
     def __init__(self) -> None:
         self._rules: dict[bytes, tuple[Binding, bool, list[tuple[str, bytes | None]]]] = {}
-        """By key: the binding, whether all its headers must match, and their expected (name, value)."""
+        """Maps a binding's key to (the binding, whether all headers must match, the expected headers)."""
 
     def add(self, key: bytes, binding: Binding) -> None:
         self._rules[key] = binding, needs_all_headers(binding), expected_headers(binding)

@@ -3,7 +3,12 @@
 A virtual host maps to a namespace, so every protocol sees the same queues: `orders` in the namespace `shop` is the
 queue `shop.orders`. The virtual host "/" has no namespace and always exists.
 
-A host also has two names: `name` is its key in the catalogue, and `vhost` is the one that AMQP clients use.
+So a host can be looked up in three ways. For example:
+
+    `vhost`, for AMQP clients    `namespace`    `name`, its key in the cluster's metadata (the catalogue)
+    "/"                          ""             "/"
+    "shop" or "/shop"            "shop"         "shop"
+    "My Shop" (a `given_name`)   "shop"         "shop"
 """
 
 from __future__ import annotations
@@ -124,7 +129,8 @@ class VirtualHosts:
         """Add a virtual host and return whether it is new. Raises NameInvalid, AlreadyExists or LimitReached."""
         check_short_text("virtual host name", command.name, min_bytes=1)
         existing = self._hosts.get(command.name)
-        if existing is None or existing.state == "deleted":  # AMQP clients may know another host by this name
+        if existing is None or existing.state == "deleted":
+            # The `name` is free, but it must not be another host's `vhost` either.
             existing = self._by_vhost.get(command.name)
         if existing is not None:
             if existing.namespace == command.namespace:
@@ -137,7 +143,7 @@ class VirtualHosts:
         return True
 
     def put(self, command: PutVirtualHost) -> VirtualHost | None:
-        """Create or change a host.
+        """Create or change a host. With an empty `command.namespace`, only change one.
 
         Return the host if it changed. Raises like `create`, and NotFound or SettingInvalid.
         """

@@ -2,8 +2,10 @@
 
 A host is a server, and its shards are the nodes that it runs.
 
-Placement then sees one node per host, so it never puts two replicas on a host. The choice ignores load. Hosts with
-equally many shards therefore agree, and each shard replicates with few peers, which keeps its batches full.
+Replica placement is offered only the chosen node of each host, so it never puts two replicas on one host.
+
+The choice ignores load, so hosts with equally many shards choose the same shard number. Each shard then replicates
+with few peers, which keeps its batches full.
 """
 
 from __future__ import annotations
@@ -37,9 +39,9 @@ class Hosts:
 
     def __init__(self, nodes: Iterable[Node], up: Collection[int]) -> None:
         self._host_of: dict[int, int] = {}
-        self._staying: dict[int, list[Node]] = {}  # by host: its nodes that are not leaving
-        self._usable: dict[int, list[Node]] = {}  # by host: those of them that are up and not declared dead
-        self._by_number: dict[tuple[int, int], list[Node]] = {}  # the usable ones, by host and shard
+        self._staying: dict[int, list[Node]] = {}  # host -> its nodes that are not leaving
+        self._usable: dict[int, list[Node]] = {}  # host -> its staying nodes that are up and not declared dead
+        self._by_number: dict[tuple[int, int], list[Node]] = {}  # (host, shard number) -> such usable nodes
         for node in nodes:
             self._host_of[node.node_id] = node.host_id
             if node.state != "leaving":
@@ -49,7 +51,7 @@ class Hosts:
                     self._by_number.setdefault((node.host_id, node.shard), []).append(node)
 
     def choose(self, first_group: int, partition: int, current: Iterable[int] = ()) -> Mapping[int, int]:
-        """Return the node for a partition's replica on each host, by host. `current` lists its replicas' nodes."""
+        """Map each host to its node for a replica of the partition. `current` are the nodes that have one now."""
         return dict(self._choose(first_group, partition, set(current)))
 
     def choose_new(self, first_group: int, partitions: range) -> Iterator[tuple[int, ...]]:
@@ -64,7 +66,8 @@ class Hosts:
 
     def _choose(self, first_group: int, partition: int, current: set[int]) -> Iterator[tuple[int, int]]:
         for host, staying in self._staying.items():
-            wanted_shard = shard_number(first_group, partition, staying[0].shards)
+            shards = staying[0].shards  # the host's number of shards
+            wanted_shard = shard_number(first_group, partition, shards)
             # Usually there is one choice. The partitions of an unusable shard are spread over its substitutes.
             choices = self._choices(host, wanted_shard, current)
             chosen = choices[shard_number(first_group, partition, len(choices))]
@@ -91,10 +94,10 @@ class Hosts:
             return self._by_number[host, number]
         staying = self._staying[host]
         usable = self._usable.get(host, [])
-        held = [node for node in staying if node.node_id in current]
+        held = [node for node in staying if node.node_id in current]  # they already have the replica
         held_and_alive = [node for node in held if not node.dead]  # a shard that restarts keeps its replicas
         numbered = [node for node in staying if node.shard == number]
-        for substitutes in (held_and_alive, usable, held, numbered):
+        for substitutes in (held_and_alive, usable, held, numbered):  # the best first
             if substitutes:
                 return substitutes
         return staying

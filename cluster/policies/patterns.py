@@ -1,4 +1,7 @@
-"""Searches names for policy patterns, with the same result on every replica."""
+"""Matches names against the regular expressions of policies, with the same result on every replica.
+
+Nodes of *feature level 7*, an older version, support fewer patterns; see `is_known_at_level_7`.
+"""
 
 from __future__ import annotations
 
@@ -55,7 +58,10 @@ class PatternSet:
 
     def __init__(self, patterns: Sequence[str]) -> None:
         self._by_text: dict[str, list[tuple[int, Pattern]]] = {}
-        """Each (index, pattern), by a text that all its matches contain. Names without that text skip it."""
+        """Maps a literal text to the (index, pattern) pairs whose every match contains that text.
+
+        A name that lacks the text is not tested against those patterns.
+        """
         for index, pattern in enumerate(patterns):
             with suppress(ValueError):
                 compiled = compile_pattern(pattern)
@@ -78,7 +84,8 @@ class PatternSet:
         for text, patterns in self._by_text.items():
             possible = [position for position, name in enumerate(names) if text in name]
             for index, pattern in patterns:
-                only_this = (index,)  # shared by the names that only this pattern matches
+                # `() + only_this` is `only_this` itself, so names with no other match share this one tuple.
+                only_this = (index,)
                 for position in possible:
                     if pattern.matches(names[position]):
                         indexes[position] += only_this

@@ -4,7 +4,7 @@
            <── WELCOME {nonce a, proof of HELLO, WELCOME} ──
            ── CONFIRM  {proof of HELLO, WELCOME, CONFIRM} ──>
 
-    proof = HMAC-SHA-256(key, role, 0, all earlier messages and this one without its proof)
+    proof = HMAC-SHA-256(key, sender's role + a zero byte + all earlier messages + this one without its proof)
 
 A proof is valid for one message of one connection, so it cannot be reflected, redirected or attached to other
 content. Only the first message can be replayed, so any action that is unsafe to repeat must wait for the third. An
@@ -125,7 +125,9 @@ class Authenticator:
             return f"I have a cluster secret, and you showed none: {_FIX_HINT}"
         unsigned = dict(extras)
         peer_role = DIALER if self._role == ACCEPTOR else ACCEPTOR
-        for name in (PROOF, NEXT_PROOF):  # removed in the reverse of the order in which `sign` adds them
+        # One valid proof is enough. PROOF signs the message with NEXT_PROOF still in it, and NEXT_PROOF signs it
+        # with neither. So each is removed from `unsigned` just before it is checked, in this order.
+        for name in (PROOF, NEXT_PROOF):
             proof = unsigned.pop(name, None)
             for key in self._keys:
                 if key.verify(peer_role, self._transcript_with(message[:-1], unsigned), proof):

@@ -71,10 +71,14 @@ class Connection:
         self._scope = trio.CancelScope()
         self._wake = trio.Event()
         self._writer_idle = False  # whether all frames are sent, and no further send is arranged
-        self._unsent: Buffer | None = first or None  # what the writer task must send before it takes another frame
+        self._unsent: Buffer | None = first or None
+        """What the writer task must send before it takes another frame, or None.
+
+        b"" means that the stream itself has kept the rest of a frame, which only needs to be flushed.
+        """
 
     def notify(self) -> None:
-        """Send the handler's frames at the end of this turn, or else wake the writer task."""
+        """Arrange for the handler's frames to be sent: at the end of this turn, or else by the writer task."""
         if self._writer_idle:
             self._writer_idle = False
             if not self._turn.defer(Stage.PEERS, self._send_now):
@@ -163,7 +167,7 @@ class Connection:
                 for start in range(0, len(view), SEND_BYTES):
                     await self._send(view[start : start + SEND_BYTES])
             self._wake = trio.Event()
-            self._send_now()
+            self._send_now()  # sets `_wake` if it leaves something in `_unsent`
             await self._wake.wait()
 
     async def _send(self, data: memoryview) -> None:
@@ -172,7 +176,7 @@ class Connection:
         if limit.cancelled_caught:
             _logger.warning("peer takes nothing", kind=self.kind, seconds=self.stall_s)
             self.close()
-            await trio.lowlevel.checkpoint()
+            await trio.lowlevel.checkpoint()  # `close` has cancelled this task, which ends here
 
 
 async def read_handshake(stream: Stream, reader: HandshakeReader) -> list[Any]:

@@ -226,10 +226,10 @@ class Dialer:
             self._link.adopt(connection, welcome.identity, welcome.process)
             return connection
         except Refusal as refusal:
-            if refusal.code != CROSSED:
+            if refusal.code != CROSSED:  # a crossed dial is no failure: the peer's connection is used instead
                 self._failures += 1
                 owner.on_refusal(node, refusal)
-            if not isinstance(refusal, RemoteRefusal):
+            if not isinstance(refusal, RemoteRefusal):  # this side has refused, so tell the peer why
                 await send_refusal(stream, refusal, auth)
             return None
 

@@ -3,10 +3,13 @@
 An *incarnation* identifies one startup of a node. A *host* is a server, and its *shards* are the nodes that it
 runs. The `Host` that `Peers` takes is something else: it runs this node's actors.
 
-A connection is used only after a handshake, which proves the cluster secret if there is one. A removed node is
-refused. To *watch* a peer is to exchange heartbeats with it. An idle link between shards can be *quiet*, without
-heartbeats (host_watch.py). A peer is *late* if it is down or its heartbeats are overdue, which makes other shards
-watch it too. A *quiesced* Raft group is idle, and has stopped its own heartbeats.
+A link has two *kinds* of connection: control and bulk. Each is used only after a handshake, which proves the
+cluster secret if there is one. A removed node is refused.
+
+Links and Raft groups each have their own heartbeats, and both can stop them while idle:
+- To *watch* a peer is to exchange link heartbeats with it. A link between shards is *quiet* while it has none.
+- A peer is *late* if it is down or its heartbeats are overdue. Other shards then watch it too (host_watch.py).
+- A Raft group is *quiesced* while it has no Raft heartbeats. To *wake* it is to resume them.
 """
 
 from __future__ import annotations
@@ -125,8 +128,8 @@ class Peers:
         self._links: dict[int, PeerLink] = {}
         self.hosts = HostWatch(identity.node_id, self._watch)
         self._up: set[int] = set()
-        self._members: dict[int, GroupMember] = {}
-        self._early_votes: OrderedDict[int, tuple[int, VoteRequest]] = OrderedDict()  # with its sender, by group
+        self._members: dict[int, GroupMember] = {}  # Raft group -> its local replica
+        self._early_votes: OrderedDict[int, tuple[int, VoteRequest]] = OrderedDict()  # group -> (sender, request)
         self._events = NodeEvents(host, self._members)
         self._handlers: dict[str, Handler] = {BUSY_CHANNEL: self._on_busy}
         self._next_busy_ns = 0
@@ -226,15 +229,14 @@ class Peers:
         return peer_messages.acknowledged()
 
     def interrupted_ns(self, node_id: int) -> int:
-        """Return the last time at which a peer may have taken this node to be down.
-
-        `node_id` may have no link, as when it is this node's own id. Each link that always has heartbeats then
-        gives its time, and the result is the earliest of them.
-        """
+        """Return the last time at which the peer `node_id` may have taken this node to be down."""
         if node_id not in self._links:
+            # There is no such peer, as when the id is this node's own. Use the links that always have heartbeats
+            # instead, and take the earliest of their times.
             watched = [link for node, link in self._links.items() if self.hosts.always_watches(node)]
             return min((link.interrupted_ns() for link in watched), default=0)
-        # A quiet link does not notice this node's pauses. The link to this host's first shard is never quiet.
+        # A quiet link does not notice if this process pauses. So also ask the link to this host's first shard,
+        # which is never quiet.
         first_shard = self._links.get(self.hosts.first_shard)
         paused_ns = first_shard.paused_ns() if first_shard is not None else 0
         return max(self._links[node_id].interrupted_ns(), paused_ns)
@@ -279,7 +281,10 @@ class Peers:
         return self.is_up(node) and not self._is_excluded(node)
 
     def _is_excluded(self, node: int) -> bool:
-        """Return whether no Raft message may pass to or from a node, because its disk or this node's hangs."""
+        """Return whether no Raft message may pass to or from a node.
+
+        That is so while its disk or this node's hangs, and while this node is still saving its new incarnation.
+        """
         return node in self.withdrawn or node in self._unsaved or self.has_withdrawn
 
     def nodes_up(self) -> list[int]:
@@ -403,7 +408,7 @@ class Peers:
             return rejected(Unavailable(f"node {node_id} is not known here; nothing was done"))
         return link.call(channel, head, payload, timeout_ms)
 
-    # link.LinkOwner
+    # called by the links (the `LinkOwner` protocol in link.py)
 
     def authenticator(self, role: str) -> Authenticator:
         return Authenticator(self._key, role, self.environment.random)
@@ -456,7 +461,7 @@ class Peers:
         multiplied by their number, so that they add no more attempts than one node would.
         """
         shards = self.hosts.shards_beside(node)
-        if self.hosts.is_first_shard(node) or not self._up.isdisjoint(shards):
+        if self.hosts.is_first_shard(node) or not self._up.isdisjoint(shards):  # or some shard of its host is up
             return self.settings.backoff_max_ms
         return self.settings.backoff_max_ms * (len(shards) - 1)
 
@@ -487,7 +492,8 @@ class Peers:
         member = self._members.get(group)
         if member is None:
             self.counters.unknown_group += 1
-            # A log of one entry belongs to a new group, which this node may be about to open.
+            # A candidate whose log has only one entry belongs to a new group, which this node may be about to
+            # open. Keep its pre-vote request, which `add` then delivers.
             if isinstance(message, VoteRequest) and message.pre and message.last_index == 1:
                 self._early_votes[group] = node, message
                 if len(self._early_votes) > EARLY_VOTES_KEPT:
@@ -636,6 +642,7 @@ class Peers:
 
         Such a node must be admitted: if it is now the leader, no other node can report the new membership.
         """
+        # A link has no address if its node has dialed this one without being known.
         configured = (other for other, link in self._links.items() if link.address is not None)
         return node > max([self.identity.node_id, *configured, *self._removed])
 
@@ -653,7 +660,7 @@ class Peers:
                 del self._awaiting_confirm[key]
             link = self._links.get(hello.identity.node_id)
             if link is not None:
-                link.dialers[hello.kind].wake()
+                link.dialers[hello.kind].wake()  # this node does not dial while it awaits a CONFIRM
 
     def _adopt(self, stream: Stream, hello: Hello, reader: HandshakeReader) -> tuple[PeerLink, Connection]:
         identity = hello.identity

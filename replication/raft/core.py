@@ -175,8 +175,8 @@ class RaftCore:
         self.candidate = ""
         """Election phase: "pre" for the pre-vote, "real" for the vote, or empty if not campaigning."""
         self.votes: dict[int, bool] = {}
-        self.leader = 0
-        self.failure = ""
+        self.leader = 0  # the leader's replica id, or 0 if it is unknown
+        self.failure = ""  # why this replica is fenced
         self.lost = False
         """Whether this replica was stopped because the leader found it missing entries it had acknowledged."""
 
@@ -222,7 +222,7 @@ class RaftCore:
         self.spare: Progress | None = None
         """The follower that gets its entries in batches, because commits do not need it (spare.py)."""
         self.spare_due: tuple[int, int] | None = None
-        """(deadline, index). If the index has not committed by then, the spare gets its entries at once."""
+        """(deadline, index). If that index has not committed by the deadline, the spare gets its entries."""
         self.readers_until_ns = 0
         """Until this time, clients read from some follower."""
         self.first_of_term = 0
@@ -290,12 +290,14 @@ class RaftCore:
     def _on_message(self, now_ns: int, message: Message) -> None:
         if self.role is Role.FENCED or message.target != self.replica:
             return
+        # Any message wakes a sleeping replica, except the few kinds that an idle group exchanges in its own term.
+        # Unless the message came from the leader, the leader may still be asleep and must be woken too.
         if self.asleep and not (message.term == self.term and isinstance(message, _KEEPS_QUIESCED)):
             if message.source != self.leader:
                 quiescence.wake_leader(self)
             quiescence.wake(self, now_ns)
         if message.term > self.term:
-            if not elections.on_higher_term(self, now_ns, message):
+            if not elections.on_higher_term(self, now_ns, message):  # False means: ignore the message
                 return
         elif message.term < self.term:
             self._reply_to_stale(message)
@@ -368,7 +370,7 @@ class RaftCore:
                 reason="reads_waiting",
                 retry_after_ms=RETRY_AFTER_MS,
             )
-        if self.progress:
+        if self.progress:  # there are followers
             quiescence.on_request(self, now_ns)
         return self.reads.add()
 
@@ -581,6 +583,7 @@ class RaftCore:
         self.candidate = ""
         self.leader = leader_id
         self.votes.clear()
+        # Only start an election timer that is not running. A follower's or candidate's keeps its deadline.
         if led or self.election_ns is None:
             elections.reset_timer(self, now_ns)
 

@@ -19,7 +19,7 @@ T = TypeVar("T")
 
 SLICE_NS = 2_000_000
 BUSY_SLICE_NS = 20_000_000
-"""Longest slice on a busy node, where a slice lasts as long as the other work that ran before it."""
+"""A slice lasts as long as the other work that ran before it, but at least SLICE_NS and at most this."""
 ITEMS_PER_CHECK = 64
 """Items between two looks at the clock. A request with fewer never waits."""
 LONG_STEP_ITEMS = 2_048

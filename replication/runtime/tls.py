@@ -74,6 +74,7 @@ class TlsNetwork:
         now_s = trio.current_time()
         if now_s - self._last_logged_s.get(why, -math.inf) < LOG_INTERVAL_S:
             return
+        # Keep only the causes that were logged recently.
         self._last_logged_s = {
             cause: at_s for cause, at_s in self._last_logged_s.items() if now_s - at_s < LOG_INTERVAL_S
         }
@@ -104,7 +105,11 @@ class TlsStream(Stream):
     """A stream that encrypts, or passes bytes through if the other side began in plaintext."""
 
     def __init__(self, inner: Stream, network: TlsNetwork, remote: str, codec: TlsCodec | None = None) -> None:
-        """The side that dials passes its `codec`."""
+        """The side that dials passes its `codec`.
+
+        An accepted stream has none until its first bytes show that the client uses TLS. Once the stream has
+        started, a codec of None therefore means plaintext.
+        """
         self._inner = inner
         self._network = network
         self._report = partial(network.on_failure, remote)
@@ -162,14 +167,15 @@ class TlsStream(Stream):
         if codec.ended:
             return False
         is_open = await self._inner.receive_each(on_records)
-        return is_open and paused  # if the reader did not pause, the TLS session has ended
+        # `on_records` stops the inner stream for a pause, or because TLS has ended. Only a pause returns True.
+        return is_open and paused
 
     def send_nowait(self, data: Buffer) -> bool:
         if self._codec is not None:
             try:
                 data = self._codec.encrypt(data)
             except ssl.SSLError as error:
-                self._failure = explain(error)
+                self._failure = explain(error)  # the next `_start` raises it
                 return False
         return self._inner.send_nowait(data)
 
@@ -206,6 +212,7 @@ class TlsStream(Stream):
         try:
             await self._handshake()
         except trio.Cancelled:
+            # A half-done handshake cannot be resumed. Only a wait for bytes that may be plaintext does no harm.
             if self._codec is not None or self._network.requires_tls:
                 self._failure = "the handshake did not finish in time"
                 if trio.current_time() - began_s >= STALLED_S:

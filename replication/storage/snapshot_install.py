@@ -7,9 +7,12 @@ staged files.
 Intact local entries are reused. Entries that are damaged or may conflict with the leader's log are hidden in the
 same atomic step.
 
-*Live* entries have messages that are still needed. A *part* is one group's section of a segment file. `through` is
-the number of the last write-ahead log (WAL) file in a flush. A part's *sequence* tells it apart from the group's
-other parts in the same flush.
+Terms:
+- All Raft groups of a node share one write-ahead log (WAL). A *flush* moves the entries of its closed files into
+  segment files, and writes a snapshot file. `through` is the number of the last WAL file in a flush.
+- A *part* is one group's section of a segment file. Its *sequence* tells it apart from the group's other parts in
+  the same flush.
+- *Live* entries have messages that are still needed, so they are kept although the snapshot covers them.
 """
 
 from __future__ import annotations
@@ -72,6 +75,7 @@ class SnapshotInstall:
         self._log = log
         self._agreed_index = agreed_index  # the caller knows that the log matches the leader's up to here
         self._known_damage = tuple(log.damages)
+        # The unreadable segment files whose data this install restores.
         self._repaired = [damage.segment for damage in self._known_damage if damage.segment]
         self._matches_through = self._matching_index()  # local entries up to this index match the leader's
         self.present = self._present()
@@ -147,6 +151,9 @@ class SnapshotInstall:
         """Split received entries into parts wherever local entries lie between. Return (sequence, entries) pairs.
 
         With `starts_part`, the first entry starts a new part in any case.
+
+        Sequences follow the index order: the received parts get 1, 3, 5 and so on. That leaves the even numbers
+        for the local entries before, between and after them (`sequence_of`).
         """
         runs: dict[int, list[Entry]] = {}
         previous_index = self.last_staged
@@ -154,7 +161,6 @@ class SnapshotInstall:
             if starts_part or not self._part_starts or overlaps(self.present, previous_index + 1, entry.index - 1):
                 self._part_starts.append(entry.index)
                 starts_part = False
-            # Received parts have odd numbers, so that the local ones between them get even ones.
             sequence = 2 * len(self._part_starts) - 1
             runs.setdefault(sequence, []).append(entry)
             previous_index = entry.index
@@ -212,7 +218,7 @@ class SnapshotInstall:
         self._on_installed = on_installed
         with trio.CancelScope(shield=True):
             try:
-                await self._offload(partial(_sync, self.files[-1:]))
+                await self._offload(partial(_sync, self.files[-1:]))  # `_write` has synced the earlier files
                 self._check()
                 self.committing = True
                 self._coordinator.submit(self._log, self)
@@ -323,10 +329,10 @@ class SnapshotInstall:
         """Return the damage that remains: ranges after the snapshot, and any found since the install began."""
         remaining: list[Damage] = []
         for damage in self._log.damages:
-            if damage not in self._known_damage:
+            if damage not in self._known_damage:  # found during the install: it remains if its entries do
                 if self.keeps_suffix or damage.first_index <= self._matches_through:
                     remaining.append(damage)
-            elif self.keeps_suffix and damage.last_index > self.index:
+            elif self.keeps_suffix and damage.last_index > self.index:  # repaired only up to the snapshot
                 remaining.append(damage.after(self.index))
         return tuple(remaining)
 
@@ -334,6 +340,7 @@ class SnapshotInstall:
         """Return whether this install can reuse the files staged by an earlier attempt."""
         if previous.broken or previous.committing or previous.last_staged > self.index:
             return False
+        # The staged files lack the entries that were present locally, so those must still be the same ones.
         end = previous.last_staged
         return within(previous.present, 1, end) == within(self.present, 1, end)
 

@@ -22,7 +22,10 @@ NS_PER_S = 1_000_000_000
 HURRY_NS = 2 * NS_PER_S
 """How long `Throttle.hurry` lasts. A leader repeats it with each snapshot offer."""
 STEP_SHARES_MAX = 4
-"""The nodes (shards) on one disk divide the smallest step by at most this. Tinier steps would waste its IOPS."""
+"""Nodes (shards) that share a disk divide the smallest step by their number, but by no more than this.
+
+Tinier steps would waste the disk's IOPS.
+"""
 
 FLUSH_LOAD_PERCENT = 125
 """See `load_percent` of `Job`. A flush must outpace the WAL, to end before the next WAL file is full."""
@@ -72,7 +75,7 @@ class Throttle:
     """Paces a node's background work."""
 
     def __init__(self, clock: Clock, step_bytes: int = STEP_BYTES_MIN, shards: int = 1) -> None:
-        """`step_bytes` is the size of a host's smallest step. The `shards` that share its disk divide it."""
+        """`step_bytes` is the smallest step for a whole disk, and `shards` is how many nodes share that disk."""
         self.move_bytes_per_s: Callable[[], int | None] = lambda: None
         """Returns the rate limit for new replicas, or None for no limit."""
         self.rate = RateLimiter(lambda: self.move_bytes_per_s())  # `move_bytes_per_s` is replaced later
@@ -177,7 +180,9 @@ class Job:
     def __init__(
         self, throttle: Throttle, load_percent: int = 0, is_urgent: Callable[[], bool] = lambda: False
     ) -> None:
-        """To keep up with the load, a step is at least `load_percent` of what the WAL wrote since the last one.
+        """`load_percent` lets the job keep up with the clients' writes.
+
+        Each step is at least that percentage of the bytes that the WAL has written since the previous step.
 
         The budget does not apply while the job `is_urgent`.
         """
@@ -186,9 +191,9 @@ class Job:
         self._is_urgent = is_urgent
         self._wal_bytes_at_read = throttle.wal_bytes()
         self._wal_bytes_at_write = throttle.wal_bytes()
-        self._read_floor_bytes = 0
+        self._read_floor_bytes = 0  # the least that the next read needs, to keep up with the WAL
         self.boost = 1
-        """Factor for the size of writes. A snapshot's receiver raises it if it is not catching up."""
+        """Multiplies the size of writes. A snapshot's receiver raises it if it does not gain on the leader."""
 
     @property
     def is_paced(self) -> bool:
