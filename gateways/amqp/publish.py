@@ -33,7 +33,7 @@ def _publish(channel: Channel, publish: Publish) -> Awaitable[None] | None:
         reason = f"message size {publish.body_bytes} is larger than configured max size {limit_bytes}"
         raise AmqpError(Code.PRECONDITION_FAILED, reason)
     message = read_incoming(publish.properties)
-    if message.reply_to == REPLY_QUEUE_BYTES:
+    if message.reply_to == REPLY_QUEUE_BYTES:  # direct reply-to: replace the pseudo-queue with a real address
         message = read_incoming(with_reply_address(channel, publish.properties))
     if message.user_id is not None:
         check_user(message.user_id, channel.session.user, channel.session.node)
@@ -42,9 +42,9 @@ def _publish(channel: Channel, publish: Publish) -> Awaitable[None] | None:
     size_bytes = COMMAND_BYTES + publish.body_bytes + len(publish.properties) + 2 * len(message.headers)
     tracker = channel.state(PublishTracker)
     if not channel.transactional:
-        may_close_channel = tracker.add(publish, store, size_bytes)
-        # As in RabbitMQ, a publish that closes the channel discards the commands after it. One of them may be the
-        # ack of the message that the client is forwarding, so they wait for the outcome.
+        may_close_channel = tracker.add(publish, store, size_bytes)  # calls `store`
+        # As in RabbitMQ, a publish that closes the channel discards the commands after it, so those must wait for
+        # its outcome. Otherwise a client that forwards a message could ack the original although the copy failed.
         return channel.wait_in_flight(only_publishes=True) if may_close_channel else None
     channel.state(Transaction).add_publish(partial(tracker.add, publish, store, size_bytes), size_bytes)
     # The message is stored only at tx.commit, but a missing exchange or permission is reported now.
@@ -63,6 +63,7 @@ def _authorize(channel: Channel, method: methods.BasicPublish) -> None:
 
 
 async def _find(channel: Channel, method: methods.BasicPublish) -> None:
+    """Look up an exchange that this node does not know yet. Then authorize again, since it may be internal."""
     await require_exchange(channel, method.exchange)
     _authorize(channel, method)
 

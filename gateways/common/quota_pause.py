@@ -13,12 +13,12 @@ from replication.runtime.environment import NS_PER_MS
 T = TypeVar("T")
 DEFERRED_BYTES_MAX = 16 * 1024 * 1024
 DEFERRED_REQUESTS_MAX = 128 * 1024
-"""The deferred requests of one connection at which it is no longer read."""
+"""Once a connection's deferred requests reach either limit, the gateway stops reading from it."""
 REQUEST_BYTES = 512
 """The memory of a deferred request beyond its content."""
 NODE_SHARE = 4
 NODE_BYTES_MAX = 1024 * 1024 * 1024
-"""The deferred requests of all connections may take 1/NODE_SHARE of the node's memory limit, and at most this."""
+"""All connections' deferred requests may take 1/NODE_SHARE of the node's memory limit, up to NODE_BYTES_MAX."""
 FULL_POLL_MS = 50
 """How often a connection whose deferred requests are at their limit looks for room."""
 
@@ -38,7 +38,7 @@ class QuotaPause(Generic[T]):
         """The monotonic time at which the pause ends, or 0 if there is no pause."""
 
     def extend(self, duration_ms: int) -> None:
-        """Pause for at least this long. With 0, `on_end` is called in a later turn."""
+        """Pause for at least this long from now. Even with 0, `on_end` is called later, from a task."""
         if not self.until_ns:
             self._node.tasks.spawn("quota pause", self._end)
         end_ns = self._node.usage.clock.monotonic_ns() + duration_ms * NS_PER_MS

@@ -58,14 +58,15 @@ class AdminRequest:
         identify: Callable[[T], dict[str, Hashable]],
         run: Callable[[T], Awaitable[Response | None]],
     ) -> list[Response]:
-        """Catch up with the cluster, and return a result or an error for each item.
+        """Update this node's metadata, then `run` the items, and return a result or an error for each.
 
-        `identify` returns the fields that name an item in its result.
+        `identify` returns the fields that name an item, such as {"name": "orders"}. Each result starts as those
+        fields, and `run` may return more.
         """
         request = self._request
         results: list[dict[str, Any]] = [identify(item) for item in items]
-        counts = Counter(tuple(result.values()) for result in results)
-        pending = zip(items, results, strict=True)  # shared by the workers
+        counts = Counter(tuple(result.values()) for result in results)  # how often the request names each item
+        pending = zip(items, results, strict=True)  # the workers share this iterator, so each item runs once
 
         def fail(result: Response, error: Exception) -> None:
             result |= request.failure(error)

@@ -27,7 +27,7 @@ _SPECIAL_TIMESTAMPS = {
     LATEST_TIERED: ("local", 9),
     EARLIEST_PENDING_UPLOAD: ("local", 11),
 }
-"""The lookup for each negative timestamp, and the first version that has it."""
+"""Maps each negative timestamp to the name of its lookup, and the first version of ListOffsets that has it."""
 PARTITIONS_AT_ONCE = 64
 """Maximum partitions that one request works on concurrently."""
 
@@ -50,8 +50,9 @@ async def list_offsets(request: Request) -> Response:
             return await _tier_offset(request, name, partition, wanted.timestamp)
         located = await request.broker.logs.locate(name, partition, at, uncommitted).wait()
         if at in ("start", "end"):
-            # Clients compare positions by epoch first, so the epoch must not be higher than that of the record at
-            # the offset. The current epoch is safe only for the high watermark. Otherwise it is -1, for unknown.
+            # Clients compare positions by leader epoch first. So the reported epoch must not be higher than that
+            # of the record at the offset. The current epoch is safe only at the high watermark, where no record
+            # exists yet. Any other offset gets -1, for unknown.
             is_high_watermark = at == "end" and uncommitted
             return {"offset": located.offset, "leader_epoch": epoch if is_high_watermark else -1}
         match = located.match
@@ -66,7 +67,7 @@ async def _tier_offset(request: Request, name: str, partition: int, timestamp: i
     """Answer one of tiered storage's lookups, which all follow from the first offset on the local disk."""
     at = "local" if request.broker.topology.features >= LEVEL_8 else "start"  # older nodes have no tiering
     first_local = await request.broker.logs.locate(name, partition, at, uncommitted=True).wait()
-    has_tiered_records = first_local.offset > first_local.start
+    has_tiered_records = first_local.offset > first_local.start  # `start` is the log's start, with tiered records
     if timestamp != EARLIEST_LOCAL and not has_tiered_records:
         return {}
     offset = first_local.offset - 1 if timestamp == LATEST_TIERED else first_local.offset
@@ -86,7 +87,7 @@ async def offset_for_leader_epoch(request: Request) -> Response:
 
 async def delete_records(request: Request) -> Response:
     async def serve(name: str, partition: int, wanted: Any, _: int) -> Response:
-        before = None if wanted.offset == -1 else wanted.offset
+        before = None if wanted.offset == -1 else wanted.offset  # -1 asks to delete up to the high watermark
         try:
             return {"low_watermark": await request.broker.logs.delete_records(name, partition, before).wait()}
         except SettingInvalid as error:
@@ -96,7 +97,11 @@ async def delete_records(request: Request) -> Response:
 
 
 async def _each_partition(request: Request, name_field: str, number_field: str, serve: Serve) -> Response:
-    """Serve the partitions of a request, each with its own result or error code."""
+    """Serve the partitions of a request, each with its own result or error code.
+
+    `name_field` and `number_field` are this API's field names for a topic's name and a partition's number.
+    `request.pacer` counts work, and lets other tasks run during a large request.
+    """
     topics = request.session.state(Topics)
     responses = []
     work = []
@@ -124,8 +129,9 @@ async def _each_partition(request: Request, name_field: str, number_field: str, 
                 seen.add(identity)
                 work.append((topic, requested, result))
 
-    # A request with a worker for each partition needs no pacing. A larger one could block the event loop, so the
-    # pacer checks the time before every partition. With rarer checks, one worker would yield while others ran on.
+    # A request with a worker for each partition is short, and needs no pacing. A larger one could block the event
+    # loop. A cost of ITEMS_PER_CHECK makes the pacer check the time before every partition. The workers share the
+    # pacer, so with a lower cost only the one that hit the check would pause, while the others ran on.
     needs_pacing = len(work) > PARTITIONS_AT_ONCE
     cost = ITEMS_PER_CHECK if needs_pacing else 0
 

@@ -49,6 +49,7 @@ class PacedEncoder:
         array = EncodedArray()
         for item in items:
             await pacer.admit()
+            # Encode the item's own arrays first, so that encoding the item itself is quick.
             flat = await self.with_encoded_arrays(item, pacer) if self.arrays else item
             array.append(flat, self._encode)
         return array

@@ -47,7 +47,7 @@ class _Consumer:
         self.attachment: Attachment | None = None
         self.closed = False
         self.supports_probes = False
-        """Whether the client supports liveness probes: it responds to an empty DELIVER when ready for more."""
+        """Whether the client answers a *probe*, an empty DELIVER, once it is ready for more records."""
 
     def attached(self, promise: Promise[Attachment]) -> None:
         attachment = promise.value
@@ -165,13 +165,14 @@ class SessionConsumers:
             return responses.ok(request.correlation, {"ranges": [[first, last] for first, last, _ in ranges]})
 
         self._session.reply_with(request.correlation, claimed, encode)
-        consumer.promise.then(attached)
+        consumer.promise.then(attached)  # the consumer may still be attaching
 
     def cancel(self, request: core.Cancel) -> None:
         """End a consumer, and reply once its leases are requeued. Raises NotFound."""
         consumer = self._find(request.tag)
         self.forget(consumer)
-        # The last record that the application saw in each partition. Later ones keep their delivery count.
+        # `seen` has the last record that the application saw in each partition. Later records were only
+        # prefetched, so their delivery is not counted.
         seen = None
         if request.seen is not None:
             seen = {partition: (lease_id, offset) for partition, lease_id, offset in request.seen}
@@ -207,8 +208,9 @@ class SessionConsumers:
     def stall(self, consumer: _Consumer, attachment: Attachment) -> bool:
         """Handle a lease timeout. Return True to pause the consumer until `on_request` sees a sign of life.
 
-        A client that supports probes is sent one, and is always paused. Any other may be silent until its next
-        PING, so it is paused only if further timeouts could use up its messages' `max_deliveries`.
+        A client that supports probes is sent one, and is always paused. Any other client may send nothing until
+        its next PING, so a pause could last long. It is paused only if its messages have a `max_deliveries`, which
+        further timeouts could use up.
         """
         if consumer.supports_probes:
             self._session.write_buffer.append(responses.deliver(consumer.tag, 0, []))  # the probe: no records

@@ -18,10 +18,12 @@ _NOT_POSITIVE = "Number of IDs must be a positive integer"
 
 
 async def delete(request: Request) -> Reply:
+    """XDELEX key [KEEPREF | DELREF | ACKED] IDS count id ..."""
     return await _delete(request, None, request.args[2:])
 
 
 async def ack_and_delete(request: Request) -> Reply:
+    """XACKDEL key group [KEEPREF | DELREF | ACKED] IDS count id ..."""
     return await _delete(request, request.args[2], request.args[3:])
 
 
@@ -32,9 +34,10 @@ async def _delete(request: Request, group: bytes | None, options: list[bytes]) -
         try:
             parsed = list(map(parse_id, ids))
         except RedisError:
+            # Redis looks for the group before it reads the IDs. So an invalid ID is no error for a missing group.
             if group is None or await _has_group(request, stream, group):
                 raise
-            return []  # Redis looks for the group before it reads the IDs
+            return []
         return await request.broker.stream_admin.delete(stream.name, parsed, references, group)
 
     outcomes = await Keys(request.session).run(request.args[1], run)

@@ -2,6 +2,8 @@
 
 An SQS attribute that has no Plait setting is stored as text in the queue's `attributes`, under "sqs.NAME". Clients
 of any protocol can write those, so a value that makes no sense reads as the default.
+
+The *catalogue* is the cluster's metadata, of which each node has a copy.
 """
 
 from __future__ import annotations
@@ -43,7 +45,7 @@ class SqsQueue:
     subscription: str = ""
     subscription_id: int = 0
     policy_lease_ms: int = 0
-    """The lease in effect under a policy. `settings` are those that were declared."""
+    """The lease (visibility timeout) in effect if a policy applies, or else 0. `settings` ignore policies."""
 
     @cached_property
     def fifo(self) -> bool:
@@ -85,7 +87,7 @@ class SqsQueue:
 
     def changed_in_dedup_window(self, now_ms: int) -> bool:
         """Return whether the queue may remember deduplication ids from before its attributes last changed."""
-        text = self.attribute(MODIFIED) or ""
+        text = self.attribute(MODIFIED) or ""  # in Unix seconds
         if not (text.isdecimal() and len(text) <= _TIMESTAMP_DIGITS_MAX):
             return False
         return now_ms < int(text) * 1_000 + self.settings.dedup_window_ms + CHANGE_MARGIN_MS
@@ -116,7 +118,7 @@ def lookup(session: BrokerSession, name: str) -> SqsQueue | None:
 
 
 def is_known(session: BrokerSession, name: str) -> bool:
-    """Return whether the queue exists, and the catalogue needs no update to show it."""
+    """Return whether this node is sure that the queue exists, without first updating its copy of the catalogue."""
     return session.topology.is_known_to_exist(session.topology.listed(name))
 
 

@@ -45,7 +45,7 @@ _CHOICES = {
 }
 """The first choice is the default."""
 _FIFO_ONLY = ("FifoQueue", "ContentBasedDeduplication", "DeduplicationScope", "FifoThroughputLimit")
-_SSE = "SqsManagedSseEnabled"
+_SSE = "SqsManagedSseEnabled"  # SSE is server-side encryption, with either SQS's own key or a KMS key
 _KMS_KEY = "KmsMasterKeyId"
 _KMS_REUSE = "KmsDataKeyReusePeriodSeconds"
 _KMS_REUSE_DEFAULT = "300"
@@ -116,7 +116,8 @@ def checked_values(queue: SqsQueue, given: Mapping[str, str]) -> dict[str, str]:
             raise AwsError(
                 "InvalidAttributeName", f"You can specify the {name} only when FifoQueue is set to true."
             )
-    # Only a FIFO queue gets here with FifoQueue. The attribute is not stored, because the queue's name shows it.
+    # If FifoQueue is given, the loop has made sure that this is a FIFO queue, so it must be "true". It is removed
+    # and not stored, because the queue's name shows the type.
     if values.pop("FifoQueue", "true") != "true":
         raise invalid_value("FifoQueue", "Modifying queue type is not supported")
     if values.get(_KMS_KEY) and values.get(_SSE) == "true":
@@ -138,7 +139,7 @@ def describe(request: Request, queue: SqsQueue) -> dict[str, str]:
 
 
 def stored_attributes(queue: SqsQueue) -> dict[str, str]:
-    """Return the attributes with their defaults. A queue without an age limit reports SQS's longest."""
+    """Return the attributes with their defaults. A queue without an age limit reports SQS's maximum retention."""
     settings = queue.settings
     values = {
         "DelaySeconds": _seconds(settings.delay_ms),

@@ -1,11 +1,16 @@
 """Copies what has changed in the cluster to the archive, and builds the index of the next checkpoint.
 
-A *cut* is a consistent snapshot of the whole cluster, with one *part* per Raft group. A *pack* is a stored object
-that holds many compressed *blobs*. An *extent* is a blob with the messages of one range of offsets. A checkpoint's
-*index* says which blobs hold each Raft group.
+The source is a *cut*: a consistent snapshot of the whole cluster, with one *part* per Raft group. The result is:
 
-A *checkpoint* is one numbered, incremental backup. A partition's *tier* is the old records that its nodes have
-offloaded to the archive. Only a topic with tiered storage has one, and only its parts have a `local_retention`.
+    checkpoint       one numbered, incremental backup
+      index          a `SavedPart` for each Raft group
+        state        the blobs with the group's snapshot, one per *chunk*
+        extents      the blobs with its messages, each for one range of offsets
+
+A *blob* is a compressed piece of a *pack*, which is one stored object.
+
+A partition's *tier* is the old records that its nodes have offloaded to the archive. Only a topic with tiered
+storage has one, and only such a topic's parts have a `local_retention`.
 
 The record at an offset never changes, so the copier reads only the *live* offsets (not yet consumed or deleted)
 that no extent covers. To replace a damaged or mostly unused pack, it forgets that pack's blobs, and so copies them
@@ -100,8 +105,9 @@ class Copier:
         saved = self.index.get(part.group)
         if saved is None or part.group in self._incomplete:
             return True
+        # An archive that the nodes do not use needs its own copy of the tier. They may have started or stopped
+        # using this one since the part was saved.
         needs_tier_copy = not serves_nodes
-        # The nodes may have started or stopped using this archive since the part was saved.
         has_offloaded_records = bool(saved.tier.spans)
         if has_offloaded_records and saved.has_tier_copy != needs_tier_copy:
             return True
@@ -167,7 +173,8 @@ class Copier:
     async def _copy_range(self, cut: Cut, part: Part, offsets: OffsetRange, extents: list[Extent]) -> None:
         """Copy a range of offsets page by page, and append an extent for each page to `extents`."""
         first, end = offsets
-        gets_own_packs = False  # only a partition with much new data does
+        # A tiered partition with much new data gets packs of its own. Other tiered partitions share packs.
+        gets_own_packs = False
         async for page in batch_pages(self._cluster, cut, part, first, end):
             batches = count_batches(page.data)
             if page.end < end and len(page.data) > PAGE_BYTES // 2:
@@ -186,7 +193,7 @@ class Copier:
 
     async def _count_live(self, cut: Cut, part: Part, chunk: StateChunk, ranges: list[OffsetRange]) -> list[int]:
         """Count the live offsets in each range."""
-        has_no_holes = chunk.records == chunk.end - chunk.start
+        has_no_holes = chunk.records == chunk.end - chunk.start  # every offset from `start` on is live
         if has_no_holes:
             return [max(0, end - max(first, chunk.start)) for first, end in ranges]
         counts = []

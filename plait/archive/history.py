@@ -1,20 +1,26 @@
 """Lets a writer continue an archive only if the archive ends with this cluster's own last checkpoint.
 
 A *checkpoint* is one numbered, incremental backup, and its *parent* is the one before it. It is made from a *cut*:
-a consistent snapshot of the cluster, with one *part* per Raft group. The *catalogue* is the replicated metadata.
+a consistent snapshot of the cluster, with one *part* per Raft group.
 
-A copy of a cluster's disks has the same cluster id and the same offsets, and soon other records. A URL can lead
-to an empty mount point, or to an old copy of the archive. So each checkpoint gets a random id, which the writer
-*claims* in the catalogue after the cut and before it stores the checkpoint. A catalogue that knows the id belongs
-to a cluster that once had exactly that checkpoint's state. cluster/catalogue/archive_histories.py has the rules.
+The cluster id and the URL do not prove whose archive this is:
+- A cluster that was started from a copy of another's disks has the same id and offsets, but soon other records.
+- A URL can lead to an empty mount point, or to an old copy of the archive.
 
-With a *take-over*, the operator lets this cluster begin a new history in the archive.
+So each checkpoint gets a random id. After the cut, and before it stores the checkpoint, the writer *claims* that
+id in the *catalogue*, the cluster's replicated metadata. A catalogue that knows the id belongs to a cluster that
+once had exactly that checkpoint's state. cluster/catalogue/archive_histories.py has the rules.
+
+With a *take-over*, the operator lets this cluster begin a new history in an archive that would be refused.
 
 Ids and claims need feature level 9 (`cut.has_histories`), which Plait 0.4 introduced. Below that level, the only
-evidence is the number and time of the last checkpoint that an archiver *reported* to the catalogue.
+evidence is the number and time of the last checkpoint that a writer *reported* to the catalogue.
 
-A partition's *tier* is its old records, which only the archive has. It is divided into *spans*, and each span has
-a stored *list* of its extents (the blobs with its records).
+The archive also serves as tiered storage:
+
+    tier      a partition's old records, which only the archive has
+      span    one range of the tier. Its blob is a *list* of the blobs that hold its records
+    pack      a stored object that holds blobs
 """
 
 from __future__ import annotations
@@ -91,8 +97,8 @@ class History:
     def may_reuse_parent(self, cut: Cut) -> bool:
         """Return False if the next checkpoint must not build on the parent's data, and otherwise True.
 
-        `admit` checks a parent that has an id. One from version 0.3 has none, and must have been reported to this
-        cluster.
+        Only a parent from version 0.3 is checked here, because it has no id for `admit` to check. It is accepted
+        if it was reported to this cluster.
         """
         parent = self.parent
         if parent is None:  # there is no parent to reject
@@ -114,7 +120,8 @@ class History:
         try:
             await self._admit(cut, index)
         except WrongHistory as error:
-            # Another cluster owns the archive now, but this cluster's nodes still read tiered records from it.
+            # If another cluster owns the archive now, protect the tiered records that this cluster's nodes still
+            # read from it.
             if self._names_another_history(error.message) and self.serves_nodes:
                 await self._hold_tiers(cut)
             raise
@@ -151,7 +158,7 @@ class History:
         data = await self._archive.store.read(self._archive.path_of(numbered(self._last_number)))
         if data is None:
             raise await self._refusal(lacks_checkpoint(self._settings.url, self._last_number))
-        with suppress(ValueError):  # the upkeep reports damage
+        with suppress(ValueError):  # it is damaged, which the archive's periodic upkeep reports
             stored = self._archive.codec.decode_checkpoint(self._archive.url, self._last_number, data)
             if self.parent is not None and stored != self.parent:
                 raise await self._refusal(written_by_another(self._settings.url, self._last_number))
@@ -205,8 +212,10 @@ class History:
             # The checkpoint was written at feature level 9 or later. A cluster below that level was rolled back.
             is_older = not cut.has_histories
         else:
-            # The cluster counts the checkpoints reported to it. That count must not have fallen since `last`.
+            # The cluster counts the checkpoints reported to it, and `last.reported` is that count when `last` was
+            # made. A lower count now means that the cluster was rolled back.
             is_older = cut.checkpoints < self.last.reported
+        # It is also older if a Raft group is behind its saved state, or now belongs to another topic.
         for part in cut.parts:
             saved = index.get(part.group)
             if saved and (part.applied_index < saved.part.applied_index or part.name != saved.part.name):
@@ -267,12 +276,13 @@ class History:
                 await store_hold(self._archive, Hold(checkpoint=self._last_number, packs_up_to=max(numbers)))
 
     async def _newest_lists(self, cut: Cut) -> dict[Blob, str]:
-        """Return the newest list of extents that each partition has in this folder, with its topic's name."""
+        """Map the blob of each partition's newest span in this archive to the name of its topic."""
         topics = {}
         for part in cut.parts:
             if part.kind != "messages":
                 continue
             state = await self._cluster.run(ReadState(cut.id, part, AFTER_ANY_STATE))
+            # Leave out the spans that were written under another cluster's id.
             own = [span.blob for span in state.tier.spans if span.cluster_id == self._archive.cluster_id]
             if own:
                 # The name of the object (`pack`) begins with its number, so the highest is the newest.

@@ -18,7 +18,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return run_serve(given[1:])
     from plait.cli.app import COMPLETE, run
 
-    if given[:1] != [COMPLETE]:
+    if given[:1] != [COMPLETE]:  # COMPLETE is a hidden command for the shell's tab completion
         return run(given)
     from plait.cli.completion import build_for_completion
 

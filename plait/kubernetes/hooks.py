@@ -63,7 +63,8 @@ class Hooks:
             await self._wait(lambda latest: _describe_each("still has replicas", self._surplus(latest, count)))
         elif not status["has_majority"]:  # the upgrade may be the repair
             return
-        # Kubernetes restarts the last pod first, whether or not the others are ready.
+        # Kubernetes restarts the last pod first, whether or not the others are ready. So wait here until that pod
+        # can be spared.
         last_pod = f"{self._name}-{count - 1}"
         cause = await self._wait(lambda latest: why_needed(latest, last_pod), HEALTHY_WAIT_S)
         if cause:
@@ -73,7 +74,7 @@ class Hooks:
         """Keep this pod's node running while others depend on it, unless the whole release is being deleted."""
         with suppress(PlaitError, trio.TooSlowError), trio.move_on_after(int(limit_s)):
             while not may_stop(await self._status(), os.environ["POD_NAME"]):
-                if not _resolves(self._service):
+                if not _resolves(self._service):  # the Service is gone, so the release is being deleted
                     return
                 await trio.sleep(POLL_S)
 
@@ -82,7 +83,8 @@ class Hooks:
         await self._wait(lambda latest: self._incomplete(latest, int(replicas)))
         await trio.sleep(POLL_S)  # time for the cluster to turn on the new version's features
         command = [sys.executable, "-m", "plait", "apply", *arguments]
-        # The chart passes a hash of the definitions and flags, and the hash that was last applied with --force.
+        # The chart passes two hashes of the definitions and flags: the current one, and the one that was last
+        # applied with --force.
         version = os.environ.get("DEFINITIONS_VERSION")
         was_forced = version is not None and version == os.environ.get("LAST_FORCED_VERSION")
         if was_forced and "--force" in command:
@@ -187,7 +189,7 @@ def may_stop(status: Status, pod: str) -> bool:
 def _has_just_restarted(node: Status) -> bool:
     if not node["heard"]:
         return False
-    starts = node["incarnation"]
+    starts = node["incarnation"]  # counts the node's starts, so 1 is no restart
     return bool(starts > 1 and 1_000 * node["uptime_s"] < STALE_ADDRESS_MS)
 
 

@@ -27,7 +27,7 @@ BODY_HEADER = "redis.body"
 RENAMED = b"redis.header."
 """A header named like a body field would hide the body. It becomes a field with this prefix instead."""
 FIELDS_AS_HEADERS_MAX = 1_024
-"""An entry with this many fields is packed into the body."""
+"""An entry with this many fields or more is *packed*: all its fields go into the body, and not into headers."""
 NO_HEADERS = varint(0)
 _CACHED_NAME_BYTES_MAX = 256
 
@@ -75,12 +75,14 @@ def to_fields(key: bytes | None, body: bytes | None, headers: bytes) -> list[byt
     body_name = BODY_FIELD
     for name, value in _read_headers(headers):
         if not name.startswith(RESERVED_PREFIXES) or name.startswith(dead_letters.PREFIX):
+            # An ordinary header, or one with a dead letter's history, becomes a field.
             field = name.encode()
             fields += (RENAMED + field if field in BODY_FIELDS else field, value or b"")
-        elif name.startswith(REDIS_ESCAPED):
+        elif name.startswith(REDIS_ESCAPED):  # a field whose name `_header_name` had to escape
             fields += (name.removeprefix(REDIS_ESCAPED).encode(), value or b"")
         elif name == BODY_HEADER:
             number, _, named = (value or b"").partition(b" ")
+            # Any client can set this header, so ignore a malformed value.
             if number.isdigit() and len(number) < 5 and named in BODY_FIELDS:
                 position = 2 * int(number)
                 body_name = named
@@ -92,7 +94,7 @@ def to_fields(key: bytes | None, body: bytes | None, headers: bytes) -> list[byt
         fields[position:position] = (body_name, body)
     if key is not None:
         fields += (KEY_FIELD, key)
-    return fields or [BODY_FIELD, b""]
+    return fields or [BODY_FIELD, b""]  # an entry needs at least one field
 
 
 def unpack_redis_fields(body: bytes | None) -> list[bytes]:
@@ -116,7 +118,7 @@ def _header(name: str, value: bytes) -> bytes:
 
 
 def _header_name(field: bytes) -> bytes | None:
-    """Encode a field's name as that of a header. Return None if it is not UTF-8."""
+    """Encode a field's name as that of a header, with a prefix if it is reserved. Return None if not UTF-8."""
     try:
         is_reserved = field in BODY_FIELDS or field.decode().startswith(RESERVED_PREFIXES)
     except UnicodeDecodeError:

@@ -81,9 +81,9 @@ class Task:
     previous: Mirrored | None = None
     """Plait's record of an earlier mirror of the name, as it was before this process claimed it."""
     run: str = ""
-    """The ID of the connection that has claimed the name. Empty until the first claim."""
+    """The *run* that has claimed the name: the ID of one connection of this mirror. Empty before any claim."""
     attempted_run: str = ""
-    """The run in the last claim that was sent. Its response may have been lost."""
+    """The run in the last claim that was sent. That claim may have succeeded although its response was lost."""
     epoch: int = 0
     """The claim's fencing token."""
     copied: int = 0

@@ -19,7 +19,8 @@ REPORT_S = 0.25
 
 
 async def _restore(cluster: Cluster, pipe: Pipe, arguments: bytearray) -> None:
-    # Imported here, because the broker also imports this module, for its name, and never runs a restore itself.
+    """Run the restore, and keep sending its `job`, with the progress, to the broker through `pipe`."""
+    # The broker imports this module only to get its name. Importing here keeps the restore code out of the broker.
     from plait.restore.run import restore_for_node
 
     settings, job = msgpack.decode(arguments, type=tuple[ArchiveSettings, RestoreJob])

@@ -54,6 +54,7 @@ class _ErrorWithDetails(Exception):
             return self.details.get(name, self._detail_defaults[name])
 
 
+# At run time `_TypedDetails` adds nothing. Only Plait's own mypy run sees the second definition.
 if not STRICT_ERROR_FIELDS:
 
     class _TypedDetails(_ErrorWithDetails):
@@ -339,7 +340,7 @@ _NO_EFFECT = re.compile(r"[;:,.] (?:and |so )?(?:nothing was|(?:it|the batch) wa
 
 
 def cause_of(error: PlaitError) -> str:
-    """Return an attempt's error for quoting in an OutcomeUnknown, without its claim that nothing happened."""
+    """Return an error's message without its claim that nothing happened, for quoting in an OutcomeUnknown."""
     return _NO_EFFECT.split(error.message, maxsplit=1)[0]
 
 
@@ -378,6 +379,7 @@ def _all_classes(base: type[PlaitError]) -> dict[str, type[PlaitError]]:
     return by_code
 
 
+# PlaitError and InternalError share the code "internal". It is decoded as the latter.
 BY_CODE: dict[str, type[PlaitError]] = _all_classes(PlaitError) | {"internal": InternalError}
 
 

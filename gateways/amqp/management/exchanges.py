@@ -1,4 +1,7 @@
-"""The handlers of RabbitMQ's management API for exchanges and bindings."""
+"""The handlers of RabbitMQ's management API for exchanges and bindings.
+
+A `Scope` is the user's access to one virtual host.
+"""
 
 from __future__ import annotations
 
@@ -89,7 +92,8 @@ async def delete(call: Call, vhost: str, name: str) -> None:
 
 
 def declaration(scope: Scope, exchange: ExchangeInfo) -> Json:
-    # No client declared this argument: earlier versions stored an imported policy's alternate exchange in it.
+    # Hide POLICY_ALTERNATE_EXCHANGE, which no client has declared. Earlier versions stored the alternate exchange
+    # of an imported policy in that argument.
     arguments = {name: value for name, value in exchange.arguments.items() if name != POLICY_ALTERNATE_EXCHANGE}
     return msgspec.structs.asdict(exchange) | {"vhost": scope.virtual_host, "arguments": json_value(arguments)}
 
@@ -137,7 +141,7 @@ async def search_bindings(
             names = [(queue.vhost, queue.name) for queue in await queues.find_all(call, vhost)]
         else:
             names = [(vhost or "", destination)]
-        async for host, name in paced(call.env.clock, names):
+        async for host, name in paced(call.env.clock, names):  # `paced` lets other tasks run in a long loop
             bindings.append(
                 HostBinding(host, BindingInfo(source="", destination=name, to="queue", routing_key=name))
             )
@@ -188,7 +192,8 @@ async def _find_binding(call: Call, vhost: str, source: str, to: str, destinatio
     """
     bindings = [binding async for _, binding in find_bindings(call, vhost, source, to, destination)]
     by_routing_key = [binding for binding in bindings if binding.routing_key == key and not binding.arguments]
-    return first_or_404([binding for binding in bindings if _properties_key(binding) == key] or by_routing_key)
+    by_properties_key = [binding for binding in bindings if _properties_key(binding) == key]
+    return first_or_404(by_properties_key or by_routing_key)
 
 
 def _binding_row(vhost: str, binding: BindingInfo) -> Json:

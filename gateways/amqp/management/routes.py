@@ -38,7 +38,7 @@ def _object(describe: Handler, put: Handler, delete: Handler, **options: object)
 
 
 def _lists(name: str, search: Handler) -> dict[str, Methods]:
-    """A list for all virtual hosts, and one for each."""
+    """Return two routes: NAME lists the items of all virtual hosts, and NAME/VHOST those of one."""
     return {name: {"GET": search}, f"{name}/*": {"GET": search}}
 
 
@@ -129,7 +129,7 @@ UNSUPPORTED = {
     "user-limits": "limits per user",
     "global-parameters": "global parameters",
 }
-"""What Plait lacks, by how the name of the endpoint or of the parameter's component begins."""
+"""Maps the start of an endpoint's name, or of COMPONENT in parameters/COMPONENT, to a feature that Plait lacks."""
 _SPLIT_ROUTES = [(route.split("/"), handlers) for route, handlers in ROUTES.items()]
 
 

@@ -91,8 +91,10 @@ async def preview(call: Call, name: str, *, kind: str) -> Preview:
 async def _checked_change(call: Call, name: str, kind: str) -> tuple[Json, Json]:
     """Validate a change. Return its ordinary settings, and separately its `partitions` and `replicas`."""
     view = await call.find(kind, name)
-    call.broker.topology.check_settings(view.kind, name, {})  # checks the permission before the body
-    settings = _offered((call.body(ChangeQueue) if kind == "queue" else call.body(ChangeTopic)).settings)
+    # With no settings, this checks only the permission, so that its error comes before any about the body.
+    call.broker.topology.check_settings(view.kind, name, {})
+    request = call.body(ChangeQueue) if kind == "queue" else call.body(ChangeTopic)
+    settings = _offered(request.settings)
     size: Json = {key: settings.pop(key) for key in ("partitions", "replicas") if key in settings}
     call.broker.topology.check_settings(view.kind, name, size)
     if size.get("partitions", view.partitions) < view.partitions:
@@ -138,6 +140,7 @@ async def pause_subscription(call: Call, topic: str, name: str, *, paused: bool)
 async def purge_subscription(call: Call, topic: str, name: str) -> Json:
     call.body(Params)  # refuses a body that has fields
     await call.find("topic", topic)
+    # A purge is a seek to the end. The backlog just before it is reported as the number of purged messages.
     before = await call.broker.admin.subscriptions(topic, available=True).wait()
     await call.broker.subscriptions.seek(
         topic, name, shared=True, partition=ALL_PARTITIONS, start="end", start_ms=None
@@ -168,6 +171,7 @@ def _offered(settings: Json) -> Json:
 
 
 def _configured(*results: TopicInfo | SubscriptionInfo) -> Configured:
+    """Build the response from the results of a change's steps: the warnings of all, and the last settings."""
     warnings: list[str] = []
     for result in results:
         warnings += getattr(result, "warnings", None) or ()

@@ -77,7 +77,7 @@ class Notification:
                 document[name] = float(value)
             elif data_type.startswith("String"):
                 document[name] = value.decode()
-            if data_type == ARRAY_TYPE:
+            if data_type == ARRAY_TYPE:  # replace the text with the array, unless it is not valid JSON
                 with suppress(ValueError, RecursionError):
                     document[name] = msgspec.json.decode(value)
         return document
@@ -110,7 +110,7 @@ class Notification:
             },
         }
         encoded = msgspec.json.encode({name: value for name, value in fields.items() if value})
-        # JSON allows these two characters, but an SQS body does not.
+        # An SQS body must not contain these two characters, so replace them with their JSON escapes.
         return encoded.replace("\ufffe".encode(), rb"\ufffe").replace("\uffff".encode(), rb"\uffff")
 
 
@@ -177,6 +177,7 @@ def format_time(time_ms: int) -> str:
 
 
 def _text(content: Content) -> str:
+    """Return the text for subscribers. With the structure "json", the message has one text per protocol."""
     if not content.message_structure:
         return content.message
     if content.message_structure != "json":

@@ -97,7 +97,7 @@ async def create_topic(request: Request, params: CreateTopic) -> Result:
         await request.broker.fanouts.configure(name, attributes | tags, create=True).wait()
     except LimitReached as error:
         raise AwsError("TopicLimitExceeded", error.message) from None
-    # `create` leaves an existing topic as it is, so compare what is stored with what was asked for.
+    # `create=True` leaves an existing topic as it is, so compare what is stored with what was asked for.
     with_defaults = _attributes(request, name)
     stored = request.broker.fanouts.attributes(name)
     for key, text in attributes.items():
@@ -114,8 +114,8 @@ async def delete_topic(request: Request, params: TopicParams) -> Result:
     name = topic_name(request, params.topic_arn)
     await request.broker.topology.refresh().wait()
     try:
-        request.broker.fanouts.attributes(name)
-    except NotFound:  # an exchange of another type is not a topic, and stays
+        request.broker.fanouts.attributes(name)  # only checks that a fanout exchange has this name
+    except NotFound:  # there is nothing to delete; an exchange of another type is not a topic, and stays
         return {}
     await request.broker.exchanges.delete(name).wait()
     return {}
@@ -149,7 +149,7 @@ async def add_permission(request: Request, params: AddPermission) -> Result:
     document, labelled, others = _split_policy(request, name, params.label)
     if labelled not in ([], [statement]):  # an identical statement is accepted, so that a retry succeeds
         raise invalid("Statement already exists")
-    if labelled:
+    if labelled:  # the statement is there already
         return await _set_policy(request, name, document=None)
     return await _set_policy(request, name, document | {"Statement": [*others, statement]})
 

@@ -26,7 +26,7 @@ _FIXES = {
     "is not valid": "Set PLAIT_TLS_CA or `tls_ca` to the CA that signed the broker's certificate.",
     "certificate": "Set PLAIT_TLS_CLIENT_CERT or `tls_cert` to a certificate that the broker trusts.",
 }
-"""Advice by words in the cause. The first match applies."""
+"""Maps words in the text of a TLS failure to the advice that is added to it. The first match applies."""
 
 
 def tls_context(
@@ -100,7 +100,7 @@ class TlsStream:
             try:
                 # Decrypting advances the handshake, and `encrypt(b"")` returns the handshake bytes to send.
                 self.decrypt(received)
-            finally:  # after a failure, the alert tells the broker why
+            finally:  # also after a failure: the bytes are then a TLS alert, which tells the broker why
                 if reply := self._codec.encrypt(b""):
                     with suppress(anyio.BrokenResourceError):  # the next read reports it
                         await self.inner.send(reply)

@@ -60,7 +60,7 @@ class LeaderConnection(Connection):
             raise Unavailable("another broker answers at the leader's address; nothing was done")
 
     def _check_redirect(self, reply: Reply) -> None:
-        """Ignore redirects, because the accumulator handles NotLeader."""
+        """Ignore redirects, because the code that sent the publish (the accumulator) handles NotLeader itself."""
 
 
 class _Leader:
@@ -81,7 +81,7 @@ class LeaderPool:
         self._main = main
         self._leaders: dict[int, _Leader] = {}
         self.unavailable: dict[str, frozenset[int]] = {}
-        """By topic or queue, the partitions that have no leader. Keyless records avoid them."""
+        """Maps a topic or queue to its partitions that have no leader. Keyless records avoid them."""
 
     def set_unavailable(self, name: str, description: dict[str, Any]) -> None:
         if partitions := description.get("unavailable"):
@@ -118,7 +118,7 @@ class LeaderPool:
     def _connect(self, leader: _Leader, node_id: int, address: str) -> None:
         try:
             target = parse_addresses(address)[0]
-        except BadRequest:
+        except BadRequest:  # the node advertises an invalid address, so never try it again
             leader.not_before_s = math.inf
             return
         connection = leader.connection = LeaderConnection(self._main, node_id, target)

@@ -57,7 +57,7 @@ class Chunk:
         Raises BatchInvalid.
         """
         last = I63_MAX if stop_at is None else stop_at - 1
-        start = 0
+        start = 0  # the byte position of the current slice
         at = 0  # the byte position of the next batch
         while at < len(self.batches):
             length_end = at + LENGTH_END  # a batch's 4-byte length field counts the bytes after it
@@ -115,7 +115,7 @@ class Fetcher:
     ) -> None:
         self.partition = partition
         self._unresolved_start = start if start < 0 else None
-        """A negative `start` encodes a position, such as a time, that LOCATE has yet to resolve to an offset."""
+        """A negative `start` encodes a position, such as a time. It is kept here until LOCATE gives its offset."""
         self.position = max(start, 0)
         """Offset of the next record to fetch."""
         self.stop_at = stop_at
@@ -226,7 +226,7 @@ class Fetcher:
     def _located(self, offset: int) -> None:
         self.position = offset
         self._unresolved_start = None
-        # The empty chunk gives a subscription its first offset to commit.
+        # Queue an empty chunk, so that a subscription learns the offset and can commit it before any record comes.
         self._chunks.append(Chunk(self.partition, self.position, self.position, memoryview(b"")))
         self._reader.on_chunk(self)
         self.pump()

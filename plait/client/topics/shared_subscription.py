@@ -97,6 +97,7 @@ class SharedSubscription(Browsable, Receivable):
 class SubscriptionAdmin:
     """The subscription management methods of `Topic`."""
 
+    # `Topic` inherits this class and sets these attributes.
     name: str
     partitions: int
     settings: dict[str, Any]
@@ -117,6 +118,7 @@ class SubscriptionAdmin:
         check_prefetch(prefetch)
         check_prefetch_bytes(prefetch_bytes)
         lease_ms = int(self.settings["lease_ms"]) if lease_s is None else max(1, round(seconds(lease_s) * 1000))
+        # Every request's first argument, 0, is a placeholder for its correlation id.
         request = Subscribe(0, self.name, name, _settings(from_, options))
         return SharedConsumer(
             self._connection,
@@ -233,7 +235,7 @@ def _settings(from_: Position, options: SharedOptions) -> dict[str, Any]:
         settings["filter"] = Filter.plain(record_filter)
     at, at_ms = encode_position(from_)
     settings["start"] = at
-    is_datetime = at_ms >= 0
+    is_datetime = at_ms >= 0  # it is -1 for an offset, "beginning" or "end"
     if is_datetime:
         settings["start_ms"] = at_ms
     return settings

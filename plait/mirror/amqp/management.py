@@ -23,7 +23,7 @@ _PORTS = {5672: 15672, 5671: 15671}
 
 class Management:
     def __init__(self, job: Job) -> None:
-        """Use the URL of --management, or else the usual management port of the broker (`job.other`)."""
+        """Use the URL of --management, or else the usual management port of RabbitMQ (`job.other`)."""
         usual = [(host, _PORTS[port]) for host, port in job.other.hosts if port in _PORTS]
         self._endpoint = job.management or replace(job.other, hosts=usual, path="")
         self._broker = job.other
@@ -35,10 +35,10 @@ class Management:
         credentials = f"{login.user}:{login.password}" if login.user else "guest:guest"
         scheme = "https" if endpoint.has_tls else "http"
         tls = self._broker.tls_context() if endpoint.has_tls else None
-        # The API's URL may have a path prefix, with or without the final /api. The broker's path is the virtual
-        # host.
+        # The API's URL may have a path prefix, with or without the final /api.
         prefix = quote(endpoint.path.removesuffix("api").strip("/"))
-        path = f"{prefix}/api/{resource}/{quote(self._broker.path or '/', safe='')}".lstrip("/")
+        virtual_host = quote(self._broker.path or "/", safe="")
+        path = f"{prefix}/api/{resource}/{virtual_host}".lstrip("/")
         cause = "its address is unknown"
         for host in endpoint.hosts:
             request = Request(f"{scheme}://{join_address(*host)}/{path}")

@@ -45,7 +45,7 @@ class QueueMover:
         publisher: Publisher | None,
         ttl_ms: int | None,
     ) -> None:
-        """Without a `publisher`, the target is Plait."""
+        """`publisher` publishes to RabbitMQ. It is None if the target is Plait."""
         self.task = task
         self._held: list[Delivery] = []
         """The deliveries that are not yet acknowledged, oldest first."""
@@ -64,9 +64,9 @@ class QueueMover:
         self.storing: Future[int] | None = None
         """The request to Plait that is in flight. Its result is the number of messages stored."""
         self._expected_total = 0
-        """The highest recent total of copied, held and ready messages.
+        """The highest recent sum of the messages that are copied, held here, or ready at the source.
 
-        A single total can be too low, because it misses deliveries on their way from RabbitMQ to the mirror.
+        Any one sum can be too low, because it misses deliveries on their way from RabbitMQ to the mirror.
         """
         self._progress_s = time.monotonic()
         self._blocked_since_s: float | None = None
@@ -81,7 +81,7 @@ class QueueMover:
         self.consumer_tag = self._channel.basic_consume(self.task.name, self._on_message)
 
     def _on_message(self, channel: Any, method: Any, properties: EncodedProperties, body: bytes) -> None:
-        if channel is not self._channel:
+        if channel is not self._channel:  # a late delivery on a channel that `_release` has closed
             return
         self.held_bytes += len(body)
         self._held.append(
@@ -168,6 +168,7 @@ class QueueMover:
             # The source is Plait. Unlike `counts`, its backlog includes delayed and unacknowledged messages.
             waiting = sum(partition.messages for partition in self._context.plait.run(Inspect(self.task.key)))
             return Level.of_queue(self.task.copied, waiting, consumers_warning)
+        # The source is RabbitMQ, whose count has only the ready messages; see `_expected_total`.
         counted = self.task.copied + len(self._held) + counts.message_count
         is_stalled = time.monotonic() - self._progress_s > IN_TRANSIT_S
         self._expected_total = counted if is_stalled else max(counted, self._expected_total)

@@ -50,7 +50,7 @@ class StreamCopier:
         self.last_id = copied.last_id
         self._target_added = copied.added
         """The target's count of added entries."""
-        self._entries_per_page = next_count([])
+        self._entries_per_page = next_count([])  # the size of the first page
         self._check_last_entry(copied.last_entry)
         self.copy()
 
@@ -73,6 +73,7 @@ class StreamCopier:
         described twice: `before` shows what the read must have seen, and `after` what may have been trimmed.
         """
         describe: Command = ("XINFO", "STREAM", self.key)
+        # "(" excludes the ID itself, and "+" is the end of the stream.
         read: Command = ("XRANGE", self.key, f"({format_id(self.last_id)}", "+", "COUNT", self._entries_per_page)
         info_before, page, info_after = self._source.call_all([describe, read, describe], is_atomic=True)
         before = parse_info(info_before)
@@ -96,15 +97,18 @@ class StreamCopier:
         self._check_same_stream(info)
         if info.first_id <= self.last_id:  # trimming has not passed the copy
             return 0
-        # The source now starts after the end of the copy. So `info.removed` is the sum of three counts: the
-        # entries that the target has counted, those that were removed just after this read, and the missed ones.
+        # The source now starts after the end of the copy. So each entry that it has ever removed is one of these:
+        # - an entry that the target has already counted as added;
+        # - an entry of this page, which was removed just after it was read;
+        # - a missed entry.
         removed_after_read = sum(1 for entry in entries if entry.id < info.first_id)
         missed = info.removed - self._target_added - removed_after_read
-        # Entries that were gone before the very first copy are no loss. Until then, `last_id` is 0.
-        if missed > 0 and (self.last_id != 0 or self._task.has_begun):
+        # Entries that were gone before the very first copy are no loss.
+        is_first_copy = self.last_id == 0 and not self._task.has_begun
+        if missed > 0 and not is_first_copy:
             count = plural(missed, "entry", "entries")
             gap = f"{count} between {format_id(self.last_id)} and {format_id(info.first_id)}"
-            if info.max_deleted_id > self.last_id:
+            if info.max_deleted_id > self.last_id:  # XDEL may explain the gap, so it is no error
                 self._context.notice(f"{self._task.name}: clients delete entries before they are copied")
             elif self._context.job.force:
                 self._context.notice(f"{self._task.name}: the copy lacks {gap}")
@@ -183,7 +187,8 @@ class StreamCopier:
         info = self._source.info(self.key)
         if (info.last_id, info.added) != (self.last_id, self._target_added):
             self.copy()  # this advances the position even if the new entries have been removed
-        lag = max(1, info.added - self._target_added) if info.last_id > self.last_id else 0
+        is_behind = info.last_id > self.last_id
+        lag = max(1, info.added - self._target_added) if is_behind else 0
         return Level(lag, ends=(info.last_id,), positions=(self.last_id,))
 
     def check(self) -> StreamInfo:

@@ -108,7 +108,7 @@ def is_plain(value: Any) -> bool:
             kinds = set(map(type, value))
             if kinds <= _LISTS:  # check many short lists in one pass
                 return is_plain(list(chain.from_iterable(value)))
-            if kinds == {dict}:
+            if kinds == {dict}:  # likewise, check the keys and then the values of many dicts in one pass
                 key_kinds = set(map(type, chain.from_iterable(value)))
                 if not key_kinds <= {str}:
                     return False
@@ -174,7 +174,8 @@ class FrameReader:
         while self._buffered >= self._needed:
             if len(self._data) - self._at < self._needed:
                 self._refill()
-            # Each frame takes two rounds: the first reads its length, and the second the whole frame.
+            # Each frame takes two passes of this loop. The first needs only the length field, and raises `_needed`
+            # to the frame's size. The second takes the whole frame.
             if self._needed == _TOTAL_LENGTH.size:
                 self._needed += self._length()
                 continue

@@ -8,6 +8,7 @@ import { count, label, plural } from "../lib/format.js";
 import { html, useState } from "../lib/preact.js";
 import { useSubmit } from "../lib/requests.js";
 
+// For each "Reset to" choice, the attributes of the input that it needs, or null if it needs none.
 const VALUES = {
   earliest: null,
   latest: null,
@@ -30,13 +31,15 @@ function requestBody({ to, value, topic, partitions }) {
 }
 
 function Preview({ rows }) {
-  const moved = (sign) =>
-    rows.reduce((sum, { committed, offset }) => sum + Math.max(0, sign * (offset - (committed ?? offset))), 0);
+  // How far each partition's offset moves: forward if positive. A partition without a commit counts as 0.
+  const shifts = rows.map(({ committed, offset }) => offset - (committed ?? offset));
+  const skipped = shifts.reduce((sum, shift) => sum + Math.max(0, shift), 0);
+  const reread = shifts.reduce((sum, shift) => sum + Math.max(0, -shift), 0);
   const fresh = rows.filter(({ committed }) => committed == null);
   const freshLag = fresh.reduce((sum, { lag }) => sum + lag, 0);
   return html`
     <div class="card list"><${Table} columns=${COLUMNS} rows=${rows} empty="This group has no offsets." /></div>
-    <p>The group will skip ${plural(moved(1), "message")} and read ${count(moved(-1))} again.</p>
+    <p>The group will skip ${plural(skipped, "message")} and read ${count(reread)} again.</p>
     ${
       fresh.length > 0 &&
       html`<p>It will also read ${plural(freshLag, "message")} in ${plural(fresh.length, "partition")} without a commit.</p>`
@@ -47,12 +50,14 @@ function Preview({ rows }) {
 function Form({ path, target, onDone, onClose }) {
   const [to, setTo] = useState("earliest");
   const [preview, setPreview] = useState(null);
+  // Counts changes to the form, so that a preview is discarded if the form changed while it was being fetched.
   const [edits] = useState({ count: 0 });
   const { submit, busy, error } = useSubmit(async (fields) => {
     const endpoint = [...path, "reset-offsets"];
     if (preview) {
       const offsets = preview.map(({ topic, partition, offset }) => ({ topic, partition, offset }));
-      await actAndAwaitFigures(endpoint, { to: "offsets", offsets }); // The end may have moved since the preview.
+      // Commit exactly the previewed offsets. A choice such as "latest" could give other ones by now.
+      await actAndAwaitFigures(endpoint, { to: "offsets", offsets });
       onDone(`Reset the offsets of ${plural(offsets.length, "partition")}.`);
       return onClose();
     }

@@ -11,7 +11,8 @@ export function Dialog({ title, wide, onClose, children }) {
     dialog.onclose = onClose;
     dialog.showModal();
     return () => {
-      dialog.onclose = null; // The event comes later, and would close the next dialog.
+      // `close()` fires its event later, when `onClose` would close whichever dialog is open by then.
+      dialog.onclose = null;
       dialog.close();
     };
   }, []);
@@ -27,15 +28,18 @@ export function Dialog({ title, wide, onClose, children }) {
 
 /**
  * A form that passes its fields to `action`. It closes on success, and shows the error otherwise. If `preview`
- * finds that messages would go, the form shows that, and acts only when it is submitted again.
+ * finds that messages would be lost, the form shows that, and acts only when it is submitted again unchanged.
  */
 export function FormDialog({ title, verb, wide, destructive, action, preview, onClose, children }) {
+  // The preview on display: `found` is its result, and `text` is the JSON of the fields that it was made for.
   const [shown, setShown] = useState(null);
   const { submit, busy, error } = useSubmit(async (fields, button) => {
     const text = JSON.stringify(fields);
-    if (preview && (button === "preview" || shown?.text !== text)) {
+    const wantsPreview = button === "preview";
+    const wasPreviewed = shown?.text === text;
+    if (preview && (wantsPreview || !wasPreviewed)) {
       const found = await preview(fields);
-      if (button === "preview" || isHarmful(found)) return setShown({ found, text });
+      if (wantsPreview || isHarmful(found)) return setShown({ found, text });
     }
     await action(fields);
     onClose();

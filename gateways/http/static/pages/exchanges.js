@@ -66,15 +66,18 @@ function Details({ exchange }) {
 }
 
 export function Exchange({ path }) {
+  const name = path[1]; // The path is ["exchanges", name].
   const resource = useResource(apiUrl(path));
   const parent = html`<${Link} to=${["exchanges"]}>Exchanges<//>`;
+  const mayPublish = !resource.data?.internal;
+  const isBuiltIn = name.startsWith("amq.");
   return html`
     <${ActionHeader}
-      title=${path[1]}
+      title=${name}
       parent=${parent}
       path=${path}
       target=${resource.data}
-      actions=${[!resource.data?.internal && publish, !path[1].startsWith("amq.") && remove].filter(Boolean)}
+      actions=${[mayPublish && publish, !isBuiltIn && remove].filter(Boolean)}
     />
     <${Loaded} resource=${resource}>
       ${(exchange) => html`<${Details} exchange=${exchange} />`}
