@@ -37,7 +37,7 @@ class QueueConsumer(Consumer):
         super().__init__(channel, method, queue)
         self._is_quorum = is_quorum
         self._exclusive = method.exclusive and not is_quorum  # a quorum queue ignores the flag
-        self._priority = integer_argument(method.arguments, "x-priority", -(1 << 63), 0)
+        self._priority = integer_argument(method.arguments, "x-priority", lowest=-(1 << 63), default=0)
         self._attachment: Attachment | None = None
         self._waiting: deque[tuple[int, LeasedRun, Iterator[Record]]] = deque()
         """Leased records that the write buffer or a prefetch limit holds back, with their partition."""
@@ -45,7 +45,7 @@ class QueueConsumer(Consumer):
         """The (lease id, offset) of the last record written, by partition."""
         self._auto_acks: dict[Promise[None], None] = {}
         """The acks that are in flight for a no-ack consumer, as an ordered set."""
-        self._paused = False
+        self._paused = False  # this and `_throttled` are what `poll` last told the attachment
         self._throttled = False
         self._stopped = False
         self._error: PlaitError | None = None
@@ -90,8 +90,8 @@ class QueueConsumer(Consumer):
             if room <= 0:
                 break
             self._write_some(attachment, room)
-        # A classic queue has no default prefetch limit in RabbitMQ. Plait's doubles whenever the client has been
-        # sent over half of it, so that a client that reads slowly does not lease the whole queue.
+        # RabbitMQ has no default prefetch limit for a classic queue. Plait has one, so that a client that reads
+        # slowly does not lease the whole queue, but doubles it whenever over half of it is unacknowledged.
         if self.default_prefetch < min(2 * self.unacked, PREFETCH_GROWN_MAX) and not self._is_quorum:
             self.default_prefetch = min(2 * self.default_prefetch, PREFETCH_GROWN_MAX)
             self.on_prefetch_changed()
@@ -131,13 +131,13 @@ class QueueConsumer(Consumer):
         return all_of([self._attachment.detach(cancelled=True, seen=self._written, keep=keep), *self._auto_acks])
 
     def _limit(self) -> int:
-        """Return the lowest prefetch limit that applies. A value of 0 means that there is no such limit."""
+        """Return the lower of the consumer's and the channel's limit, or the default if both are 0 (not set)."""
         limits = () if self.no_ack else (self.prefetch, self.consumers.shared_prefetch)
         return min(filter(None, limits), default=self.default_prefetch)
 
     def _on_attached(self, attaching: Promise[Attachment]) -> None:
         self._attachment = attaching.value
-        if self._stopped:
+        if self._stopped:  # the earlier `stop` had no attachment to detach yet
             self.stop()
 
     def deliver(self, partition: int, runs: list[LeasedRun]) -> None:
@@ -161,7 +161,7 @@ class QueueConsumer(Consumer):
         size_bytes = 0
         messages: list[tuple[bytes, bytes, bytes, int]] = []
         redelivered: set[int] = set()
-        for record in records:
+        for record in records:  # an iterator, so the next call continues where this one stops
             envelope = envelope_from(record.packed_headers, record.key, queue)
             body = record.value or b""
             properties = envelope.properties
@@ -199,7 +199,7 @@ class _Fetched:
         self.has_own_timeout = False
 
     def settle(self, partition: int, action: str, items: Sequence[Item]) -> Promise[None] | None:
-        # A call without items only asks the leader to stop delaying acks, and it delays none for basic.get.
+        # A call without items means "do not delay the earlier acks". Those of basic.get are never delayed.
         return self._settle(partition, action, items) if items else None
 
 
@@ -210,7 +210,7 @@ class Gets(ChannelState):
         super().__init__(channel)
         self._consumers = channel.state(Consumers)
         self._sources: dict[tuple[int, int], _Fetched] = {}
-        """By (topic id, partition), so that the messages of one partition are requeued together."""
+        """One source for each (topic id, partition), so that the messages of a partition are requeued together."""
 
     async def get(self, method: methods.BasicGet) -> None:
         channel = self.channel
@@ -225,13 +225,13 @@ class Gets(ChannelState):
         except PlaitError as error:
             raise explain_consume(channel, queue, error) from None
         finally:
-            if channel.closed and receiving.value is not None:
+            if channel.closed and receiving.value is not None:  # nobody can take the message, so requeue it
                 receiving.value.release()
         if channel.closed:
             return
         if not received.runs:
             channel.send(methods.BasicGetEmpty())
-        for partition, (leased,) in received.runs.items():
+        for partition, (leased,) in received.runs.items():  # at most one run, of one message
             self._deliver(received, partition, leased, queue, method.no_ack)
 
     def _deliver(
@@ -239,6 +239,7 @@ class Gets(ChannelState):
     ) -> None:
         unacked = self._consumers.unacked
         key = (received.topic_id, partition)
+        # Forget the sources that hold no messages any more.
         self._sources = {source_key: source for source_key, source in self._sources.items() if source.unacked}
         source = self._sources.setdefault(
             key, _Fetched(received.settle_until_applied, queue, unacked.default_timeout_ms)

@@ -1,7 +1,9 @@
 """The consumers of one channel, and their prefetch limits.
 
-`Consumer` has what all kinds of consumer share. A subclass supplies the messages: it calls `write` from `poll`, or
-when they arrive, as long as `room` is positive.
+`Consumer` has what all kinds of consumer share. A subclass supplies the messages. While `room` is positive, it
+passes them to `write`: when they arrive, and when `poll` is called.
+
+To *settle* a delivery is to ack, requeue or reject it.
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ from replication.runtime.promise import Promise, all_of
 PREFETCH_DEFAULT = 2_000
 """The prefetch limit of a consumer that sets none, as for RabbitMQ's quorum queues."""
 PREFETCH_GROWN_MAX = 50_000_000
-"""How far that limit grows on a classic queue, where RabbitMQ has none."""
+"""RabbitMQ has no default limit for a classic queue. There, Plait's default grows as needed, up to this."""
 CONSUMER_TIMEOUT = "x-consumer-timeout"
 CONSUMERS_MAX = 100_000
 """Maximum consumers per channel: one for each queue that a cluster can have."""
@@ -42,7 +44,7 @@ class Consumer:
             method.arguments, CONSUMER_TIMEOUT, lowest=0, default=consumers.unacked.default_timeout_ms
         )
         self.has_own_timeout = CONSUMER_TIMEOUT in method.arguments
-        consumers.unacked.refresh_timeout(self)
+        consumers.unacked.refresh_timeout(self)  # without its own timeout, the queue's applies
         self.unacked = 0
         """How many of the channel's unacknowledged messages (`consumers.unacked`) went to this consumer."""
         self.active = False
@@ -61,7 +63,7 @@ class Consumer:
         """Called when `prefetch` or the channel's limit has changed, before `poll`."""
 
     def settle(self, partition: int, action: str, items: Sequence[Item]) -> Promise[None] | None:
-        """Apply an "ack", "nack", "return" or "reject" from the client; see `Source`."""
+        """Apply an "ack", "nack", "return" or "reject". `Source` in consume_unacked.py documents these actions."""
         return None
 
     def stop(self) -> Promise[Any] | None:
@@ -94,7 +96,11 @@ class Consumer:
         lease_id: int = 0,
         redelivered_offsets: Container[int] = (),
     ) -> None:
-        """Deliver at most `room` messages, each given as (`Envelope.route`, properties, body, offset)."""
+        """Deliver at most `room` messages, each given as (route, properties, body, offset).
+
+        `route` is the encoded exchange and routing key. `partition` and `lease_id` identify the delivery to the
+        broker when the client settles it.
+        """
         channel = self.channel
         unacked = self.consumers.unacked
         channel_number = channel.number
@@ -161,9 +167,9 @@ class Consumers(ChannelState):
 
     def settle(self, taken: dict[int, Delivery], action: str) -> None:
         """Settle deliveries taken from `unacked`, and use the room that this frees."""
-        freed: dict[Consumer, None] = {}
+        freed: dict[Consumer, None] = {}  # an ordered set
         for source, _, _, _, _ in taken.values():
-            if isinstance(source, Consumer):
+            if isinstance(source, Consumer):  # otherwise the delivery came from basic.get
                 self.held -= 1
                 freed[source] = None
         self.unacked.settle(taken.values(), action)
@@ -172,7 +178,7 @@ class Consumers(ChannelState):
                 consumer.poll()
         elif len(self.by_tag) > 1:
             self.poll()  # under a shared limit, any consumer may use the freed room, so they take turns
-        else:
+        else:  # at most one consumer, so there are no turns to take
             for consumer in self.by_tag.values():
                 consumer.poll()
 

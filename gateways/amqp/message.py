@@ -41,6 +41,7 @@ class Envelope(Struct, frozen=True):
     """The exchange and the routing key, encoded."""
     properties: bytes
     deaths: list[DeathCount]
+    """How often, where and why the message was dead-lettered: the entries of its x-death header."""
 
 
 def read_incoming(properties: bytes) -> Incoming:
@@ -86,9 +87,10 @@ def _envelope(packed: bytes, key: bytes | None, queue: str) -> Envelope:
 
 
 def _published_properties(headers: dict[str, bytes | None]) -> tuple[bytes | None, bytes | None]:
-    """Return the properties of a message published through AMQP, and any expiration that dead-lettering removed.
+    """Return a message's encoded AMQP properties, and the value of its `expiration` if that had to be removed.
 
-    The properties are stored in a record header. Clients of other protocols can set that too, so it is validated.
+    The AMQP gateway stores the properties in a record header. Clients of other protocols can set that header too,
+    so it is validated. If it is missing or invalid, the result is (None, None).
     """
     encoded = headers.get(AMQP_PROPERTIES)
     if not encoded:
@@ -98,7 +100,8 @@ def _published_properties(headers: dict[str, bytes | None]) -> tuple[bytes | Non
         decode_table(properties.get("headers", b""))
     except MALFORMED:
         return None, None
-    # Dead-lettering removes the record's TTL header, but leaves the stored AMQP properties as they are.
+    # A dead letter must not have an `expiration`. Dead-lettering has removed only the record's TTL header, so
+    # remove the property now.
     if "expiration" in properties and delivery.TTL not in headers:
         expiration = properties.pop("expiration")
         return encode_properties(properties), expiration
@@ -107,7 +110,8 @@ def _published_properties(headers: dict[str, bytes | None]) -> tuple[bytes | Non
 
 def _converted_properties(headers: dict[str, bytes | None], key: bytes | None) -> Properties:
     """Build AMQP properties for a record that was published through another protocol."""
-    properties: Properties = {"delivery_mode": b"\2"}
+    properties: Properties = {"delivery_mode": b"\2"}  # persistent
+    # The headers that do not become properties go into AMQP's table of application headers.
     others = {name: value for name, value in headers.items() if not name.startswith(RESERVED_PREFIXES)}
     for name, header in AMQP_TEXT_PROPERTIES.items():
         value = headers.get(header)

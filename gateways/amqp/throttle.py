@@ -39,7 +39,7 @@ class Throttle:
     def next(self, received: deque[Parsed]) -> Parsed | None:
         """Return the next command that may run, and defer those of `received` that must wait."""
         pause = self._pause
-        # `until_ns` is 0 once the pause has ended.
+        # Deferred commands go first, once the pause has ended (`until_ns` is then 0) or an allowance is left.
         if pause.deferred and (not pause.until_ns or self.overflow_bytes > 0):
             parsed = pause.pop()
             number, _, size_bytes = parsed
@@ -55,8 +55,8 @@ class Throttle:
             if type(command) is Publish:
                 waits = bool(pause.until_ns)
             elif type(command) is methods.ConnectionClose and pause.deferred:
-                waits = True
-            else:
+                waits = True  # closing now would lose the deferred publishes
+            else:  # keep the order of the channel's commands
                 waits = self._by_channel[number] > 0
             if not waits:
                 return parsed

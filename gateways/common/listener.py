@@ -69,7 +69,7 @@ class Listener(ABC):
         self._last_number = 0
         self._refusals_in_progress = 0
         """How many connections over the limit are being sent their refusal."""
-        self._accept_failing = False
+        self._accept_failing = False  # so that a series of failures is logged only once
         self._running = False
         self._stopping = trio.Event()
         self._stopped = trio.Event()
@@ -190,7 +190,8 @@ class Listener(ABC):
     async def pace_handshake(self) -> None:
         """Let a crowd of new clients proceed a few at a time, so that established ones are served in between."""
         if len(self._handshakes) > HANDSHAKES_UNPACED:
-            # Acquiring the semaphore yields to other tasks, so merely passing through it limits the rate.
+            # The block is empty on purpose. Acquiring the semaphore yields to the event loop while holding it, so
+            # at most HANDSHAKE_STEPS tasks get through in each pass of the loop.
             async with self._handshake_steps:
                 pass
 
@@ -199,7 +200,7 @@ class Listener(ABC):
         self._handshakes.pop(connection.number, None)
 
     def answers_after_eof(self, session: Any) -> bool:
-        """Return whether a session whose client has stopped sending stays open, until it closes itself."""
+        """Return whether a session may go on responding after its client's EOF. It must then close itself."""
         return False
 
     def lets_client_close(self, session: Any) -> bool:
@@ -279,7 +280,7 @@ class Listener(ABC):
         if self._refusals_in_progress < self.limits.refusals_max:
             self._refusals_in_progress += 1
             nursery.start_soon(self._refuse, stream, refusal)
-        else:
+        else:  # too many refusals are being sent already, so close without one
             await trio.aclose_forcefully(stream)
 
     async def _refuse(self, stream: Stream, refusal: bytes) -> None:

@@ -33,7 +33,10 @@ S = TypeVar("S")
 
 
 class PipelinedSession(ABC, Generic[W, R]):
-    """Backpressure, throttling and closing. `W` is a request that waits, and `R` one that has started."""
+    """Backpressure, throttling and closing. `W` is a request that waits, and `R` one that has started.
+
+    The session does no I/O. Its `driver` owns the socket: it feeds the session, and stops while `reading_paused`.
+    """
 
     PROTOCOL: ClassVar[str]
     TASK_NAME: ClassVar[str]
@@ -200,7 +203,7 @@ class PipelinedSession(ABC, Generic[W, R]):
                     self._reply(request, done.value)
 
             result.then(on_done)
-            if cancellable and self.closing:
+            if cancellable and self.closing:  # the session closed before `request.cancel` was set
                 result.abandon()
         elif isinstance(result, CoroutineType):
             scope = trio.CancelScope()
@@ -222,7 +225,8 @@ class PipelinedSession(ABC, Generic[W, R]):
     def _holds_write(self) -> bool:
         """Return whether a write is waiting to start.
 
-        Reading then pauses, because noticing a disconnect would close the session and drop the write.
+        Reading then pauses. If it went on and found that the client had left, the session would close, and the
+        write would never run.
         """
         return False
 
@@ -232,6 +236,7 @@ class PipelinedSession(ABC, Generic[W, R]):
         Until the session is established, a single request pauses reading.
         """
         requests = len(self._waiting) + len(self._running)
+        # `update` reports the bytes to the shared budget, and returns whether they are too many.
         is_full = self._held.update(0 if self.closing else self._held_bytes)
         requests_max = self.REQUESTS_MAX if self.established else 0
         return is_full or requests > requests_max

@@ -1,4 +1,7 @@
-"""Submits the commands of a plan.
+"""Submits the commands of a plan: the steps with which `plait apply` makes the cluster match a definitions file.
+
+An *item* is something that the file defines, such as a queue or a user, and its *place* is its path of keys in
+the file. A file may name an *owner*, such as a team, which the cluster records for the file's items.
 
 A plan with errors is never run. Unless the run is forced, no item is replaced (deleted and created again), and a
 queue or topic is deleted only if it is still empty at that moment.
@@ -82,9 +85,10 @@ class Execution:
         await self._broker.topology.through_election(partial(self._submit_once, command))
 
     async def _submit_once(self, command: Command) -> None:
-        """Submit a command.
+        """Make one attempt at a command. Every command is safe to repeat.
 
-        A command that also concerns partitions goes through its service. All are safe to repeat.
+        A command that also concerns partitions goes through the broker's service for it. The others only change
+        the catalogue, the cluster's replicated metadata.
         """
         broker = self._broker
         match command:
@@ -104,7 +108,7 @@ class Execution:
             case ChangeGroupConfigs(group, values):
                 await broker.share_groups.configure(group, values).wait()
             case Unbind() | DeleteExchange() | DeletePolicy() | Unsubscribe():
-                with suppress(NotFound):
+                with suppress(NotFound):  # it is already gone, perhaps through an earlier attempt
                     await broker.definitions.submit(command)
             case _:
                 await broker.definitions.submit(command)

@@ -35,6 +35,7 @@ async def fetch(request: Request) -> Response:
     positions = request.session.state(FetchPositions)  # detects an offset from a deleted topic of the same name
     seen: dict[tuple[int, int], PartitionFetch] = {}  # by (topic id, partition)
     by_id = request.version >= FIRST_VERSION_WITH_IDS
+    # Version 15 moved the replica id into `replica_state`.
     any_replica = body.replica_id == DEBUGGING_REPLICA or (
         body.replica_state is not None and body.replica_state.replica_id == DEBUGGING_REPLICA
     )
@@ -56,7 +57,8 @@ async def fetch(request: Request) -> Response:
         if count % LONG_STEP_ITEMS == 0:
             await take_turn(request.session.env.clock)
         positions.record(topic_id, partition_fetch)
-    # With read_committed, the list of aborted transactions is empty, because the broker leaves out their batches.
+    # The list of aborted transactions is null for read_uncommitted. For read_committed it is always empty,
+    # because the broker leaves out the batches of those transactions.
     aborted = None if options.uncommitted else ()
     response: Response = {"responses": []}
     for topic, fetches in zip(body.topics, by_topic, strict=True):
@@ -95,7 +97,10 @@ def _resolve(
     seen: dict[tuple[int, int], PartitionFetch],
     any_replica: bool,
 ) -> list[PartitionFetch]:
-    """Return a topic's fetches, without those already in `seen`. A refused one has its error as its result."""
+    """Build a fetch for each `wanted` partition of the topic whose name or id is `key`, and add it to `seen`.
+
+    A partition that is already in `seen` is skipped. A fetch that is refused here gets the error as its result.
+    """
     try:
         topic = topics.find(key, "read")
     except (KafkaError, PlaitError) as error:
@@ -113,7 +118,7 @@ def _resolve(
         try:
             if any_replica:
                 check_partition(topic, requested.partition)
-            elif request.body.rack_id:
+            elif request.body.rack_id:  # the client may read from a follower in its rack (KIP-392)
                 choose_replica(request, topic, fetch, requested.current_leader_epoch)
             else:
                 topics.check_leader(topic, requested.partition, requested.current_leader_epoch)
@@ -141,9 +146,9 @@ def _response(request: Request, wanted: PartitionFetch, aborted: tuple[()] | Non
 
 
 def _records(fetched: Fetched) -> list[Buffer]:
-    """Return the batches, and a control batch in place of aborted or compacted records at their end.
+    """Return the batches. If the last offsets were aborted or compacted away, add a control batch to cover them.
 
-    A client learns its next offset only from batches. Without one, it would fetch the same offset forever.
+    A client learns its next offset only from batches, and would otherwise fetch the same offset forever.
     """
     batches = list(fetched.batches)
     last_offset = fetched.next_offset - 1
@@ -155,9 +160,11 @@ def _records(fetched: Fetched) -> list[Buffer]:
 def _control_batch() -> bytes:
     """Build a commit marker of no producer, which clients skip."""
     builder = BatchBuilder()
+    # The key is version 0 and type 1 (commit). The value is version 0 and coordinator epoch 0.
     builder.append(value=bytes(6), key=b"\0\0\0\1", timestamp_ms=-1)
     batch = bytearray(builder.build())
     batch[CRC_START + 1] |= CONTROL | TRANSACTIONAL  # the low byte of the attributes
+    # The CRC covers the attributes, so replace it. It is the last field of START.
     *before_crc, _ = START.unpack_from(batch)
     START.pack_into(batch, 0, *before_crc, checksum(batch))
     return bytes(batch)

@@ -98,7 +98,10 @@ class Request:
         return self.session.broker
 
     def code(self, error: Exception, scope: Scope | None = None) -> Code:
-        """Return the code for an error, by default in the API's scope. Logs an unexpected exception."""
+        """Return Kafka's code for an error, and log the error if it is a bug.
+
+        The code can depend on `scope`, the kind of thing that the request is about. It defaults to the API's.
+        """
         if not isinstance(error, KafkaError | PlaitError):
             self.session.driver.on_internal_error(error)
         if isinstance(error, PlaitError) and self.session.established:
@@ -120,7 +123,7 @@ class Request:
         return {"error_code": self.code(error, scope), "error_message": self.message(error)}
 
     def refusal(self, operation: str) -> Response:
-        """Return the fields that refuse an operation on the cluster, or none if the user may do it."""
+        """Return {} if the user may do an operation on the cluster, and otherwise the fields of the error."""
         try:
             self.broker.topology.check_cluster(operation)
         except PlaitError as error:
@@ -136,7 +139,7 @@ class Request:
 
 
 async def answer_paced(handler: Handler, request: Request) -> Response | None:
-    """Run a handler whose response may be large, and encode that in time slices."""
+    """Run a handler whose response may be large, and encode the response's arrays in time slices."""
     result = handler(request)
     if isinstance(result, Promise):
         result = result.wait()
@@ -215,10 +218,11 @@ class Session(PipelinedSession[memoryview, Request]):
         running = self._running
         frames = self._waiting
         try:
+            # Starting a request may finish it at once, so alternate between sending and starting.
             while True:
                 while running:
                     output = running[0].output
-                    if output is None:
+                    if output is None:  # its handler still runs, so the later responses must wait
                         break
                     self._held_bytes -= running.popleft().size_bytes
                     if output:
@@ -239,7 +243,10 @@ class Session(PipelinedSession[memoryview, Request]):
         self._adjust()
 
     def finish(self, error: PlaitError) -> None:
-        """Disconnect. Only pipelined requests are awaited: any other may be a long poll, which clients retry."""
+        """Disconnect, after any running pipelined requests have their responses.
+
+        Other requests are not awaited, because they may be long polls. The client retries them.
+        """
         self._finishing = True
         if self._running and self._running[0].api.pipelined:
             self._adjust()
@@ -282,7 +289,7 @@ class Session(PipelinedSession[memoryview, Request]):
         self.disconnect(str(error))
 
     def _start(self, frame: memoryview) -> bool:
-        """Start the first waiting request, unless it must wait for the running ones. Raises Malformed."""
+        """Start the first waiting request, or return False if it must wait. Raises Malformed."""
         if self.bare_tokens:
             return self._start_token(frame)
         if len(frame) < REQUEST_HEADER.size:
@@ -291,6 +298,7 @@ class Session(PipelinedSession[memoryview, Request]):
         if key not in self.routes:
             raise Malformed(f"API key {key} is not supported")
         api, handler = self.routes[key]
+        # Only consecutive requests of the same pipelined API may overlap.
         if self._running and not (api.pipelined and self._running[-1].api is api):
             return False
         if not self.established:
@@ -331,7 +339,10 @@ class Session(PipelinedSession[memoryview, Request]):
         return await answer_paced(handler, request)
 
     def _open_without_sasl(self, api: Api) -> None:
-        """Admit an anonymous client or a certificate's user, whom a SASL login may replace. Raises Malformed."""
+        """Open the session if authentication is off, or if the client's certificate names a user.
+
+        A later SASL login may replace that identity. Raises Malformed.
+        """
         login = self.login
         if not login.required:
             login.skip()
@@ -387,7 +398,7 @@ class Session(PipelinedSession[memoryview, Request]):
         code = request.code(error)
         message = request.message(error)
         names = {field.name for field in request.api.response if request.version in field.versions}
-        if "error_code" in names:
+        if "error_code" in names:  # otherwise this version's response has no way to report the error
             response: Response = {"error_code": code}
             if "error_message" in names:
                 response["error_message"] = message

@@ -1,6 +1,7 @@
 """XREADGROUP.
 
-The handler starts without a task of its own (`in_turn`), which is faster. It moves to one before it blocks.
+`in_turn` starts the handler without a trio task of its own, which is faster. Before the handler blocks, it calls
+`move_to_task`, because trio's locks and timeouts need a task.
 """
 
 from __future__ import annotations
@@ -77,6 +78,8 @@ async def read_group(request: Request) -> Reply:
     by_stream = await _read_all(sources, read)
     if by_stream or block_ms is None or not request.may_block:
         return by_stream or NULL_ARRAY
+
+    # Nothing was found, so block. Of the equal reads on this node, only the one with the lock waits for entries.
     await move_to_task()
     request.waits = True
     locks = request.session.shared(_BlockedReads).locks
@@ -147,7 +150,7 @@ async def _wait(sources: list[_Source], timeout_s: float) -> bool:
 
 
 def _parse(args: list[bytes]) -> tuple[bytes, GroupRead, int | None, list[bytes]]:
-    """Return the group, the read, BLOCK, and the keys followed by their IDs."""
+    """Return the group's name, the read's options, BLOCK's milliseconds, and the keys followed by their IDs."""
     names: list[bytes] = []
     limit = 0
     no_ack = False
@@ -192,6 +195,7 @@ def _parse(args: list[bytes]) -> tuple[bytes, GroupRead, int | None, list[bytes]
 
 
 def _parse_position(position: bytes) -> int | None:
+    """Return the ID after which to read pending entries, or None to read new entries."""
     if position in (b"$", b"+"):
         raise RedisError(
             f"The {text(position)} ID is meaningless in the context of XREADGROUP: you want to read the "

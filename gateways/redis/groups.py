@@ -29,12 +29,13 @@ async def create(request: Request) -> Reply:
     make_stream, entries_read = _options(args, allows_make_stream=True)
     try:
         _check_length(args, 5, 6, 7, 8)
-        last_id = None if args[4] == b"$" else parse_id(args[4])
+        last_id = None if args[4] == b"$" else parse_id(args[4])  # None is the end of the stream
     except RedisError:  # Redis reports a missing key before invalid arguments
         if await Keys(request.session).find(args[2]) is None and not make_stream:
             raise RedisError(NO_KEY) from None
         raise
-    if not await _access(request).run(lambda group: group.create(last_id, entries_read), create=make_stream):
+    is_new = await _access(request).run(lambda group: group.create(last_id, entries_read), create=make_stream)
+    if not is_new:
         raise RedisError("Consumer Group name already exists", "BUSYGROUP")
     _warn_of_retention(Keys(request.session).cached(args[2]), args[3])
     return OK
@@ -46,15 +47,17 @@ def _warn_of_retention(stream: TopicView | None, group: bytes) -> None:
         return
     settings = stream.settings
     limits = {"retention_ms": settings.retention_ms, "retention_bytes": settings.retention_bytes}
-    removers = {name: limit for name, limit in limits.items() if limit and settings.cleanup != "compact"}
-    if removers or settings.cleanup != "delete":
+    # Retention applies unless the topic only compacts. Every `cleanup` but "delete" includes compaction.
+    active_limits = {name: limit for name, limit in limits.items() if limit and settings.cleanup != "compact"}
+    compacts = settings.cleanup != "delete"
+    if active_limits or compacts:
         _logger.warning(
             "a Redis group reads a topic that removes entries, even unread and pending ones",
             topic=stream.name,
             group=text(group),
             cleanup=settings.cleanup,
             fix="plait topic set TOPIC retention_ms=none retention_bytes=none cleanup=delete",
-            **removers,
+            **active_limits,
         )
 
 
@@ -62,6 +65,8 @@ async def set_id(request: Request) -> Reply:
     args = request.args
     access = _access(request)
     _, entries_read = _options(args, allows_make_stream=False)
+    # Redis reports a missing key or group before invalid arguments. So if this block raises, `parsing` first asks
+    # the broker whether the group exists.
     async with access.parsing():
         _check_length(args, 5, 7)
         parse = parse_range_start if args[4] in (b"-", b"+") else parse_id
@@ -103,7 +108,7 @@ def _access(request: Request) -> GroupAccess:
 
 
 def _options(args: list[bytes], allows_make_stream: bool) -> tuple[bool, int | None]:
-    """Return MKSTREAM and ENTRIESREAD."""
+    """Return whether MKSTREAM is given, and the value of ENTRIESREAD, or None if it is absent or -1 (unknown)."""
     make_stream = False
     entries_read = -1
     rest = iter(args[5:])
@@ -131,6 +136,7 @@ def _syntax_error(args: list[bytes]) -> RedisError:
     return RedisError(f"unknown subcommand or wrong number of arguments for '{text(args[1])}'. Try XGROUP HELP.")
 
 
+# The numbers are Redis arities, which count the command's words too. -5 means at least five.
 HANDLERS: Handlers = {
     "XGROUP CREATE": Command(create, -5),
     "XGROUP SETID": Command(set_id, -5),

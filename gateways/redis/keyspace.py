@@ -4,8 +4,10 @@ A key is a string, or a stream, which is a topic with one partition. No command 
 other topic, and FLUSHDB and FLUSHALL also keep the streams that Redis clients did not create. Deleting a stream
 needs the configure right, and deleting a string the write right.
 
-DEL, EXISTS and TYPE are batched with the connection's other commands on strings. Their `alone` function runs
-instead if a key names a topic or queue, or if there are very many keys.
+DEL, EXISTS and TYPE each have two paths. Normally `submit` batches their `Operation` with the connection's other
+commands on strings, and a lambda turns its outcome into the reply. If a key names a topic or queue, or if there
+are very many keys, `submit` calls the command's `alone` function instead. The operation "stat" looks strings up
+without reading their values.
 """
 
 from __future__ import annotations
@@ -92,7 +94,7 @@ async def keys(request: Request) -> Reply:
 
 
 class _StreamCounts:
-    """The number of streams in each database, for one version of the catalogue."""
+    """The number of streams in each database, for one version of the catalogue (the cluster's metadata)."""
 
     def __init__(self, _: Context) -> None:
         self.version: object = None
@@ -103,7 +105,7 @@ async def dbsize(request: Request) -> Reply:
     session = request.session
     broker = request.broker
     # The cached counts cover all keys, so they suit only an unrestricted user in the default namespace.
-    if broker.names.name or not broker.keys.is_unrestricted:
+    if broker.names.name or not broker.keys.is_unrestricted:  # the default namespace's name is ""
         return sum([len(page) async for page in _pages(request, [session.database])])
     await broker.keys.refresh()
     cached = session.shared(_StreamCounts)
@@ -118,7 +120,9 @@ async def dbsize(request: Request) -> Reply:
                 await trio.lowlevel.checkpoint()
         cached.version = version
         cached.counts = counts
-    return cached.counts[session.database] + await broker.keys.count(session.database)
+    stream_count = cached.counts[session.database]
+    string_count = await broker.keys.count(session.database)
+    return stream_count + string_count
 
 
 async def scan(request: Request) -> Reply:
@@ -189,9 +193,9 @@ async def _page(request: Request, databases: Container[int], cursor: int, count:
                 yield _Key(key, name, state)
 
     is_string_cursor = 0 < cursor < STRING_CURSORS
-    if not is_string_cursor:
+    if not is_string_cursor:  # the scan is at its start (0), or among the streams
         for number, (name, state) in enumerate(keys.topics_from(cursor // STRING_CURSORS)):
-            if number >= min(count, KEYS_PER_STEP):
+            if number >= min(count, KEYS_PER_STEP):  # the page is full, and the next one starts at this topic
                 return state.topic.topic_id * STRING_CURSORS, list(in_databases())
             if type_of(state) == "stream":
                 states.append((name, state))

@@ -1,9 +1,14 @@
 """XADD, XDEL, XTRIM and XSETID.
 
-XADD has three paths. `_resolve_and_add` is the general one, which looks up or creates the stream. If this node
-knows the stream, `add` writes at once, and keeps a `_Plan` so that similar commands need no parsing of options.
-`_repeat` uses that plan without the session's dispatch. The *outcome* of an append is the new ID if it is
-positive, and otherwise a code for the refusal.
+XADD has three paths, from the slowest to the fastest:
+
+1. `_resolve_and_add` is the general one, which looks up or creates the stream.
+2. If this node knows the stream, `add` writes at once. It keeps a `_Plan`, so that the next XADD with the same key
+   and options needs only its fields parsed.
+3. `add` also sets `session.repeat`. If the next command arrives while nothing else runs, the session offers it
+   directly to `_repeat`, which uses the plan and skips the normal dispatch.
+
+The *outcome* of an append is the new ID if it is positive, and otherwise a code for the refusal.
 """
 
 from __future__ import annotations
@@ -62,7 +67,7 @@ class _Plan:
         """The fields of `Append` after the record's key, value and headers."""
         self._keys = session.node.keys
         self._version = self._keys.changed
-        """An object that is replaced whenever the catalogue changes, which outdates the plan."""
+        """An object that is replaced whenever the cluster's metadata changes, which outdates the plan."""
 
     def parse(self, args: list[bytes]) -> Append | None:
         """Return a command's entry, or None if the plan does not apply to it."""
@@ -102,18 +107,19 @@ class Adder:
             state = self._keys.peek(args[1])
             if is_retrying or not _is_atomic(append):  # later commands must wait for this one
                 return self._resolve_and_add(args[1], append, create, previous=None)
-            if state is None or state.is_expired or type_of(state) != "stream":
+            if state is None or state.is_expired or type_of(state) != "stream":  # not known here as a stream
                 return self._resolve_and_add(args[1], append, create, previous=None)
             plan = _Plan(session, args[:fields_at], append, create, self._keys.name(args[1]))
-            # A plan is not kept for a stream that expires, or for an idempotent XADD, whose token differs each
-            # time.
+            # A plan is not kept for a stream that expires, or for an idempotent XADD (one with a `producer`),
+            # whose token differs each time.
             is_reusable = state.deadline_ms is None and not append.producer and fields_at <= _PLAN_ARGUMENTS_MAX
             self._plan = plan if is_reusable else None
             self._planned_for = session.broker, session.database
         reply: Promise[Reply] = Promise()
         plan.writer.add(append, partial(self._on_added, plan, append, reply))
-        # `may_block` is False inside EXEC, where a later command could outdate the plan unnoticed.
         is_plan_kept = plan is self._plan
+        # Do not enable `_repeat` inside EXEC, where `may_block` is False: a later command of the transaction
+        # could outdate the plan unnoticed.
         if is_plan_kept and request.may_block:
             session.repeat = self._repeat
         return reply
@@ -141,7 +147,7 @@ class Adder:
             self._session.answer_repeat(reply)
 
     def _on_added(self, plan: _Plan, append: Append, reply: Promise[Reply], outcome: int | Exception) -> None:
-        if isinstance(outcome, NotFound):  # deleted through another node
+        if isinstance(outcome, NotFound):  # the stream was deleted through another node, so take the general path
             previous = self._last_retry
             self._last_retry = reply
             retry = self._resolve_and_add(plan.key, append, plan.create, previous)
@@ -172,7 +178,10 @@ class Adder:
         return reply
 
     async def _create_upcoming(self, key: bytes) -> None:
-        """Create the streams of the XADDs that follow as well, so that their leaders are elected together."""
+        """Create the stream `key`, and with it the streams of the XADDs that wait behind it in the pipeline.
+
+        Their Raft groups then elect their leaders at the same time, instead of one after another.
+        """
         creates = {key: True}  # for each key, whether the first command on it would create its stream
         for args in islice(self._session.upcoming(), _LOOK_AHEAD_COMMANDS):
             if args[0].upper() not in _SINGLE_KEY_COMMANDS or len(args) < 3:
@@ -219,9 +228,11 @@ def xadd(request: Request) -> Reply:
 
 def _parse_add(args: list[bytes]) -> tuple[Append, bool, int]:
     """Return the entry, whether a missing stream is created, and the position of the first field."""
-    if args[2] == b"*" and len(args) % 2:  # the usual form: XADD key * field value ...
+    # The usual form is XADD key * field value ..., which has an odd number of arguments.
+    if args[2] == b"*" and len(args) % 2:
         return Append(*to_record(args[3:])), True, 3
     options = parse_options(args, is_add=True)
+    # The ID follows the options. If it is missing, so are the fields, which is reported below.
     requested = args[options.end] if options.end < len(args) else b"*"
     fields = args[options.end + 1 :]
     any_sequence = requested.endswith(b"-*")
@@ -261,10 +272,9 @@ async def xtrim(request: Request) -> Reply:
     trim = parse_options(request.args, is_add=False).trim
     streams = request.broker.streams
     assert trim is not None, "the parser requires a threshold"
-    return (
-        await Keys(request.session).run(request.args[1], lambda stream: streams.trim(stream.name, trim).wait())
-        or 0
-    )
+    keys = Keys(request.session)
+    removed = await keys.run(request.args[1], lambda stream: streams.trim(stream.name, trim).wait())
+    return removed or 0  # None if the stream is missing
 
 
 async def xsetid(request: Request) -> Reply:

@@ -135,9 +135,11 @@ def _is_number(text: str) -> bool:
     whole, fraction, exponent = match.groups("")
     digits = (whole + fraction).lstrip("0")
     magnitude = len(digits) - len(fraction) - 1 + int(exponent or 0)  # the power of ten of the first digit
-    digits = digits.rstrip("0")
-    in_range = -128 <= magnitude < 126 or (magnitude == 126 and digits == "1")  # 10^126 itself is allowed
-    return not digits or (len(digits) <= NUMBER_DIGITS_MAX and in_range)
+    significant = digits.rstrip("0")
+    if not significant:  # the number is 0
+        return True
+    in_range = -128 <= magnitude < 126 or (magnitude == 126 and significant == "1")  # 10^126 itself is allowed
+    return len(significant) <= NUMBER_DIGITS_MAX and in_range
 
 
 def _forbidden(character: str, where: str) -> str:

@@ -1,4 +1,4 @@
-"""The export and import of definitions."""
+"""The export and import of definitions, in the format of RabbitMQ's management API (/api/definitions)."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ async def export(call: Call, vhost: str | None = None) -> Json:
         ],
     }
     head = {"rabbit_version": cluster.API_VERSION, **cluster.VERSIONS}
-    if vhost is not None:
+    if vhost is not None:  # the export of one virtual host does not name it, and has no users
         for rows in sections.values():
             for row in rows:
                 del row["vhost"]
@@ -80,13 +80,14 @@ async def export(call: Call, vhost: str | None = None) -> Json:
 
 
 async def _exported_queue(call: Call, queue: queues.Queue) -> Json:
-    """Describe a queue, and add `plait_settings` unless its AMQP declaration gives the same settings again.
+    """Describe a queue in RabbitMQ's fields, and add `plait_settings` if those fields would lose a setting.
 
-    RabbitMQ's fields cannot describe what another protocol made or changed, such as a compacted topic.
+    They cannot describe all that another protocol made or changed, such as a compacted topic.
     """
     settings = queue.view.declared or queue.view.settings
     row = queues.declaration(queue)
     if settings.rules.by_amqp:
+        # Parse the row as an import would. If that gives the same settings, the row is enough.
         with suppress(PlaitError):
             flags = {name: row[name] for name in ("durable", "auto_delete")}
             declared = parse_declaration(queue.name, queue.vhost, row["arguments"], **flags).settings()
@@ -109,19 +110,19 @@ async def load(call: Call, vhost: str | None = None) -> None:
     """Import all that can be imported, and then report what could not. It can be repeated."""
     call.require_administrator()
     if vhost is not None:
-        await call.scope(vhost)
+        await call.scope(vhost)  # raises unless the user may use this virtual host
     try:
         definitions = await call.env.tasks.offload("definitions", lambda: parse_definitions(_uploaded(call)))
     except ValueError as error:
         raise BadRequest(f"the body cannot be imported: {error}") from None
-    if vhost is not None:
+    if vhost is not None:  # import everything into this virtual host, and skip the cluster-wide sections
         definitions.vhosts = []
         definitions.users = []
         definitions.permissions = []
         for item in definitions.in_hosts():
             item.vhost = vhost
     for queue in definitions.queues:
-        queue.type = None  # RabbitMQ exports this field, but reads only the argument x-queue-type
+        queue.type = None  # as in RabbitMQ, an import ignores this field and uses the argument x-queue-type
     report = await Importer(call.around.broker, call.principal, call.cluster).run(definitions)
     unmapped = report.unmapped
     for note in unmapped:

@@ -1,4 +1,8 @@
-"""Finds the messages that would be deleted, or kept for less time."""
+"""Finds the ways in which applying a definitions file would delete messages, or keep them for less time.
+
+The `Plan` has the cluster's state `before` and `after` the file. Each finding is a `Note` about a *place*: the
+path of a queue, topic or other item in the file. A *kept* topic or subscription exists in both states.
+"""
 
 from __future__ import annotations
 
@@ -22,6 +26,7 @@ _CONTENTS = {
 }
 """What an item loses when it is deleted or replaced."""
 _KEEPS_EVERYTHING: dict[str, Settings] = {"queue": QueueSettings(), "topic": TopicSettings(retention_ms=None)}
+"""Settings that remove no undelivered message, to compare a dead-letter target's settings with."""
 _LENGTH_LIMITS = ("max_backlog_records", "max_backlog_bytes")
 _SHARE_DELIVERIES = "share.delivery.count.limit"
 _SHARE_START = "share.auto.offset.reset"
@@ -119,11 +124,14 @@ def _shorter_in_queue(old: QueueSettings, new: QueueSettings) -> list[str]:
         causes.append("refused publishes are no longer dead-lettered")
 
     evicts = new.overflow in ("drop-oldest", "dead-letter")
-    if evicts or new.rules.by_amqp:  # a full queue drops the AMQP publishes that have no confirms
+    # A lower length limit also loses messages in an AMQP queue that only refuses publishes when it is full,
+    # because a publisher without confirms never learns of the refusal.
+    if evicts or new.rules.by_amqp:
         causes += lowered(old, new, *_LENGTH_LIMITS)
     has_limit = new.max_backlog_records or new.max_backlog_bytes
+    changes_overflow = old.overflow != new.overflow
     # Leaving "drop-oldest" is never a risk, because that policy loses the most.
-    if evicts and has_limit and old.overflow not in (new.overflow, "drop-oldest"):
+    if evicts and has_limit and changes_overflow and old.overflow != "drop-oldest":
         causes.append(describe_change("overflow", old.overflow, new.overflow))
     return causes
 
@@ -141,7 +149,8 @@ def _fewer_deliveries(plan: Plan) -> Iterator[Note]:
         for cause in lowered(old.settings, new.settings, "max_deliveries"):
             route = routes.of(new)
             # A route is certain if every dead letter reaches all of its targets.
-            if not (route.is_certain and any(_keeps_everything(after, key) for key in route.targets)):
+            is_kept = route.is_certain and any(_keeps_everything(after, key) for key in route.targets)
+            if not is_kept:
                 yield Note(place, f"{problem} ({cause})")
     for place, old_settings, new_settings in kept_subscriptions(before, after):
         for cause in lowered(old_settings, new_settings, "max_deliveries"):
@@ -150,10 +159,12 @@ def _fewer_deliveries(plan: Plan) -> Iterator[Note]:
 
 
 def _share_groups(plan: Plan, usage: Usage) -> Iterator[Note]:
+    """Report the changes to the configs of Kafka share groups that can discard or skip records."""
     for place, action in plan.actions():
         if place.kind != "groups":
             continue
         key = plan.before.names.key_at(place)
+        # "create" only means that the group had no configs. It may still exist, unless `usage` rules that out.
         is_new_group = action == "create" and usage.groups is not None and key not in usage.groups
         if is_new_group:
             continue
@@ -164,6 +175,7 @@ def _share_groups(plan: Plan, usage: Usage) -> Iterator[Note]:
             yield Note(place, f"would discard messages after fewer deliveries ({cause})")
         old_start = old.text(_SHARE_START)
         new_start = new.text(_SHARE_START)
+        # Leaving "latest", or changing to "earliest", can only make the group start earlier.
         if old_start != "latest" and new_start not in (old_start, "earliest"):
             cause = describe_change(_SHARE_START, old_start, new_start)
             yield Note(place, f"may skip older records of a topic that it begins to read ({cause})")

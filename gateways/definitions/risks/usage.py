@@ -1,4 +1,7 @@
-"""Asks the nodes what the catalogue does not know: the stored messages and the running clients."""
+"""Asks the nodes about the stored messages and the running clients, to judge the risks of a definitions file.
+
+The catalogue, the cluster's replicated metadata, knows neither. A *key* is a name with its namespace.
+"""
 
 from __future__ import annotations
 
@@ -21,6 +24,7 @@ class Usage(Struct, frozen=True):
     """The keys of all consumer groups and subscriptions, or None if some are unknown."""
     connections: list[ConnectionInfo]
     declarations: list[Declared]
+    """The queues, topics and subscriptions that clients have declared, with the settings that they named."""
 
 
 async def measure_usage(broker: Broker, plan: Plan) -> Usage:
@@ -53,5 +57,5 @@ def _discarding_changes(plan: Plan) -> list[Change]:
             if may_discard(old, new):
                 changes.append(Change(topic, old, new))
         if plan.after.catalogue.topic_by_id(topic.topic_id) is None:
-            changes.append(Change(topic, old, None))
+            changes.append(Change(topic, old, None))  # None stands for a deletion
     return changes

@@ -1,6 +1,7 @@
 """Reads messages, their history and their leases without consuming anything.
 
-A `subscription` of "" reads a queue, and None reads a topic's own log.
+A *lease* is a delivery that awaits its ack. The argument `subscription` says what is read: a name selects that
+subscription of a topic, "" a queue, and None a topic's own log.
 """
 
 from __future__ import annotations
@@ -69,6 +70,7 @@ async def pending(call: Call, name: str, subscription: str = "") -> Json:
     unavailable = call.broker.topology.unavailable(view)
     # Unavailable partitions are skipped and reported, unless the request asks for one partition.
     left_out = unavailable if query.partition is None else []
+    # The page covers the partitions `first` to `last`. Only the first of them starts at the cursor's `offset`.
     last = partitions - 1 if query.partition is None else query.partition
     first, offset = parse_place(query.after) if query.after else (query.partition or 0, 0)
     if max(first, last) >= partitions:
@@ -82,8 +84,7 @@ async def pending(call: Call, name: str, subscription: str = "") -> Json:
         if partition in left_out:
             offset = 0
             continue
-        # Only the first partition starts at the cursor's offset.
-        request = PendingQuery(subscription, offset or 0, query.limit - len(ranges), "", 0)
+        request = PendingQuery(subscription, offset or 0, query.limit - len(ranges), consumer="", idle_ms=0)
         page = await call.broker.reader.pending(name, partition, request).wait()
         ranges += ({"partition": partition} | fields_of(leased) for leased in page.ranges)
         if page.after is not None:
@@ -138,10 +139,11 @@ async def _message(source: MessageSource, partition: int, offset: int) -> Json |
 
 
 async def _trace(call: Call, name: str, subscription: str, partition: int, offset: int) -> Json:
+    """Return a message together with the history of its deliveries."""
     trace = await call.broker.reader.trace(name, partition, TraceQuery(subscription, offset)).wait()
     message = await _message(MessageSource(call, name, subscription), partition, offset)
     events = [fields_of(event) for event in trace.events]
-    await add_holders(call, name, subscription, [message or {}, *events])
+    await add_holders(call, name, subscription, [message or {}, *events])  # adds each consumer's details in place
     return {"message": message} | fields_of(trace) | {"events": events}
 
 

@@ -1,7 +1,10 @@
 """Lists and details of nodes, queues, topics, subscriptions, groups, exchanges and connections.
 
-Figures come from the broker's overview, which needs no quorum. Details that do need a quorum are null while there
-is none. `stable_kind` reports a consumer group as a "stream" subscription, whether or not it has members.
+Figures come from the broker's *overview*, a recent summary of the cluster that needs no quorum. Details that do
+need a quorum are null while there is none. A *destination* is a queue or topic.
+
+In the overview, a subscription's kind changes from "stream" to "group" while it has members. `stable_kind` always
+gives "stream" for these, so that the API's kind does not change.
 """
 
 from __future__ import annotations
@@ -52,6 +55,7 @@ async def overview(call: Call) -> Json:
 
 
 async def denied(call: Call) -> Json:
+    # `call.denials` tells the console which actions the user may not take.
     return {"denied": call.denials.general()}
 
 
@@ -66,7 +70,7 @@ async def destinations(call: Call, *, kind: str) -> Json:
 
 
 async def destination(call: Call, name: str, *, kind: str) -> Json:
-    await call.find(kind, name)
+    await call.find(kind, name)  # raises unless it exists and the user may see it
     row = await find_row(
         call,
         kind,
@@ -122,10 +126,10 @@ async def subscription(call: Call, topic: str, name: str) -> Json:
     await call.find("topic", topic)
     row = await find_subscription(call, topic, name)
     infos, error = await try_detail(call, call.broker.admin.subscriptions(topic, available=True).wait())
-    same = (info for info in infos or () if (info.subscription, info.kind) == (name, row["kind"]))
+    matching = (info for info in infos or () if (info.subscription, info.kind) == (name, row["kind"]))
     row["denied"] = call.denials.subscription(topic, name)
     rights = call.broker.topology.rights(topic)
-    return row | {"topic": topic, "rights": rights, "detail": next(same, None), "detail_error": error}
+    return row | {"topic": topic, "rights": rights, "detail": next(matching, None), "detail_error": error}
 
 
 async def exchanges(call: Call) -> Json:
@@ -154,6 +158,7 @@ def _lists_all_subscriptions(figures: Overview) -> bool:
 
 
 def _with_subscriptions(row: Json, figures: Overview) -> Json:
+    """Format a destination's subscriptions, and add whether the list is complete. A queue's always is."""
     complete = row["kind"] == "queue" or (figures.groups_complete and not row["unavailable_partitions"])
     return row | {"subscriptions": [*map(_subscription, row["subscriptions"])], "subscriptions_complete": complete}
 

@@ -39,9 +39,11 @@ const OPTIONS = {
   exchanges: () => html`<${Field} name="Routing key"><input name="routing_key" /><//>`,
 };
 
+// `path` is the target's path in the API, such as ["queues", "orders"]. Its first part selects the OPTIONS.
 function Form({ path, target, onDone, onClose }) {
   async function send(fields) {
     const { routed, partition, offset } = await act([...path, "messages"], requestBody(fields));
+    // Only an exchange responds with `routed`, the number of destinations.
     if (routed === undefined) onDone(`Published to partition ${partition} at offset ${offset}.`);
     else if (routed) onDone(`Routed to ${plural(routed, "destination")}.`);
     else onDone("No binding matched, so the message was not stored.", "warning");

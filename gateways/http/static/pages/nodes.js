@@ -1,4 +1,6 @@
 // The nodes of the cluster and the health of their replicas.
+// A shard is one of several broker processes on a host, and has its own node id. The catalogue is the cluster's
+// replicated metadata. An archive is a continuous backup, and a mirror copies from or to another broker.
 import { Badge, Card, Notice, PageHeader, Stats } from "../components/basics.js";
 import { Loaded } from "../components/failure.js";
 import { numberColumn, Table } from "../components/table.js";
@@ -142,14 +144,15 @@ function Cluster({ status }) {
     (node.lagging ?? []).map((replica) => ({ ...replica, leader: node.node })),
   );
   const sharded = nodes.filter((node) => node.shards);
-  const behind = total("under_replicated");
-  const isWhole = responding === nodes.length;
+  const underReplicated = total("under_replicated");
+  const allRespond = responding === nodes.length;
+  // Each stat is [label, value, tone]. A count is null, for unknown, if it would be incomplete.
   const stats = [
     ["Nodes responding", `${responding} of ${nodes.length}`, responding < nodes.length ? "bad" : "good"],
     ["Catalogue leader", leader ? `node ${leader}` : "none", leader ? null : "bad"],
-    ["Replicas", count(isWhole ? total("replicas") : null)],
+    ["Replicas", count(allRespond ? total("replicas") : null)],
     ["Groups without a leader", count(status.leaderless), status.leaderless ? "bad" : null],
-    ["Under-replicated groups", count(leader ? behind : null), behind ? "warning" : null],
+    ["Under-replicated groups", count(leader ? underReplicated : null), underReplicated ? "warning" : null],
     ["Failed replicas", count(total("fenced")), total("fenced") ? "bad" : null],
   ];
   return html`
