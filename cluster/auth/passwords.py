@@ -44,6 +44,7 @@ _BASE64 = "([A-Za-z0-9+/=]+)"
 _KEYS = rf"\${_BASE64}:{_BASE64}"
 _ITERATIONS = "([1-9][0-9]{3,6})"
 _HASH_FORMAT = re.compile(rf"\${_ITERATIONS}:{_BASE64}{_KEYS}(?:{_KEYS})?", re.ASCII)
+"""What follows the mechanism: `$iterations:salt`, and then `$StoredKey:ServerKey` for one or two spellings."""
 
 
 @dataclass(frozen=True, slots=True, repr=False)
@@ -139,11 +140,12 @@ def has_two_spellings(password_hash: str) -> bool:
 
 
 def completed_hash(password: str, stored: str, salt: bytes) -> str:
-    """Check a password against its `stored` hash, and return "" if it is wrong.
+    """Check a password against its `stored` hash. Return "" if it is wrong, and otherwise the hash to store.
 
-    Otherwise return the hash to store from now on: a verifier for all spellings, with which every SCRAM client can
-    log in. It gets `salt` unless `stored` is already a verifier. The password is hashed even if `stored` is empty,
-    so this always takes milliseconds.
+    That is a verifier for all spellings, with which every SCRAM client can log in. So an imported hash is replaced
+    by a new verifier with `salt`, and a verifier that lacks a spelling is completed and keeps its own salt.
+
+    The password is hashed even if `stored` is empty, so this always takes milliseconds.
     """
     verifier = parse_hash(stored) if is_scram(stored) else Verifier(salt, keys=[], iterations=ITERATIONS)
     try:
@@ -179,8 +181,9 @@ def derived_salt(key: bytes, source: str) -> bytes:
 def check_new_hash(pair: str, current: Mapping[str, Salting] | None = None) -> str:
     """Validate and return a new pair of hashes. Raises BadRequest.
 
-    They must have the iteration count and salt size of a decoy, or a SCRAM challenge would reveal that the user
-    exists. The user's `current` salt and count are accepted too, since Kafka's tools may have chosen other ones.
+    A SCRAM challenge shows the salt and the iteration count. So each hash must have the same count and salt size
+    as a decoy, or the challenge would reveal that the user exists. A hash may also keep the user's `current` salt
+    and count, which can differ if Kafka's tools chose them.
     """
     for mechanism, verifier in parse_pair(pair).items():
         is_like_decoy = verifier.iterations == ITERATIONS and len(verifier.salt) == SALT_BYTES

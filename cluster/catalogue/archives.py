@@ -1,8 +1,12 @@
 """What the catalogue knows about archives: their histories, and what archivers and standbys last reported.
 
-An archive is a continuous backup, to which an archiver adds checkpoints. A standby is a cluster that keeps
-restoring them. An archive's history is the id of its last checkpoint (archive_histories.py). A report's `role` is
-"archive" or "standby" for its sender, or "forgotten" to delete the reports of a URL.
+The catalogue is the cluster's replicated metadata. An archive is a continuous backup, to which an archiver adds
+checkpoints. A standby is a cluster that keeps restoring them.
+
+- An archive's *history* has the id of its last checkpoint (archive_histories.py). An archiver *claims* a new id
+  before it stores a checkpoint, and *confirms* it afterwards.
+- A *report* (`RecordArchive`) gives the progress for the status and the metrics. Its `role` says who sent it:
+  "archive" or "standby". The special role "forgotten" deletes the reports of a URL.
 """
 
 from __future__ import annotations
@@ -46,7 +50,8 @@ class Archives:
     def _confirm(self, command: RecordCheckpoint) -> None:
         """Confirm a checkpoint.
 
-        If the archive has a new URL, clear the interval of the old URL's report, so that it is never late.
+        If the archive has moved to a new URL, the old URL gets no more checkpoints. Its report's interval is then
+        set to 0, so that it is never shown as late.
         """
         before = self._histories.histories.get(command.archive_id)
         self._histories.confirm(command.archive_id, command.checkpoint_id, command.damaged_objects)
@@ -112,6 +117,7 @@ class Archives:
         }
 
     def to_sections(self) -> dict[str, Any]:
+        """Return this table's parts of the catalogue's snapshot, leaving out the empty ones."""
         sections: dict[str, Any] = {}
         if self._reports or self.checkpoints:
             sections["archives"] = [self.checkpoints, *map(astuple, self._reports.values())]

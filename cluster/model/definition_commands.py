@@ -1,7 +1,8 @@
 """Catalogue commands for virtual hosts, exchanges, bindings, users, policies, quotas and cluster settings.
 
-They are encoded by `cluster.model.commands`. `@command` takes the number under which a command is logged, and in
-`since` the feature level that it needs. A `host` is a virtual host.
+The catalogue is the cluster's replicated metadata, and `cluster.model.commands` encodes its commands. `@command`
+takes the number under which a command is logged. `since` is the feature level that the command needs, which a
+cluster reaches once all its nodes are new enough. A `host` is a virtual host.
 """
 
 from __future__ import annotations

@@ -25,7 +25,8 @@ class TimeShift(NamedTuple):
     def rewind(cls, log_time_ms: int, to_ms: int) -> TimeShift:
         """Return the shift that moves the log time back to `to_ms`.
 
-        Past events then happened at `to_ms` or earlier, and deadlines stay as far ahead as they were.
+        For example, in a rewind from 100 to 40, a deadline at 110 becomes 50, and so stays 10 ahead. A past event
+        at 70 becomes 40, and one at 30 is unchanged.
         """
         return cls(to_ms, min(0, to_ms - log_time_ms))
 
@@ -35,7 +36,7 @@ class TimeShift(NamedTuple):
 
     @property
     def whole_from_ms(self) -> int:
-        """The times from this one on move by exactly `by_ms`."""
+        """The earliest time that moves by the whole of `by_ms`, instead of stopping at `since_ms`."""
         return max(self.since_ms, self.since_ms - self.by_ms)
 
     def of_each(self, times_ms: list[int | None]) -> list[int | None]:

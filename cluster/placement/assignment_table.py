@@ -1,4 +1,8 @@
-"""Replica assignments of all Raft groups, with load totals per node."""
+"""Replica assignments of all Raft groups, with load totals per node.
+
+An assignment lists a group's *target* replicas, which it should have, and its *leaving* replicas, which a
+reassignment is removing. The table is part of the *catalogue*, the cluster's replicated metadata.
+"""
 
 from __future__ import annotations
 
@@ -60,7 +64,7 @@ class Assignments:
         ]
 
     def put(self, group: int, assignment: Assignment) -> None:
-        self._count(group, delta=-1)
+        self._count(group, delta=-1)  # subtracts the old assignment, if there is one
         self._by_group[group] = assignment
         self._count(group, delta=1)
         if assignment.settled:
@@ -70,7 +74,10 @@ class Assignments:
         self._encoded[group] = _encode(group, assignment)
 
     def release(self, groups: Sequence[int]) -> bool:
-        """Give groups that an administrator placed back to rebalancing. Return whether there were any."""
+        """Let the rebalancer move those groups again that an administrator has placed by hand.
+
+        `requested` is nonzero for such a group. Return whether there were any.
+        """
         placed = [group for group in groups if self._by_group[group].requested]
         for group in placed:
             self.put(group, replace(self._by_group[group], requested=0, origin=None))
@@ -131,8 +138,9 @@ def _encode_for_group_0(assignment: Assignment) -> bytes:
         row.append([list(replica) for replica in replicas])
     row += [assignment.next_replica, assignment.epoch, assignment.settled]
     needs_level_9 = assignment.home or assignment.reason
-    # Newer fields are stored only when in use, so that older nodes can read the row. Fields are found by
-    # position, so the pair of feature level 9 needs that of level 7 before it.
+    # Feature level 7 added `requested` and `origin`, and level 9 added `home` and `reason`. They are stored only
+    # when in use, so that older nodes can read the row. Fields are found by position, so a row with the last two
+    # must also have the first two.
     if assignment.requested or needs_level_9:
         row += [assignment.requested, assignment.origin]
     if needs_level_9:

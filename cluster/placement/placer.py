@@ -21,6 +21,7 @@ METADATA_VOTERS_MAX = 5
 """Maximum voters in the metadata group. All other nodes are learners."""
 _BY_LEADERSHIPS = attrgetter("down", "topic_on_node", "topic_on_host", "preferred", "replicas", "lot", "node")
 _BY_LOAD = attrgetter("is_full", "topic_on_node", "topic_on_host", "replicas", "preferred", "lot", "node")
+"""The sort keys of a `NodeLoad` for choosing a leader, and for choosing a replica's node. The lowest wins."""
 
 
 class NodeLoad(Struct):
@@ -68,7 +69,7 @@ def replica_counts(replicas: int | None, nodes: int, default: int = REPLICAS_DEF
     is_explicit_and_met = count == target and replicas is not None
     if is_explicit_and_met:
         return count, 0
-    if count % 2 == 0:
+    if count % 2 == 0:  # one replica becomes a learner, which leaves an odd number of voters
         return count - 1, 1
     return count, 0
 
@@ -114,6 +115,8 @@ def pick(count: int, loads: Iterable[NodeLoad], existing: Iterable[NodeLoad]) ->
 
 def _spread(count: int, ranked: list[NodeLoad], rack_counts: dict[str, int]) -> list[NodeLoad]:
     """Take nodes in order from racks without a replica, then from racks with one, and so on.
+
+    For example, with the ranking a1, a2, b1 in the unused racks a and b, the order is a1, b1, a2.
 
     `rack_counts` has the replicas per rack, and is raised for each node examined. A node without a rack counts
     as alone in its rack.

@@ -6,7 +6,11 @@ do not all choose the same node. A plan that would leave a group weaker because 
 The rule is that a move never loses a live majority. Nor does it reduce the live voters or the live copies below
 the number that the group should have.
 
-A host is a server, and its shards are the nodes that it runs. The metadata group replicates the catalogue.
+A *group* is a Raft group. Its *assignment* has its current replicas, and a *placement* is a node chosen for one
+replica, with whether that replica votes. In a list of placements, the preferred leader comes first.
+
+A *host* is a server, and its *shards* are the nodes that it runs. The *metadata group* replicates the catalogue,
+which is the cluster's metadata.
 """
 
 from __future__ import annotations
@@ -27,7 +31,7 @@ from cluster.placement.shards import Hosts
 from cluster.placement.usage import no_survey
 
 _RACKS_GOAL = 0
-"""Spreading over racks comes before all the goals of balance.py."""
+"""The `Gain.goal` of a move that spreads replicas over racks. It sorts before all the goals of balance.py."""
 RACK_SAFE_VOTERS = 3
 """The fewest voters that can survive the loss of a rack."""
 
@@ -69,9 +73,11 @@ class ClusterLoad:
     def for_partition(
         self, assignment: Assignment, first_group: int, partition: int
     ) -> tuple[Assignment, ClusterLoad]:
-        """Return the assignment with its replicas on the right shards, and the cluster with one shard per host.
+        """Reduce the planning of one partition to a choice of hosts.
 
-        shards.py derives the right shard from `partition` and `first_group`, the topic's first Raft group.
+        On each host, the partition belongs on one particular shard. shards.py derives it from `partition` and
+        `first_group`, the topic's first Raft group. This returns the assignment with each replica moved to that
+        shard if it is up, and a view of the cluster in which only those shards can receive replicas.
         """
         if not self.further_shards:
             return assignment, self
@@ -117,7 +123,8 @@ def plan_move(
     _update_loads(assignment, on_shards.placements, cluster)
     move, is_safe = _best_placement(on_shards, replicas, cluster)
     placements = move.placements if is_safe else list(assignment.placements)
-    # After an unsafe plan, this counts the replicas on their original shards again.
+    # The loads now count the replicas as in `on_shards`. Count them as in the final `placements` instead, which
+    # after an unsafe plan are the original ones.
     _update_loads(on_shards, placements, cluster)
     if placements == list(assignment.placements):
         return None
@@ -145,9 +152,10 @@ def is_metadata_deferred(assignment: Assignment, cluster: ClusterLoad) -> bool:
 
 
 def is_obsolete(assignment: Assignment, placements: Sequence[Placement], cluster: ClusterLoad) -> bool:
-    """Return whether an unfinished reassignment should go to `placements` instead.
+    """Return whether an unfinished reassignment should be redirected to the newer `placements`.
 
-    It should if most of its voters are down, or if it needs a voter on a dead or draining node.
+    It should if only the newer ones have a live majority. It also should if it gives a vote to a dead or draining
+    node, and the newer ones do not.
     """
     if cluster.has_majority(placements) and not cluster.has_majority(assignment.placements):
         return True
@@ -159,12 +167,17 @@ def is_obsolete(assignment: Assignment, placements: Sequence[Placement], cluster
 
 
 def _best_placement(assignment: Assignment, replicas: int | None, cluster: ClusterLoad) -> tuple[Move, bool]:
-    """Return the best placement on the nodes available now, and whether the group may move to it."""
+    """Return the best placement on the nodes available now, and whether moving to it is safe.
+
+    If it is not safe, the move is deferred.
+    """
     count = sum(cluster.replica_counts(replicas, cluster.size))  # voters plus learners
     current = assignment.nodes
     chosen = _choose_nodes(assignment, count, cluster)
-    if not chosen:  # the group stays, and counts as deferred if a node that is down could take it
-        return Move(list(assignment.placements), Reason.REPAIR), not cluster.absent
+    if not chosen:  # no node can take the group, so it stays
+        is_safe = not cluster.absent  # reports it as deferred if a node that is down could take it
+        return Move(list(assignment.placements), Reason.REPAIR), is_safe
+    # If all its nodes are healthy, only the replication factor can force the group to change.
     default_reason = Reason.FACTOR if all(map(cluster.is_healthy, current)) else Reason.REPAIR
     reason: Reason | None = default_reason
     if set(chosen) == set(current):  # nothing has to move, so the balance may be improved
@@ -214,8 +227,10 @@ def _best_metadata_placement(assignment: Assignment, cluster: ClusterLoad) -> tu
     current_voters = set(assignment.voters.values())
     first_shards = [node for node in nodes if node not in cluster.further_shards]  # one vote per host
     candidates = [node for node in first_shards if node in cluster.eligible or node in current_voters]
-    if not candidates:  # the group stays, and counts as deferred if a node is down
-        return list(assignment.placements), not cluster.absent
+    if not candidates:  # no node can vote, so the group stays
+        is_safe = not cluster.absent  # reports it as deferred if a node is down
+        return list(assignment.placements), is_safe
+    # The wanted number of voters includes the nodes that are down, since they may return.
     candidates_if_all_up = cluster.absent.intersection(first_shards).union(candidates)
     wanted_voters = len(_metadata_voters(candidates_if_all_up, current_voters, cluster, avoid=()))
     # A voter that is down may only be restarting, so first try to let it keep its vote. If the group would
@@ -243,7 +258,10 @@ def _keeps_votes(
 def _metadata_voters(
     candidates: Collection[int], current_voters: Collection[int], cluster: ClusterLoad, avoid: Collection[int]
 ) -> list[int]:
-    """Choose the catalogue's voters. Take three if they survive the loss of any rack and five would not."""
+    """Choose the catalogue's voters, normally up to five.
+
+    Take only the best three if they keep a majority after the loss of any one rack, and the five would not.
+    """
     voters = _choose_voters(metadata_voters(len(candidates)), candidates, current_voters, cluster, avoid)
     fewer = voters[:RACK_SAFE_VOTERS]
     return fewer if _survives_rack_loss(fewer, cluster) and not _survives_rack_loss(voters, cluster) else voters
@@ -359,6 +377,7 @@ def _rack_overlap_delta(recipient: NodeLoad, donor: NodeLoad, rack_counts: Mappi
     `rack_counts` counts the group's other replicas. A recipient without a rack gives 0.
     """
     here = rack_counts.get(donor.rack, 0) if donor.rack else 0  # the other replicas in the donor's rack
+    # The change is the number of other replicas in the recipient's rack, minus that in the donor's.
     return rack_counts.get(recipient.rack, 0) - here if recipient.rack else 0
 
 
@@ -394,12 +413,13 @@ def _leader(assignment: Assignment, voters: Sequence[int], cluster: ClusterLoad)
     balance = cluster.balance
     candidates = [node for node in voters if cluster.is_healthy(node)] or list(voters)
     current = assignment.preferred
-    if current not in candidates:
+    if current not in candidates:  # the leader has to change
 
         def rank(node: int) -> tuple[int, ...]:
             return node not in cluster.up, *balance.rank_as_leader(node), _preferred(cluster, node), node
 
         return min(candidates, key=rank), None
+    # The current leader may stay, so change it only if that improves the balance.
     gains = []
     for node in candidates:
         if node != current and node in cluster.up:
@@ -429,6 +449,7 @@ def _update_loads(assignment: Assignment, placements: Sequence[Placement], clust
         load.replicas -= 1
     for load in _loads(cluster, after):
         load.replicas += 1
+    # The preferred leadership moves to the first placement.
     for node, delta in ((assignment.preferred, -1), (placements[0].node, 1)):
         if node in cluster.loads:
             cluster.loads[node].preferred += delta

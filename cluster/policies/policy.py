@@ -88,7 +88,10 @@ KEYS = {
         _one_of("drop-head", "reject-publish", "reject-publish-dlx", *OVERFLOWS), _QUEUES, for_operators=True
     ),
     "delivery-limit": _Key(
-        _Values("a whole number", _integers(-(2**63)).has, {"type": "integer"}), ("quorum",), for_operators=True
+        # Any 64-bit integer is valid, because a negative one means unlimited.
+        _Values("a whole number", _integers(-(2**63)).has, {"type": "integer"}),
+        ("quorum",),
+        for_operators=True,
     ),
     "dead-letter-exchange": _Key(_NAMES, _QUEUES),
     "dead-letter-routing-key": _Key(_NAMES, _QUEUES),
@@ -120,7 +123,10 @@ _ANY = _Values("any value", lambda value: True, {})
 _MIRRORING = ("mode", "params", "sync-mode", "sync-batch-size", "promote-on-shutdown", "promote-on-failure")
 _PLUGINS = ("federation-upstream", "federation-upstream-set", "federation-upstream-pattern", "shards-per-node")
 IMPORTED_KEYS = {f"ha-{name}": _Key(_ANY, ("classic",), for_operators=True) for name in _MIRRORING}
-"""Keys of RabbitMQ 3 and of plugins, which only an import accepts. Their only effect is on `Policy.targets`."""
+"""Keys of RabbitMQ 3 and of plugins, which only an import accepts.
+
+They configure nothing. But like every key, they limit the queue types that the policy matches (`Policy.targets`).
+"""
 IMPORTED_KEYS |= {name: _Key(_ANY, _QUEUES_AND_STREAMS) for name in (*_PLUGINS, "routing-key")}
 
 _QUEUE_SETTINGS = {setting.name: setting for setting in fields(QueueSettings) if setting.metadata["policy"]}
@@ -140,7 +146,7 @@ def _native_key(name: str) -> _Key:
         queue_types += _QUEUES
     if name in _TOPIC_SETTINGS:
         queue_types += ("stream",)
-    is_limit = NATIVE[name].metadata["policy"] == "lower"
+    is_limit = NATIVE[name].metadata["policy"] == "lower"  # a limit is declared with `policy="lower"`
     return _Key(_ANY, queue_types, for_operators=is_limit)
 
 
@@ -168,7 +174,7 @@ class Policy(Struct, frozen=True):
 
     @property
     def targets(self) -> set[Target]:
-        """What the policy can apply to: `apply_to`, without the queue types that lack one of its keys."""
+        """What the policy can apply to: `apply_to`, less the queue types that do not support all of its keys."""
         targets = set(APPLY_TO[self.apply_to])
         for key in self.definition:
             targets &= {*KEYS[key].queue_types, "exchange"}  # no key rules out exchanges
@@ -199,7 +205,7 @@ def combine(policy: Policy | None, operator: Policy | None) -> AppliedPolicies:
     if operator is None:
         return NO_POLICIES if policy is None else AppliedPolicies(policy.name, None, policy.definition)
     ordinary = policy.definition if policy else {}
-    imposed = {}
+    imposed = {}  # the operator policy's values that take effect
     for key, value in operator.definition.items():
         is_limit = isinstance(value, int | None) and key not in IMPORTED_KEYS
         if is_limit and key in ordinary:
@@ -233,8 +239,10 @@ def feature_of_policy(policy: Policy) -> int:
     retry_keys = RETRY_KEYS.keys() & policy.definition
     if retry_keys or any(NATIVE[name].metadata["since"] == LEVEL_9 for name in native):
         return LEVEL_9
-    level_8_keys = native or IMPORTED_KEYS.keys() & policy.definition
-    return LEVEL_8 if level_8_keys or not is_known_at_level_7(policy.pattern) else LEVEL_7
+    imported_keys = IMPORTED_KEYS.keys() & policy.definition
+    if native or imported_keys or not is_known_at_level_7(policy.pattern):
+        return LEVEL_8
+    return LEVEL_7
 
 
 def check_policy(policy: Policy) -> None:

@@ -4,7 +4,7 @@ In namespace "shop", the name "orders" has the key "shop.orders". A key belongs 
 dot if that is registered, and otherwise to the default namespace. See docs/decisions/0012-namespaces.md.
 
 A client of the default namespace may use the name "shop.orders" too. If "shop" is registered, that name *collides*
-with its keys, and is stored with ESCAPE in front.
+with the keys of "shop". It is then stored with ESCAPE, a slash, in front: "/shop.orders".
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ class Namespace:
         return key.removeprefix(self.prefix)
 
     def has(self, key: str) -> bool:
-        """Return whether the session has a name for a key."""
+        """Return whether a key is within the session's reach, so that the session has a name for it."""
         if self.escapes:
             namespace, _ = self.owner(key)
             return not namespace
@@ -71,6 +71,8 @@ class Namespace:
 
     def owner(self, key: str) -> tuple[str, str]:
         """Return the namespace that a key belongs to, and its name there."""
+        # With "shop" registered: "orders" gives ("", "orders"), "/shop.orders" gives ("", "shop.orders"), and
+        # "shop.orders" gives ("shop", "orders").
         if not collides(key, self._is_registered):  # `collides` ignores a leading ESCAPE
             return "", key
         if key.startswith(ESCAPE):
@@ -90,6 +92,7 @@ class Namespace:
     def qualify_settings(self, settings: dict[str, Any]) -> dict[str, Any]:
         """Add the namespace prefix to settings that name a queue, such as `dead_letter`."""
         qualified = self._with_names(settings, self.qualify)
+        # The queue's key shows only a registered namespace. Record any other, so that the exchange can be found.
         if self.name and settings.get("dead_letter_exchange") is not None and not self._is_registered(self.name):
             qualified[EXCHANGE_NAMESPACE] = self.name
         return qualified
@@ -106,8 +109,8 @@ class Namespace:
     def error(self, error: PlaitError) -> PlaitError:
         """Copy an error for the client, with namespace prefixes removed and details made serializable.
 
-        Every error for a client passes here. So this also counts the refusals by a limit, for the metrics, unless
-        a partition has already `counted` them.
+        Every error for a client passes here. So if the error says that a limit was reached, this also counts it
+        for the metrics, unless a partition has done so and set `counted`.
         """
         if self._limits is not None and not error.counted:
             self._limits.refused(error)

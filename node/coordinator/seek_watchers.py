@@ -54,8 +54,9 @@ class SeekWatchers:
     def watch(
         self, key: SubscriptionKey, known_epoch: int, until_ns: int, now_ns: int, promise: Promise[Position]
     ) -> None:
-        """Resolve `promise` with the subscription's offsets after a seek newer than `known_epoch`, or at
-        `until_ns`.
+        """Resolve `promise` with the subscription's position, at the latest at `until_ns`.
+
+        It resolves earlier once the subscription's seek epoch differs from `known_epoch`, which the reader has.
         """
         position = self._position(*key)
         if position.seek_epoch != known_epoch or until_ns <= now_ns:

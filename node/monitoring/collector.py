@@ -107,6 +107,7 @@ class MetricsCollector:
         await trio.lowlevel.checkpoint()
         replicas = await self._count_groups(page, node)
         await self._count_partitions(page, node, replicas)
+        # `ready` means that this node leads the catalogue, the Raft group with the cluster's metadata.
         if self.cluster_source is not None and node.metadata.replica.ready:
             await self.cluster_source(page)
 
@@ -204,7 +205,7 @@ class MetricsCollector:
         total = PartitionSum()
         other = PartitionSum()
         kinds = {"queue": 0, "topic": 0}
-        by_label: dict[str, PartitionSum] = {}
+        by_label: dict[str, PartitionSum] = {}  # the first METRICS_TOPICS_MAX topics; the rest count in `other`
         all_partitions = chain.from_iterable(node.replicas.by_topic())
         async for partition in paced(self._clock, all_partitions):
             topic = partition.topic
@@ -222,7 +223,7 @@ class MetricsCollector:
         for name, totals in by_label.items():
             _put_topic(page, name, totals)
             total.add(totals)
-        total.traffic.add(node.replicas.closed_counters)
+        total.traffic.add(node.replicas.closed_counters)  # so that no counter falls when a replica is closed
         _put_total(page, total, replicas)
         for kind, count in kinds.items():
             page.put(metrics.TOPICS, count, kind)

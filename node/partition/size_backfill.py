@@ -43,7 +43,7 @@ async def backfill_sizes(
     submit: Callable[[list[Any]], Promise[Any]],
     is_wanted: Callable[[], bool],
 ) -> None:
-    """Commit the sizes of the unsettled records that have none. Stop early once `is_wanted` is false."""
+    """Commit the missing sizes of the records still in the queue ("unsettled"), while `is_wanted` is true."""
 
     async def commit(runs: list[list[int]]) -> None:
         while is_wanted():
@@ -64,7 +64,7 @@ async def backfill_sizes(
         last = min(first + STEP_RECORDS, end) - 1
         sizes = window.attributes.sizes
         unsettled = [(low, high) for low, high, _ in window.runs(first, last)]
-        if window.end <= last:  # records that were never delivered
+        if window.end <= last:  # the window lacks the records from its end on, which were never delivered
             unsettled.append((max(first, window.end), last))
         measured = [(low, high) for low, high, _ in sizes.runs.within(first, last)]
         wanted = subtract(normalize(unsettled), measured)

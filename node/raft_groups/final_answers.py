@@ -26,6 +26,7 @@ def is_final(error: Exception) -> bool:
         return error.reason in LASTING_REASONS
     if not isinstance(error, PlaitError) or isinstance(error, Closed | InternalError | StorageDamaged):
         return False
+    # LimitReached may be retriable, but a client may still give up on it.
     return not error.retriable or isinstance(error, LimitReached)
 
 

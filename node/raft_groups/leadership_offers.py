@@ -1,11 +1,13 @@
 """Decides whether a peer should be given leaderships now. Moving them to the wrong node stalls their clients.
 
-A peer has to wait if it went down repeatedly, since each *loss* costs elections. It also waits if it was slow when
-it went down, since it needs some seconds to find out whether it still is.
+The leader sends the peer an *offer*, which the peer accepts or declines. This file has both sides.
 
-A peer declines while it could not serve: until it has started and caught up, while it lacks a link that another
-node has, and while its copy of the cluster's metadata is behind. It also declines for a while after a restart, if
-clients may still be connecting to an IP address that it had before.
+The leader (`offer`) makes a peer wait if the peer went down repeatedly, since each such *loss* costs elections. A
+peer also waits if it was slow when it went down, since it needs some seconds to find out whether it still is.
+
+The peer (`_on_offer`) declines while it could not serve: until it has started and caught up, while it cannot reach
+a node that others reach, and while its *catalogue* (its copy of the cluster's metadata) is behind. It also
+declines for a while after a restart, if clients may still be connecting to an IP address that it had before.
 """
 
 from __future__ import annotations
@@ -90,7 +92,8 @@ class LeadershipOffers:
         self._hold_ns = hold_ms * NS_PER_MS
         self._losses_ns: dict[int, list[int]] = defaultdict(list)  # by node: when it went down
         self._lost_while_slow: set[int] = set()
-        self._suspect_until_ns: dict[int, int] = {}  # by node that went down while slow, and has returned
+        self._suspect_until_ns: dict[int, int] = {}
+        """For each node that went down while slow and has returned, the time until which it may still be slow."""
         peers.serve(CHANNEL, self._on_offer)
         peers.on_node.append(self._node_changed)
 
@@ -115,7 +118,7 @@ class LeadershipOffers:
     def wait_ms(self, node: int) -> int:
         """Estimate how long a peer would still decline. A node that must hand over prefers the shortest wait."""
         if self._is_slow(node) or self._may_still_be_slow(node):
-            return WELL_MS
+            return WELL_MS  # how long a slow host must be well again before it may lead
         known = self._catalogue.node(node)
         if known is None or not self._may_have_moved(node):
             return 0

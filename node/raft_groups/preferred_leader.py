@@ -1,16 +1,19 @@
 """Leader balancing: transfer leaderships that belong on another node.
 
-A group moves to the node that cluster/placement/leaders.py chooses, once that node accepts (leadership_offers.py)
-and its replica has caught up. The leadership of the catalogue, the cluster's metadata, also leaves a node that is
-draining or leaving.
+An *ordinary* transfer moves a Raft group's leadership to the node that cluster/placement/leaders.py prefers, once
+that node accepts (leadership_offers.py). The catalogue, the cluster's metadata, has no preferred leader. Its
+leadership only moves off a node that is draining or leaving.
 
-A node that is low on disk space transfers all its leaderships immediately; publishes wait for the transfer
-(cluster/admission/partition.py), so producers see only a delay. A node with a broken peer link also gives up its
-leaderships, since the node at the other end could not forward requests to it. They go to the *bridges*: the peers
-that reach both.
+In three *urgent* cases, this node gives up all its leaderships:
 
-A slow host (node/slow_hosts) hands its leaderships to hosts that are not slow. It is given one only by a node that
-is low on space, lacks a link or is leaving, because a slow leader is better than none.
+- It is low on disk space. It transfers them without asking the peers. Publishes wait for the transfer
+  (cluster/admission/partition.py), so producers see only a delay.
+- Its link to a peer is broken, so that peer could not forward requests to it. The leaderships go to the *bridges*:
+  the nodes that reach both.
+- Its host is slow (node/slow_hosts). The leaderships go to hosts that are not slow.
+
+A slow host still gets leaderships from a node that is low on space, lacks a link or is leaving, because a slow
+leader is better than none.
 
 In every case, a transfer starts only to a replica that has caught up, and only if none is running for the group.
 """
@@ -145,6 +148,7 @@ class LeaderBalancer(Actor):
         """Run one round of leadership transfers."""
         self._update_low_disk_groups()
         groups = self._led if self._gained is None else self._gained
+        # Many groups ask about the same few nodes, so cache the answers for this round.
         wait_ms = cache(self._wait_ms)
         is_healthy = cache(self.is_healthy)
         misplaced = []
@@ -152,7 +156,7 @@ class LeaderBalancer(Actor):
             if replica := self._successor(group, wait_ms, is_healthy):
                 misplaced.append(_Transfer(group, replica))
         misplaced.sort(key=lambda transfer: transfer.group.quiesced)  # busy groups first: clients wait for them
-        # Check all leaderships again while work is left. Otherwise only those gained from now on.
+        # While work is left, the next round checks all leaderships (None). Otherwise it checks only the new ones.
         self._gained = None if misplaced or self._is_urgent else {}
         if self._low_disk:
             self._transfer(misplaced)  # publishes are waiting, so the peers are not asked first
@@ -195,7 +199,8 @@ class LeaderBalancer(Actor):
         target = next((follower for follower in group.followers() if follower.replica == replica), None)
         if target is None or not target.caught_up:
             return False
-        # Publishes would stop until the follower has been sent its backlog of older entries.
+        # A follower can count as caught up while older entries are still to be sent to it (`has_backlog`). A
+        # transfer would stop publishes until they have been sent, which is worth it only in an urgent case.
         return self._is_urgent or not target.has_backlog
 
     def _update_low_disk_groups(self) -> None:
@@ -223,6 +228,7 @@ class LeaderBalancer(Actor):
         return self._chosen(group, is_healthy)  # an ordinary transfer
 
     def _serves_better(self, node: int) -> bool:
+        """Return whether a peer is an acceptable successor in the current urgent case."""
         if self._low_disk:
             return self._may_lead(node)
         if self._bridges:

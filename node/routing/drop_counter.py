@@ -20,7 +20,10 @@ RETRY_MS = 250
 
 
 class DropCounter(Actor):
-    """Sends this node's running total for one partition until it is committed, so a retry counts nothing twice."""
+    """Reports this node's count for one partition, and retries until the report is committed.
+
+    It sends the running total instead of the increase, so that a retry counts nothing twice.
+    """
 
     def __init__(self, forwarder: PublishForwarder, rpc: RpcClient, group: int, name: str) -> None:
         super().__init__(forwarder.host, f"drops/{name}")

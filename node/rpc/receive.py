@@ -3,6 +3,8 @@
 A *lease* is a delivery that awaits its ack. To *settle* it is to ack, requeue, reject or extend it, which works
 through any node. A settle command reports the records whose lease had already ended as *lost*. A subscription's
 *history* remembers how recent leases ended.
+
+`@rpc` takes the request's number on the wire, its encoding, and in `since` the feature level that it needs.
 """
 
 from __future__ import annotations
@@ -127,7 +129,7 @@ class SettleReceivedRpc(SettleLeasesRpc):
 
     def handle(self, replicas: LocalReplicas, group: int, promise: Promise[Any]) -> None:
         kind, subscription, items, *_ = self.command
-        if kind not in _EVENTS:
+        if kind not in _EVENTS:  # `kind` is the command's number; any other command's result is left as it is
             post(replicas, group, Submit(self.command, promise=promise), promise)
             return
 
@@ -142,6 +144,7 @@ class SettleReceivedRpc(SettleLeasesRpc):
                 promise.complete_from(done)
                 return
             lease_ids = {lease_id for lease_id, *_ in items}
+            # The three cases of the class's docstring, in order. `without_trimmed` handles the last.
             gone = shared.history.ranges_of(_EVENTS[kind], lease_ids)
             gone += shared.history.ranges_of((DROPPED,), lease_ids, SHARE_REQUEST)  # purged from a share consumer
             settled = done.value._replace(lost=subtract(done.value.lost, normalize(gone)))

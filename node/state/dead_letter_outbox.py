@@ -5,12 +5,14 @@ head as an idempotent producer, with an id derived from the Raft group and a seq
 replicated count of moved records. After a crash, the new leader sends the same batch and the target
 deduplicates it.
 
-The leader "pins" a queue in the log before sending to it. If the target then changes, the pinned queue may already
-have the head. It becomes the "former" target, and is sent the head until it has stored or refused it.
+The target can change while the head is being sent. So the leader first "pins" the target queue, by recording it
+in the log. After a change, the pinned queue may already have stored the head. It becomes the "former" target, and
+is sent the head again until it has stored or refused it. Only then does the new target get anything.
 
-With a dead-letter exchange, records move from the outbox's FIFO to `routed` once their targets are chosen. A
-dead-lettering is "unseen" if no consumer has received the message since. A message that would return to a queue
-that it left unseen is in a cycle.
+With a dead-letter exchange, records move from the outbox's FIFO to `routed` once their targets are chosen.
+
+A message has left a queue "unseen" if no consumer received it there or anywhere since, as when it expired. If it
+would be dead-lettered back into such a queue, it is in a cycle, and is not sent.
 """
 
 from __future__ import annotations
@@ -130,8 +132,11 @@ class Outbox:
         return iter(self._waiting)
 
     def add(self, dead_letters: Iterable[DeadLetterRange], log_time_ms: int, error: str = "") -> None:
-        """Append dead-lettered ranges, merging adjacent ones. The first entry may be in flight, so never grows."""
-        if self._waiting is EMPTY_DEQUE:
+        """Append dead-lettered ranges, merging adjacent ones.
+
+        Nothing is merged into the first entry, because its batch may be in flight and must not change.
+        """
+        if self._waiting is EMPTY_DEQUE:  # the shared placeholder, which must stay empty
             self._waiting = deque()
         waiting = self._waiting
         for first, last, reason in dead_letters:
@@ -156,7 +161,8 @@ class Outbox:
         if queue and queue == before.queue:
             self.target = before._replace(version=version)
             return
-        # The first recorded target keeps the producer id, since it may already have received batches.
+        # A change raises the target's number, and so the producer id. But recording the first target is no change:
+        # that queue may already have received batches under the current id.
         is_first_target = bool(queue) and not before.queue
         number = before.number if is_first_target else before.number + 1
         self.target = DeadLetterTarget(queue, number, version)
@@ -164,7 +170,7 @@ class Outbox:
     def set_subscription_target(self, queue: str, version: int) -> None:
         """Like `set_target`, but a change raises the epoch and keeps the producer id.
 
-        A redrive needs that id to find the subscription.
+        A redrive, which returns dead letters to their source, finds the subscription through that id.
         """
         self._unpin(queue)
         has_recorded_target = self.target.version != 0
@@ -239,7 +245,7 @@ class Outbox:
         head = self._waiting[0] if self._waiting else None
         if head is None or not self.complete(first, last, sent=False):
             return None
-        self.records += last - first + 1
+        self.records += last - first + 1  # `complete` has subtracted them
         return head._replace(last=last)
 
     def drop_before(self, before: int) -> None:
@@ -253,7 +259,7 @@ class Outbox:
         kept: deque[OutboxEntry] = deque()
         if self.head().last >= before:
             kept.append(entries.pop(0))
-        else:  # the target must not mistake the next batch for a retry of the head
+        else:  # the head is dropped; start a new epoch, or the target could take the next batch for its retry
             self.epoch = (self.epoch + 1) % EPOCHS
             self.moved = 0
             self.former = None
@@ -279,7 +285,7 @@ class Outbox:
     def cancel(self, limit: int, *, head: bool) -> list[Range]:
         """Remove and return up to `limit` records from the tail of a redrive's outbox, newest first.
 
-        The head may already have been sent, so it stays unless `head` is set.
+        The head may already have been sent, so it is cancelled only if the argument `head` is True.
         """
         cancelled: list[Range] = []
         while limit > 0 and self._waiting:
@@ -289,7 +295,7 @@ class Outbox:
                 cancel_from = max(cancel_from, tail.first + MOVE_RECORDS)
             if tail.first < cancel_from:  # put back the part that is not cancelled
                 self._waiting.append(tail._replace(last=min(tail.last, cancel_from - 1)))
-            if cancel_from > tail.last:
+            if cancel_from > tail.last:  # only the head is left
                 break
             cancelled.append((cancel_from, tail.last))
             self.records -= tail.last - cancel_from + 1
@@ -298,7 +304,7 @@ class Outbox:
 
     def snapshot(self) -> list[Any]:
         """Encode the outbox. Unused trailing fields are omitted, also in entries, so older nodes can read it."""
-        waiting = [list(entry if entry.error else entry[:-1]) for entry in self._waiting]
+        waiting = [list(entry if entry.error else entry[:-1]) for entry in self._waiting]  # `error` is last
         routed = self.routed.snapshot()
         if self.pinned or self.former:
             return [self.moved, waiting, self.epoch, routed, self.pinned, list(self.former or ())]
@@ -377,7 +383,8 @@ def producer_of(group: int, target: DeadLetterTarget | FormerTarget) -> int:
 def subscription_of(producer_id: int) -> tuple[int, int]:
     """Return the (subscription id, Raft group) in the producer id of a shared subscription's outbox.
 
-    For any other producer id, the returned group belongs to no topic, which callers must check.
+    For any other producer id, the result is meaningless. Callers detect that by checking that the group belongs to
+    a topic.
     """
     id_and_group = max(0, producer_id - OUTBOX_PRODUCERS)  # 0 for a client's producer id
     return divmod(id_and_group, 1 << GROUP_BITS)
@@ -409,7 +416,10 @@ def unseen_queues(source: RecordCache, record: Record, origin: DeadLetterSource,
 def with_death(
     record: Record, entry: OutboxEntry, origin: DeadLetterSource, state: RecordState, unseen: Sequence[str]
 ) -> list[tuple[str, bytes | None]]:
-    """Return the headers of a record's dead letter. `unseen` is the result of `unseen_queues`."""
+    """Return the headers of a record's dead letter, which describe this dead-lettering, or `Death`.
+
+    `unseen` is the result of `unseen_queues`.
+    """
     first_delivery_ms = state.first_delivery_ms if state.deliveries else 0
     reason = REASONS[entry.reason]
     event = Death(reason, origin.queue, record.offset, state.deliveries, entry.log_time_ms, first_delivery_ms)
@@ -439,7 +449,8 @@ async def pack_dead_letters(
         if target.queue in unseen:
             return None
         headers = with_death(record, head, origin, state, unseen)
-        if any(name == COUNTS for name, _ in record.headers):  # it passed through a dead-letter exchange
+        # A record that has passed through a dead-letter exchange carries counts for AMQP's x-death. Update them.
+        if any(name == COUNTS for name, _ in record.headers):
             event = DeathCount(origin.queue, REASONS[head.reason], count=1, time_ms=head.log_time_ms)
             headers.append(counts_header(counted(read_counts(record.headers), event)))
         return headers
@@ -457,9 +468,11 @@ async def pack_head(
 ) -> tuple[bytes, Range]:
     """Build the outbox producer's next batch, and return it with the offsets it covers.
 
-    The producer must have sent nothing else to the target. `headers` returns None for a record that must not be
-    sent. If the head starts with such records, the batch is empty and the range covers them. With
-    `restamp`, a record's timestamp becomes the time at which it entered the outbox. Raises StorageDamaged.
+    `headers` returns a record's new headers, or None if the record must be skipped. The returned range has either
+    only sent records, or only skipped ones. In the second case, the batch is empty.
+
+    The producer must have sent nothing else to the target. With `restamp`, a record's timestamp becomes the time
+    at which it entered the outbox. Raises StorageDamaged.
     """
     head = outbox.head()
     offset = head.first
@@ -475,7 +488,7 @@ async def pack_head(
             is_sendable = new_headers is not None
             if offset == head.first:  # the first record decides whether this range is sent or skipped
                 sending = is_sendable
-            elif is_sendable != sending:
+            elif is_sendable != sending:  # a record of the other kind ends the range
                 batch = builder.build() if sending else b""
                 return batch, (head.first, offset - 1)
             if new_headers is not None:

@@ -1,7 +1,7 @@
 """A compact offset set that takes 16 bytes per range, in memory and in snapshots.
 
-Arrays hold the edges: first, last + 1, first, last + 1, and so on. Each holds a bounded block of whole ranges, so
-an update shifts only one block.
+The set stores the *edges* of its ranges: 3..5 and 9..9 become [3, 6, 9, 10]. The edges are split into *blocks*,
+which are arrays of bounded size with whole ranges, so an update shifts only one block.
 
 An edge at an even index opens a range, and one at an odd index closes it. So an offset is in the set exactly if
 the first edge above it has an odd index.
@@ -80,8 +80,9 @@ class PackedRanges:
         """Return the exclusive end offset of a chunk from `first` that overlaps at most `ranges` ranges."""
         block, index = self._edge_after(first)
         opening = index - index % 2  # as in `overlapping`
+        # The chunk ends where the first range beyond the limit opens. `index` counts from the start of `block`.
         index = opening + 2 * ranges
-        if index >= self._edges:
+        if index >= self._edges:  # a shortcut for the loop below
             return HIGHEST_OFFSET
         for number in range(block, len(self._blocks)):
             if index < len(self._blocks[number]):
@@ -115,8 +116,8 @@ class PackedRanges:
         low_block = bisect_right(self._starts, first) - 1
         low = bisect_left(self._blocks[low_block], first)
         high_block, high = self._edge_after(last + 1)
-        # Delete the edges within the range. Then add an edge at each end of it where the neighbouring offset is in
-        # the set and the range is not, or the reverse.
+        # Delete the edges within the range. An edge marks a change of membership, so each end of the range then
+        # needs one if the offset next to it differs from `is_member`.
         is_member_before = low % 2 == 1
         is_member_after = high % 2 == 1
         edges = array("q")
@@ -127,7 +128,7 @@ class PackedRanges:
         self._replace(low_block, low, high_block, high, edges)
 
     def _replace(self, block: int, low: int, high_block: int, high: int, new: array[int]) -> None:
-        """Replace the edges from index `low` of one block up to index `high` of the same or a later one."""
+        """Replace the edges from index `low` of `block` to before index `high` of `high_block` with `new`."""
         if not self._edges:  # empty sets share NO_BLOCKS, which must not be changed
             if not new:
                 return
@@ -152,4 +153,4 @@ class PackedRanges:
             starts[block] = edges[0]
         elif len(blocks) > 1:
             del blocks[block], starts[block]
-        starts[0] = -1
+        starts[0] = -1  # the lines above may have overwritten or deleted it

@@ -3,8 +3,9 @@
 A list of ranges is *normalized* if it is sorted and no two ranges touch or overlap. The functions here take and
 return normalized lists unless they say otherwise. `RangeSet` is the mutable form.
 
-The compact forms store "edges": first, last + 1, first, last + 1, and so on. An edge at an even index opens a
-range, and one at an odd index closes it. So a bisection that returns an odd index has landed inside a range.
+The classes store "edges", which are first and last + 1 of each range: 3..5 and 9..9 become [3, 6, 9, 10]. An edge
+at an even index opens a range, and one at an odd index closes it. So a bisection that returns an odd index has
+landed inside a range.
 """
 
 from __future__ import annotations
@@ -83,6 +84,7 @@ def subtract(left: Sequence[Range], right: Sequence[Range]) -> list[Range]:
             if cut_last >= first:
                 break
             passed += 1
+        # Cut out each range of `right` that overlaps. `first` advances to the start of what remains.
         index = passed
         while index < len(right):
             cut_first, cut_last = right[index]
@@ -234,8 +236,10 @@ class RangeSet:
         high = bisect_right(edges, last + 1, low)
         added = last - first + 1 - _covered(edges, low, high, first, last)
         # Delete the edges within the range. Each end needs a new one, unless it joins an existing range.
-        new_edges = array("q", (first,) if low % 2 == 0 else ())  # an even index is outside all ranges
-        if high % 2 == 0:
+        starts_in_gap = low % 2 == 0
+        ends_in_gap = high % 2 == 0
+        new_edges = array("q", (first,) if starts_in_gap else ())
+        if ends_in_gap:
             new_edges.append(last + 1)
         edges[low:high] = new_edges
         self._count += added
@@ -245,6 +249,7 @@ class RangeSet:
     def append(self, first: int, last: int) -> int:
         """Like `add`, but faster for a range that follows all others after a gap."""
         edges = self._blocks[-1]
+        # Fall back to `add` if the set is empty, if there is no gap before the range, or if the block is full.
         if not self._count or first <= edges[-1] or len(edges) >= BLOCK_EDGES_MAX:
             return self.add(first, last)
         edges.append(first)
@@ -260,7 +265,7 @@ class RangeSet:
             if edges[0] >= offset:
                 break
             index = bisect_right(edges, offset)
-            if index % 2:  # `offset` is inside a range
+            if index % 2:  # `offset` is inside a range, so move that range's opening edge up to it
                 index -= 1
                 self._count -= offset - edges[index]
                 edges[index] = offset
@@ -281,8 +286,10 @@ class RangeSet:
         removed = _covered(edges, low, high, first, last)
         if removed:
             # Delete the edges within the range. Each end that cuts through an existing range needs a new one.
-            new_edges = array("q", (first,) if low % 2 else ())
-            if high % 2:
+            starts_in_range = low % 2 == 1
+            ends_in_range = high % 2 == 1
+            new_edges = array("q", (first,) if starts_in_range else ())
+            if ends_in_range:
                 new_edges.append(last + 1)
             edges[low:high] = new_edges
             self._count -= removed
@@ -351,7 +358,7 @@ class RangeSet:
         block = bisect_right(self._starts, offset) - 1
         edges = self._blocks[block]
         index = bisect_right(edges, offset)
-        if index % 2:
+        if index % 2:  # `offset` is inside a range
             yield offset, edges[index] - 1
             index += 1
         for number in range(block, len(self._blocks)):
@@ -403,10 +410,10 @@ def _covered(edges: array[int], low: int, high: int, first: int, last: int) -> i
     covered = 0
     range_start = first
     for index in range(low, high):
-        if index % 2:
+        if index % 2:  # a closing edge
             covered += edges[index] - range_start
         else:
             range_start = edges[index]
-    if high % 2:
+    if high % 2:  # the last range is still open at `last`
         covered += last + 1 - range_start
     return covered

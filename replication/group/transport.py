@@ -1,7 +1,8 @@
 """Routes one replica's Raft messages to nodes, reports when it is idle and paces its elections and wake-ups.
 
 A node has thousands of Raft groups. It limits how many hold an election at once, and how many idle (quiesced) ones
-wake at once. A group needs a *slot* for either, and queues if none is free.
+wake at once. A group needs a *slot* for either, and queues if none is free. An idle group is `asleep`: it sends no
+heartbeats and runs no timers.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from replication.raft.messages import Message
 from replication.runtime.environment import NS_PER_MS
 
 BACKOFF_DOUBLINGS_MAX = 3
-"""How often the time between a replica's failed elections doubles."""
+"""How many times the delay between a replica's failed elections can double."""
 NO_NODE = 0
 """Passed to `request_wake` when the reason is not a node coming back up."""
 
@@ -37,7 +38,7 @@ class Links(Protocol):
         """Send a Raft message without blocking. Delivery is not guaranteed."""
 
     def is_slow(self, node_id: int, since_ns: int) -> bool:
-        """Return whether a node is connected, but what it sent after a time may not have been read yet."""
+        """Return whether a node is connected, but what it sent after `since_ns` may not have been read yet."""
 
     def on_quiesced(self, group: int, term: int, leader_node: int, follower_nodes: Iterable[int]) -> None:
         """Record that an idle replica stopped its heartbeats. A leader also lists its idle followers' nodes."""
@@ -128,6 +129,7 @@ class GroupTransport:
             return
         if self.attempts and core.leader:
             self.attempts = 0
+        # Give up the campaign slot, or the place in its queue, once it is no longer needed.
         if self._campaigning and (failed or not self._needs_slot(core)):
             self._campaigning = False
             self.awaiting_slot = False
@@ -138,7 +140,7 @@ class GroupTransport:
         self._quiesced = core.asleep
         if not core.asleep:
             links.on_woken(self._group)
-            if self._wake_reasons:  # something else woke the replica first
+            if self._wake_reasons:  # it was waiting for a wake slot, but is awake now and so needs none
                 self._on_slot()
             return
 
@@ -156,13 +158,13 @@ class GroupTransport:
         """Return whether the replica still needs the campaign slot that it holds or awaits."""
         if not may_campaign(core):
             return False
-        if self.awaiting_slot:
-            return core.election_ns == self._due_ns  # otherwise its timer has restarted meanwhile
+        if self.awaiting_slot:  # if the election timer has restarted meanwhile, the election is no longer due
+            return core.election_ns == self._due_ns
         return awaits_votes(core)
 
     def leader_is_slow(self, core: RaftCore) -> bool:
         """Return whether a follower's leader seems silent only because all messages from its node are late."""
-        if self._links is None or core.leader in (0, core.replica):
+        if self._links is None or core.leader in (0, core.replica):  # 0 means that no leader is known
             return False
         return self._links.is_slow(self.node(core.leader), core.heard_ns)
 
@@ -203,10 +205,10 @@ class GroupTransport:
                 self._end_wake()
 
     def due_wakes(self, core: RaftCore) -> tuple[int, ...]:
-        """Return and forget the arguments of `request_wake` if the replica is awake or may wake now."""
+        """Return and clear the reasons that `request_wake` noted. Return () while the replica awaits a slot."""
         if not self._wake_reasons:
             return ()
-        if not core.asleep or self.essential or self._links is None:
+        if not core.asleep or self.essential or self._links is None:  # it needs no slot
             self._end_wake()
         elif self._links.may_wake(self._group, self._on_slot):
             self._holds_wake_slot = True

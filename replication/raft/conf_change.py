@@ -33,13 +33,13 @@ def begin(core: RaftCore, now_ns: int, voters: Mapping[int, int], learners: Mapp
             f"to {MEMBERS_MAX} members and at least one voter, and no replica can be both voter and "
             "learner"
         )
-    if core.commit < core.first_of_term:
+    if core.commit < core.first_of_term:  # it has not committed an entry of its own term yet
         raise Unavailable("the leader is new; the members were not changed; try again")
     if core.membership_index > core.commit or core.membership.joint:
         raise Unavailable("another membership change is in progress; the members were not changed; try again")
     for voter in voters:
         _check_caught_up(core, now_ns, voter)
-    quiescence.mark_active(core, now_ns)
+    quiescence.mark_active(core, now_ns)  # wakes the group if it is idle
     return _append(core, now_ns, core.membership.begin_change(voters, learners))
 
 
@@ -77,11 +77,12 @@ def on_membership_changed(core: RaftCore, now_ns: int) -> None:
 
 def committed(core: RaftCore, now_ns: int) -> None:
     """Continue or finish a membership change after the leader's commit index advanced."""
-    if core.membership_index > core.commit:
+    if core.membership_index > core.commit:  # the entry with the latest membership is not committed yet
         return
     if core.membership.joint:
         _append(core, now_ns, core.membership.leave_joint())
         return
+    # The final membership is committed, so tell the replicas that it has removed.
     for replica in core.leaving:
         if replica != core.replica:
             core.send(Removed(core.replica, replica, core.term, core.membership_index))
@@ -93,19 +94,21 @@ def committed(core: RaftCore, now_ns: int) -> None:
 def resend_removed(core: RaftCore, request: VoteRequest) -> None:
     """Tell a removed replica that still requests votes that it was removed, so it stops starting elections."""
     may_be_member = request.source in core.membership or core.membership_index > core.commit
-    # A pre-vote carries its sender's term plus one. Any higher term means that this leader is out of date.
+    # A pre-vote from a replica in this leader's term carries `core.term + 1`. With a term above that, this leader
+    # is out of date, and its membership may be too.
     if core.role is Role.LEADER and not may_be_member and request.term <= core.term + 1:
         core.send(Removed(core.replica, request.source, core.term, core.membership_index))
 
 
 def on_removed(core: RaftCore, now_ns: int, removed: Removed) -> None:
     """Stop campaigning, because a committed membership no longer includes this replica."""
-    # Ignore a stale notice: a later membership may have added this replica back.
+    # Act only if the notice is newer than this replica's own membership, or agrees with it. Otherwise a later
+    # membership has added this replica back.
     if removed.index > core.membership_index or core.replica not in core.membership:
         core.removed = True
         core.election_ns = None
         if core.role is Role.FOLLOWER and core.candidate:
-            core.candidate = ""
+            core.candidate = ""  # abandons its pre-vote
 
 
 def _append(core: RaftCore, now_ns: int, membership: Membership) -> int:

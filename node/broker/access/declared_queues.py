@@ -1,7 +1,8 @@
 """A session's access to queues as AMQP clients declare them, and to direct replies.
 
-`admin/declared_queues.py` and `exchanges/` document the operations. A *temporary* queue is an exclusive one with a
-name from the broker. Its creation can be *deferred* until something needs the real queue.
+`admin/declared_queues.py` and `exchanges/` document the operations. A *temporary* queue is an exclusive one whose
+name the broker generated. Most live for a single reply, so their creation can be *deferred*: messages go straight
+to the consumer, and the replicated queue is created only when a request needs it, or within a second.
 
 The session's `Guard` checks its rights, and turns a client's name into a *key*, which includes the namespace.
 """
@@ -67,7 +68,7 @@ class SessionDeclaredQueues(MeteredService):
         """
         key = self._guard.key("read", name)
         receivers = self._broker.temporary.receivers
-        # Only a temporary queue's name includes a node.
+        # A temporary queue's name includes the id of its consumer's node. For any other name, that id is 0.
         if key in receivers or not node_of_queue(key):
             return None
 
@@ -91,7 +92,7 @@ class SessionDeclaredQueues(MeteredService):
 
 class SessionReplies(GuardedService):
     def open(self, token: str, deliver: Deliver) -> str:
-        # Only a user who may publish requests somewhere in the namespace needs an address for replies.
+        # This call only checks a right: the user must be allowed to publish somewhere in the namespace.
         self._guard.shared_key("write", "reply address", "reply-to")
         return self._broker.replies.open(self._guard.names.name, token, deliver)
 

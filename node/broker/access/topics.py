@@ -4,7 +4,11 @@ Creating, changing and deleting need configure permission, or the matching Kafka
 seeking need read permission. Whatever moves messages, such as dead-lettering or a redrive, needs read permission
 on the source and write permission on the target.
 
-The session's `Guard` checks its rights, and turns a client's name into a *key*, which includes the namespace.
+The session's `Guard` does the common work:
+
+- `key(right, name)` checks a right, and turns a client's name into a *key*, which includes the namespace.
+- `localized` turns the keys in a result back into the client's names.
+- `log` begins an audit entry, and the entry's `follow` adds the outcome when a promise completes.
 """
 
 from __future__ import annotations
@@ -42,13 +46,13 @@ class SessionAdmin(GuardedService):
         guard = self._guard
         key = guard.key(right, name)
         settings = guard.names.qualify_settings(settings)
-        guard.require_host()
+        guard.require_host()  # raises if the session's virtual host has been deleted
         # An SDK client's queue for the replies to its requests needs no create permission.
         is_reply_queue = kind == "queue" and settings == REPLY_QUEUE_SETTINGS and reply_queue_owner(key)
         if is_reply_queue and guard.may(key, "read"):
             return guard.localized(self._broker.admin.create(kind, key, settings, guard.user))
         may_create = guard.may(key, "create") and _may_dead_letter(guard, key, settings)
-        if not may_create:
+        if not may_create:  # the queue may exist already, or this node's copy of the rights may be outdated
             return guard.localized(self._broker.when_current(lambda: self._declare(kind, key, settings)))
         # A redeclaration or an exclusive queue is routine work, which is audited only at a limited rate.
         is_routine = guard.catalogue.topic(key) is not None or bool(settings.get("exclusive"))
@@ -143,7 +147,10 @@ class SessionQueues(GuardedService):
         await self._broker.queues.forget_dedup_ids(self._guard.key("read", name))
 
     def redrive(self, name: str, spec: RedriveSpec) -> Promise[list[RedriveProgress]]:
-        """Start a *redrive*, which moves messages out of a dead-letter queue. This sets `spec.namespace`."""
+        """Start a *redrive*, which moves messages out of a dead-letter queue.
+
+        The names in `spec` become keys, and `spec.namespace` is overwritten with the session's.
+        """
         guard = self._guard
         qualify = self._guard.names.qualify
         key = guard.key("read", name)
@@ -187,7 +194,7 @@ class SessionQueues(GuardedService):
             dead_letters_here = key in targets or exchange_leads_to(catalogue, topic, key)
             if dead_letters_here and topic.name.startswith(spec.namespace):
                 sources[topic.name] = topic.kind
-        if sources.get(spec.origin) == "queue":
+        if sources.get(spec.origin) == "queue":  # the redrive moves only the messages from this source
             guard.require("write", spec.origin)
             return
         for source, kind in sources.items():
@@ -276,7 +283,10 @@ class SessionSubscriptions(GuardedService):
             await self._broker.subscriptions.seek_offsets(key, name, offsets).wait()
 
     def position(self, topic: str, name: str, known: int, wait_ms: int) -> Promise[Position]:
-        """Return a subscription's offsets, waiting up to `wait_ms` for a seek newer than epoch `known`."""
+        """Return a subscription's offsets.
+
+        If its latest seek still has the epoch `known`, first wait up to `wait_ms` for another seek.
+        """
         key = self._guard.key("read", topic)
         name = self._guard.group_key(name)
         return self._guard.watch_poll(key, self._broker.subscriptions.position(key, name, known, wait_ms))
@@ -306,6 +316,7 @@ def _may_dead_letter(guard: Guard, source: str, settings: dict[str, Any]) -> boo
 def _require_dead_letter(guard: Guard, source: str, settings: dict[str, Any]) -> None:
     """Unless `_may_dead_letter`, raise a PermissionDenied that names the missing right."""
     if not _may_dead_letter(guard, source, settings):
+        # Repeat its checks one by one. One of them raises.
         guard.require("read", source)
         exchange = _exchange_key(guard, source, settings)
         if exchange is not None and not guard.is_granted(exchange, "write"):
@@ -317,9 +328,10 @@ def _require_dead_letter(guard: Guard, source: str, settings: dict[str, Any]) ->
 
 
 def _exchange_key(guard: Guard, source: str, settings: dict[str, Any]) -> str | None:
-    """Return the permission key of the exchange that `settings` make `source` write to, or None if they do not.
+    """Return the key of the dead-letter exchange on which the user needs write permission, as in RabbitMQ.
 
-    As in RabbitMQ, setting a dead-letter exchange needs write permission on it.
+    That is the exchange that `settings` set for the queue `source`. If they set only the routing key, it is the
+    queue's current exchange. If they set neither, the result is None.
     """
     if settings.get("dead_letter_exchange") is None and "dead_letter_routing_key" not in settings:
         return None
@@ -327,7 +339,7 @@ def _exchange_key(guard: Guard, source: str, settings: dict[str, Any]) -> str | 
     current = topic.settings if topic else None
     current_exchange = getattr(current, "dead_letter_exchange", None) or ""
     exchange = settings.get("dead_letter_exchange", current_exchange)
-    if not isinstance(exchange, str):
+    if not isinstance(exchange, str):  # the exchange is being removed, or the setting is invalid
         return None
     name = exchange or DEFAULT_EXCHANGE_ALIAS
 
@@ -339,7 +351,8 @@ def _exchange_key(guard: Guard, source: str, settings: dict[str, Any]) -> str | 
     if namespace:
         return f"{namespace}.{name}"
     # In the default namespace, escape a name that would be read as one of another namespace.
-    return name if guard.names.owner(name) == ("", name) else ESCAPE + name
+    needs_no_escape = guard.names.owner(name) == ("", name)
+    return name if needs_no_escape else ESCAPE + name
 
 
 def _logged(settings: Mapping[str, Any]) -> dict[str, str]:

@@ -96,6 +96,7 @@ class UserAdmin(BrokerService):
         is_new = not self._catalogue.accounts.exists(name)
         if is_new:
             await self._check_name(name)
+        # From here on, `password_hash` is what to store: None keeps the password, and "" disables it.
         if password is not None:
             password_hash = await self.hash_for(name, password) if password else ""
         elif password_hash:
@@ -104,9 +105,8 @@ class UserAdmin(BrokerService):
             else:
                 check_new_hash(password_hash)
         keeps_password = password_hash is None
-        command_type = (
-            PutAccountKeepingLogins if keeps_logins and self._catalogue.features >= LEVEL_8 else PutAccount
-        )
+        may_keep_logins = keeps_logins and self._catalogue.features >= LEVEL_8  # older nodes lack that command
+        command_type = PutAccountKeepingLogins if may_keep_logins else PutAccount
         await self._submit(
             command_type(name, password_hash or "", keeps_password, list(tags), self._clock.wall_ms())
         )
@@ -136,7 +136,8 @@ class UserAdmin(BrokerService):
     async def rotate_password(self, name: str, password_hash: str, keep_old_ms: int) -> None:
         """Set a new password, and accept the old one for `keep_old_ms` more.
 
-        The hash must be made with `saltings`. Fails with NotFound, BadRequest or InUse.
+        The hash must use the user's current salts, which `saltings` returns. Fails with NotFound, BadRequest or
+        InUse.
         """
         await self._submit(RotatePassword(name, password_hash, keep_old_ms, self._clock.wall_ms()))
 
@@ -199,7 +200,10 @@ class UserAdmin(BrokerService):
         await self._submit(command)
 
     async def hash_for(self, name: str, password: str) -> str:
-        """Return a pair of hashes. The same password keeps its salts, so that the user's connections stay open."""
+        """Hash a user's password, and return the pair.
+
+        If the password is unchanged, it keeps its salts. A changed hash would close the user's connections.
+        """
         accounts = self._catalogue.accounts
         stored_hash = accounts.password_hash(name)
         current_saltings = accounts.saltings(name) if is_scram(stored_hash) else None

@@ -1,6 +1,7 @@
 """One node's part of the overview: the partitions and consumer groups that it leads.
 
-Reports come from the leaders' memory without a Raft round, so they do not wake idle partitions.
+The *overview* has the cluster-wide figures that the console and the CLI show. Reports come from the leaders'
+memory without a Raft round, so they do not wake idle partitions.
 """
 
 from __future__ import annotations
@@ -48,7 +49,7 @@ class PartitionReport(NamedTuple):
     under_replicated: bool
     disk_full: bool
     shared: dict[str, DeliveryReport]
-    """By name, the subscriptions that consume like a queue. A queue has one, QUEUE_SUBSCRIPTION."""
+    """The report of each shared (queue-like) subscription, by name. A queue has one, QUEUE_SUBSCRIPTION."""
     redis: dict[bytes, DeliveryReport]
     """The Redis consumer groups, by name."""
     ages_ms: dict[int, int]
@@ -76,7 +77,7 @@ class LeaderReports:
         self._node_id = node_id
 
     async def groups(self) -> dict[int, list[GroupReport]]:
-        """Report the consumer groups of each coordinator partition, by Raft group."""
+        """Map the Raft group of each coordinator that this node leads to the reports of its consumer groups."""
         topic = self._catalogue.topic(COORDINATOR_TOPIC)
         if topic is None:
             return {}
@@ -90,7 +91,8 @@ class LeaderReports:
     async def readers(self, topic_id: int) -> list[str]:
         """Name the Kafka groups whose members subscribe to a topic.
 
-        Native groups are left out: released clients expect them among the subscriptions only after a commit.
+        Groups of Plait's native clients are left out. Released clients expect such a group to be listed among a
+        topic's subscriptions only once it has committed an offset.
         """
         names = []
         by_coordinator = await self.groups()
@@ -101,7 +103,10 @@ class LeaderReports:
         return names
 
     async def partitions(self, offsets: Mapping[int, Iterable[int]]) -> dict[int, PartitionReport]:
-        """Report partitions by Raft group, with the ages of the records at `offsets`."""
+        """Report the partitions that this node leads, by Raft group.
+
+        `offsets` maps a Raft group to the offsets of the records whose age is wanted.
+        """
         reports = {}
         await self._replicas.open_idle()
         async for partition in paced(self._clock, self._replicas.all_partitions()):
@@ -155,7 +160,10 @@ class LeaderReports:
         return node == self._node_id or self._peers.is_up(node)
 
     def _leads(self, group: Group) -> bool:
-        """Return whether this node leads a group with a quorum. An idle leader is slow to notice losing that."""
+        """Return whether this node leads a Raft group, and a majority of the group is up.
+
+        `ready` alone is not enough, because an idle leader is slow to notice that it has lost its majority.
+        """
         return group.ready and group.has_quorum(self.is_up)
 
     async def _report_groups(self, state: CoordinatorState) -> AsyncIterator[GroupReport]:
@@ -166,6 +174,7 @@ class LeaderReports:
             committed_ms = stored.committed_ms(name)
             assigned = state.groups.group(name)  # a native or KIP-848 group, whose partitions the broker assigns
             classic = state.classic.group(name)
+            # A topic that the members subscribe to is listed even without a commit, with {} as its offsets.
             if assigned is not None:
                 is_kafka = any(member.kafka for member in assigned.members.values())
                 offsets = {topic_id: {} for topic_id in assigned.partitions} | offsets

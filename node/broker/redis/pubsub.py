@@ -4,6 +4,7 @@ Messages are not stored, so each is delivered at most once. A node knows only it
 to all connected nodes, and a publish to those that may have a subscriber (interest.py).
 
 Each channel name hashes to a bit. A node's *interest bitmap* has the bits of the channels that it subscribes to.
+A node that gets a message that it does not want responds with its bitmap, so that the sender can skip it later.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ from replication.runtime.peer_messages import Message, parse
 from replication.runtime.promise import Promise, resolved
 
 CHANNEL = "pubsub"
-"""Peer channel. Needs feature level 6."""
+"""The name under which nodes send each other these requests; not a pub/sub channel. Needs feature level 6."""
 PEER_TIMEOUT_MS = 2_000
 ORDERED_BYTES_MAX = 4_096
 """Messages up to this size reach other nodes in one chunk, and so in order."""
@@ -67,7 +68,10 @@ class Deliveries(Message):
 
 
 class CountSubscribers(Message):
-    """The MessagePack payload has the names, or None for all. That of the response has a count by name."""
+    """The payload lists the names to count, or is None for all. The response's payload maps each to its count.
+
+    Both are in MessagePack.
+    """
 
     TAG = "count"
     namespace: str
@@ -119,7 +123,8 @@ class PubSub(BrokerService):
         A later message can overtake one above ORDERED_BYTES_MAX, unless the caller waits for the result first.
         """
         check_name(channel)
-        # A node may want the message for this channel, or for a pattern. All patterns share the bit of None.
+        # A node may want the message for this channel, or for a pattern. All patterns of a namespace share one
+        # bit, which is `bit_of(namespace, None)`.
         nodes = self.interest.peers_for(bit_of(namespace, channel), bit_of(namespace, None))
         calls = self._call_peers(nodes, PublishToChannel(namespace, int(kind), channel), message)
         for node, call in zip(nodes, calls, strict=True):
@@ -213,6 +218,7 @@ async def _responses(calls: list[Promise[ReceivedResponse]]) -> list[ReceivedRes
             responses.append(await call.wait())
         except (Unavailable, OutcomeUnknown):
             continue
-        except PlaitError as error:  # not retryable: other nodes have already delivered the message
+        except PlaitError as error:
+            # Other nodes have already delivered the message, so the error must not invite a retry.
             raise OutcomeUnknown(f"the request did not reach every node: {cause_of(error)}") from error
     return responses

@@ -78,7 +78,7 @@ class ConsumerInfo(NamedTuple):
     seen_ms: int
     """When the consumer last tried to read or claim."""
     active_ms: int
-    """When the consumer last received a pending entry, or -1 if it never has."""
+    """When the consumer last received an entry that it must acknowledge, or -1 if it never has."""
 
 
 class GroupInfo(NamedTuple):
@@ -202,7 +202,7 @@ class StreamGroupHandle:
                 return int(total)
 
     async def read(self, read: GroupRead) -> tuple[list[Delivery], Wakeup]:
-        """Deliver new entries without waiting. If there are none, pass the second result to `wait`."""
+        """Deliver new entries without waiting. If there are none, the caller can pass the `Wakeup` to `wait`."""
         read = read._replace(consumer=_checked_name(read.consumer), limit=min(read.limit, COMMAND_ENTRIES_MAX))
         request = rpc.ReadGroupRpc(self._next_request(), _checked_name(self._name), read)
         result, entries, wakeup = await self._send(request).wait()
@@ -240,9 +240,9 @@ class StreamGroupHandle:
         return await self._claimed_deliveries(rows, claim), dropped, next_id
 
     async def nack(self, ids: list[int], deliveries: int | None, uncounts: bool, force: bool) -> int:
-        """Take entries from their consumers, make them claimable at once, and return how many.
+        """Take pending entries from their consumers, make them claimable at once, and return how many.
 
-        Their delivery count becomes `deliveries` if that is given, or else falls by one with `uncounts`.
+        If `deliveries` is given, it becomes their delivery count. Otherwise `uncounts` lowers the count by one.
         """
         forced = await self._entries_to_force(ids, force)
         return int(await self._apply(Operation.NACK, ids, deliveries, uncounts, forced))
@@ -261,6 +261,7 @@ class StreamGroupHandle:
             request = rpc.PendingRangeRpc(
                 name, first_id, query.last_id, limit - len(rows), consumer, query.min_idle_ms
             )
+            # The response says where the next page starts, or None after the last page.
             now_ms, page, first_id = _value_or_raise(await self._send(request).wait())
             rows += map(PendingRow._make, page)
             if first_id is None or len(rows) == limit:
@@ -271,7 +272,10 @@ class StreamGroupHandle:
         return _value_or_raise(await self._send(request).wait())
 
     async def _entries_to_force(self, ids: list[int], force: bool) -> Any:
-        """Check the number of IDs. With FORCE, also look up their entries, which need not be pending yet."""
+        """Check the number of IDs. Return the entries that the option FORCE applies to, or [] without it.
+
+        FORCE also acts on entries that are not pending yet, so they must first be looked up in the stream.
+        """
         if len(ids) > COMMAND_ENTRIES_MAX:
             raise BadRequest(f"a command may name {COMMAND_ENTRIES_MAX} entries, not {len(ids)}; split it")
         return await self._send(rpc.FindEntriesRpc(ids)).wait() if force else []

@@ -43,7 +43,9 @@ class Place(Struct, frozen=True):
 
     topic: str
     rank: int
+    """The member's index among the topic's subscribers, sorted by member id."""
     members: int
+    """How many members subscribe to the topic."""
 
     def partitions(self, count: int) -> list[int]:
         """Return the partitions that the member reads, out of a topic's `count`.
@@ -67,14 +69,14 @@ class _Group(Struct):
     deadlines_ns: OrderedDict[str, int] = field(default_factory=OrderedDict)
     """In the order of the last heartbeats."""
     ranks: dict[str, dict[str, int]] | None = None
-    """By topic and member: the member's index among the topic's subscribers. None if it is outdated."""
+    """`ranks[topic][member]` is the member's index among the topic's subscribers. None if it must be rebuilt."""
 
     def places(self, member: str) -> list[Place]:
         if self.ranks is None:
             self.ranks = defaultdict(dict)
             for name, subscriber in sorted(self.members.items()):
                 for topic in subscriber.topics or ():
-                    self.ranks[topic][name] = len(self.ranks[topic])
+                    self.ranks[topic][name] = len(self.ranks[topic])  # the next free index
         ranks = self.ranks
         return [
             Place(topic, ranks[topic][member], len(ranks[topic])) for topic in self.members[member].topics or ()
@@ -129,7 +131,7 @@ class ShareMembers:
         return ShareGroupMembers(members, (self._clock.monotonic_ns() - self._since_ns) // NS_PER_MS)
 
     def names(self) -> dict[str, list[str]]:
-        """Return the subscribed topics of each group that has members."""
+        """Remove all expired members, and return the subscribed topics of each group that still has members."""
         self._swept_ns = self._clock.monotonic_ns()
         groups = {name: self._current(name).members.values() for name in list(self._groups)}
         return {
@@ -139,7 +141,7 @@ class ShareMembers:
         }
 
     def _current(self, name: str) -> _Group:
-        """Return a group without its expired members."""
+        """Remove a group's expired members, and return it. An unknown name gives a new, unstored group."""
         group = self._groups.get(name) or _Group()
         now_ns = self._clock.monotonic_ns()
         while group.members:

@@ -1,20 +1,22 @@
 """Decides whose records a fair queue delivers next. Only the leader has this state, and no guarantee needs it.
 
-Within a priority, tenants take turns, and each gets its oldest records. Two rules refine that:
+An ordinary queue delivers "by age", oldest first. In a fair queue, each record names a tenant, such as a customer.
+Within a priority, the tenants take turns, and each gets its own oldest records. Two rules refine that:
 
 - A tenant that holds its share of the records in flight misses turns. Equal turns alone would let one
   tenant's slow messages occupy every worker. It misses only so many in a row, so it does not starve.
-- When turns have used up their budget of time (overtaking.py), the round pauses, and consumers get the oldest
-  records. A tenant that got records in that way has had its turn.
+- A record "overtakes" if it is delivered before older ones. That costs extra time, as for a disk read, which is
+  charged to the "overtaking budget" (overtaking.py). While that budget is used up, the turns pause and delivery is
+  by age. A tenant that gets records in that way has had its turn.
 
-Delivery "by age" is the normal order of a queue, oldest first. A record "overtakes" when it is delivered before
-older ones. A "suspect" is a record that may have crashed its consumer, and is therefore delivered alone.
+Other terms:
 
-A tenant is "new" until its first turn after having had no backlog. A record is "listed" once its offset is in its
-tenant's backlog. A listed offset is "stale" if the record is no longer available.
-
-There are two budgets. `Selection.budget` counts the stored ranges of one lease. The overtaking budget counts
-microseconds, and carries over from one selection to the next.
+- A "selection" chooses the records of one lease, which is one batch for one consumer. `Selection.budget` limits
+  the work to record that lease, and is unrelated to the overtaking budget.
+- A record is "listed" once its offset is in its tenant's backlog. A listed offset is "stale" if the record is no
+  longer available.
+- A tenant that had no backlog is "new" until its first turn.
+- A "suspect" is a record that may have crashed its consumer, and is therefore delivered alone.
 """
 
 from __future__ import annotations
@@ -33,10 +35,10 @@ from node.structures.ranges import Range, extend
 from node.structures.run_map import HIGHEST_OFFSET
 
 PASS_US = 5
-"""The cost of passing over a tenant that has had its turn."""
+"""What the overtaking budget is charged for passing over a tenant that has already got records by age."""
 BY_AGE_MS = 1_000
-"""For this long after the budget ran out, a tenant whose oldest records are gone is assumed to have got them by
-age, which uses up its turn. At other times they are assumed to have expired or been purged.
+"""How to interpret it when a tenant's oldest records are gone. For this long after the overtaking budget ran out,
+they count as delivered by age, which uses up the tenant's turn. At other times they count as expired or purged.
 """
 STEPS_MAX = 2_000
 """Maximum turns and stale ranges that one selection goes through."""
@@ -63,7 +65,7 @@ class Selection(Struct):
     end: int
     """No record at or after this offset may overtake others."""
     budget: int
-    """How many more stored ranges the lease may touch, which bounds the time to apply it."""
+    """How many more offset ranges of the queue's state the lease may change, which bounds the time to apply it."""
     admit: Admit | None = None
     is_blocked: bool = False
     """Whether the next record must not join this batch. Its tenant keeps the turn."""
@@ -77,7 +79,7 @@ class Selection(Struct):
     ranges: list[Range] = field(default_factory=list)
     """The selected records, in the order of the turns."""
     oldest_records: int = 0
-    """How many of the oldest available records the caller must add."""
+    """How many records the caller must add to `ranges` by age."""
 
 
 class FairOrder:
@@ -94,9 +96,9 @@ class FairOrder:
         self._now_ms = now_ms
         self.backlogs = TenantBacklogs(window)
         self.first_local = 0
-        """Earlier records are in the archive, where only reading in order is affordable."""
+        """The first offset on the local disk. Earlier ones are in the archive, which is only read in order."""
         self.waits_until_ms = 0
-        """A new leader delivers nothing before this time, unless it has read the tenants of its backlog."""
+        """A new leader first reads its records' tenants. Deliveries wait for that at most until this time."""
         self._may_take_suspect = False  # whether the next selection may include a suspect
         self._is_next_record_fixed = False  # whether `select` must begin with the one that `next_suspicion` saw
         # A tenant is "noisy" while it holds its share of the records in flight, and so misses turns.
@@ -119,7 +121,7 @@ class FairOrder:
         wanted = selection.records_left
         rotation = self._prepare(selection)
         self._is_next_record_fixed = False
-        if rotation is None:
+        if rotation is None:  # all records go by age
             selection.oldest_records = wanted
             self.in_order_end = HIGHEST_OFFSET
             return
@@ -148,7 +150,7 @@ class FairOrder:
             records = min(turn_records, selection.records_left)
             if tenant.was_served:  # it got records by age, which counts as its turn
                 has_had_turn = self._spend(PASS_US, tenant, selection)
-            elif (tenant.offsets.first or 0) >= selection.end:  # older records must go first
+            elif (tenant.offsets.first or 0) >= selection.end:  # it may not overtake, so its turn goes by age
                 selection.oldest_records += records
                 selection.records_left -= records
                 has_had_turn = True
@@ -159,12 +161,14 @@ class FairOrder:
                 rotation.end_turn()
 
     def next_suspicion(self, priority: int, end: int) -> int | None:
-        """Return how many leases in a row the next record has lost, which is above 0 for a suspect.
+        """Tell the caller, before it calls `select`, whether the next record is a suspect.
 
-        Returns None if delivery is by age, so that the caller must look at the oldest record itself.
+        The result is the record's "suspicion": how many of its leases in a row were lost. With a number, the next
+        `select` is bound to begin with this record.
 
-        Any other result also binds the next `select`, which begins with this record. If the result is 0, that
-        `select` stops before any suspect, because the caller expects ordinary records.
+        - Above 0: the record is a suspect.
+        - 0: it is an ordinary record, and that `select` will stop before any suspect.
+        - None: delivery is by age, so the caller must look at the oldest record itself.
         """
         selection = Selection(priority, records_left=1, end=end, budget=1)
         self._may_take_suspect = True
@@ -221,8 +225,8 @@ class FairOrder:
         while rotation.tenants and selection.steps_left > 0:
             selection.steps_left -= 1
             tenant = rotation.current()
-            gone = tenant.offsets.remove_below(selection.oldest)
-            if gone and self._now_ms() < self._by_age_until_ms:
+            gone = tenant.offsets.remove_below(selection.oldest)  # a count of its stale offsets
+            if gone and self._now_ms() < self._by_age_until_ms:  # see BY_AGE_MS
                 tenant.was_served = True
             if not tenant.offsets:
                 rotation.remove_current()
@@ -248,7 +252,7 @@ class FairOrder:
         new_range_us = 0
         if selection.ranges:
             _, last_selected = selection.ranges[-1]
-            if offset == last_selected + 1:
+            if offset == last_selected + 1:  # it only extends the last range
                 return 0
             new_range_us = RANGE_US
         if self._suspicion(offset):  # a suspect costs nothing, so that the budget cannot take its turn away
@@ -295,7 +299,7 @@ class FairOrder:
     def _last_fitting(self, selection: Selection, first: int, last: int) -> int:
         """Return the last offset of first..last that may join the batch, or `first - 1` if none may.
 
-        The range is shortened so that a poison message does not fail the others of its batch.
+        The range ends before a suspect, which could fail the others of its batch, or where the batch is full.
         """
         if self._window.suspects:
             if self._suspicion(first) and not self._may_take_suspect:

@@ -20,8 +20,8 @@ RECOUNT_MS = 50
 """How often the records in flight are counted."""
 RECOUNT_PARTS = 8
 FEW_RECORDS = 100
-"""Up to this many records in flight are cheap to count. They are then recounted before RECOUNT_MS too, once the
-records selected since the last count amount to 1 / RECOUNT_PARTS of that count.
+"""Up to this many records in flight are cheap to count, so a recount need not wait for RECOUNT_MS. It is then due
+once 1 / RECOUNT_PARTS as many records have been selected: after a count of 80, that is after 10 more.
 """
 
 
@@ -39,7 +39,7 @@ class NoisyTenants:
 
     def update(self, rotation: Rotation, wanted: int, now_ms: int) -> None:
         """Recompute the share and the noisy tenants, if that is due, before `wanted` more records are selected."""
-        if len(rotation.tenants) < 2:
+        if len(rotation.tenants) < 2:  # a single tenant takes nothing from others
             self._counts.clear()
             self._noisy.clear()
             self._recount_ms = 0

@@ -1,9 +1,11 @@
 """Applies a shared subscription's filter to a topic's records, slightly ahead of its consumers.
 
-The leader scans while consumers are attached, and proposes commands that settle the non-matching records. The
-remaining records can then be leased. Progress is replicated, so a new leader resumes the scan.
+The leader scans while consumers are attached, and proposes commands that *settle* the non-matching records, which
+marks them as done. The remaining records can then be delivered. The scan's position, `filtered_until`, is
+replicated, so a new leader resumes there.
 
-The subscription's in-flight *window* has the state of each unsettled record below `window.end`.
+The subscription's in-flight *window* has the state of each unsettled record below `window.end`, stored as ranges
+of offsets. The number of those ranges is limited.
 """
 
 from __future__ import annotations
@@ -27,8 +29,9 @@ FILTER_SCAN_BYTES = 1 << 20
 FILTER_RANGES_MAX = 500
 """Maximum record ranges in one filter command."""
 FILTER_AHEAD_RECORDS = 10_000
-"""A filter scan pauses once this many matching records wait for delivery. It does not in a fair subscription,
-which picks its records from the whole backlog.
+"""A filter scan pauses once this many matching records wait for delivery.
+
+A fair subscription has no such limit, because its tenants take turns with records from the whole backlog.
 """
 FILTER_RETRY_MS = 1_000
 """Delay before a filter scan retries after an error."""
@@ -80,7 +83,7 @@ class FilterScanner:
         window_max = LARGE_WINDOW_MAX if self._allows_large_window() else WINDOW_RANGES_MAX
         if not self._active or window.filtered_until >= self._end():
             return False
-        # The window extends past every skipped record, so all scanned records after its end match.
+        # Settling a record extends the window past it. So the scanned records beyond the window's end all match.
         matches_beyond_window = window.filtered_until - window.end
         awaiting_delivery = window.ready.count + matches_beyond_window
         if awaiting_delivery >= FILTER_AHEAD_RECORDS and shared.fair is None:
@@ -103,6 +106,7 @@ class FilterScanner:
     async def _step(self, first: int) -> None:
         """Scan one chunk starting at `first` and commit the result. Raises PlaitError."""
         scan_end, unmatched = await self._scan(first, self._end())
+        # Commit the result in parts, because one command takes only FILTER_RANGES_MAX ranges.
         while first < scan_end and self._has_work():
             part = unmatched[:FILTER_RANGES_MAX]
             unmatched = unmatched[FILTER_RANGES_MAX:]

@@ -1,8 +1,8 @@
 """Finds the consumers whose node is unreachable, so that the leader can release what they hold.
 
-Most leases time out by themselves. But AMQP leases have no deadline, and neither has a consumer's registration
-with an exclusive or expiring queue. Both would stay until the node restarts or is declared dead, which takes
-minutes.
+A lease is a delivery that awaits its ack. Most leases time out by themselves. But AMQP leases have no deadline,
+and neither has a consumer's registration with an exclusive or expiring queue. Both would stay until the node
+restarts or is declared dead, which takes minutes.
 
 If the node's process has exited, they are released at the next check, before its clients have reconnected to
 another node. If the node is only silent, they are released after SILENT_MS.
@@ -20,8 +20,10 @@ from node.state.machine import PartitionState
 SILENT_MS = 60_000
 """How long a node that has not exited may be silent. Its clients may still be connected. As in RabbitMQ."""
 CHECK_MS = 2_000
-"""Interval of checks while a node is unreachable. A check sees only replicated leases, so this is longer than a
-lease can stay in the leader's memory only.
+"""Interval of checks while a node is unreachable.
+
+A leader may keep a new lease in memory for a while before it replicates it. A check sees only replicated leases,
+so the interval is longer than that delay.
 """
 
 
@@ -76,7 +78,7 @@ class OrphanedLeases:
                 down[owner] = node
         self._since_ms = {node: self._since_ms.get(node, now_ms) for node in down.values()}
         self.next_ms = now_ms + CHECK_MS if down else None
-        only_registered = down.keys() - owners
+        only_registered = down.keys() - owners  # registered consumers that have no lease without a deadline
         for consumer in sorted(only_registered):
             if any(shared.leased_by(consumer) for shared in self._state.shared.values()):
                 del down[consumer]  # its leases have deadlines, so wait until they have timed out

@@ -3,7 +3,7 @@
 It also starts the size backfill, which measures the stored messages once a queue gets a limit on their bytes.
 
 Dead letters wait in the partition's replicated *outbox*. They are *routed* once a dead-letter exchange has chosen
-their queues.
+their queues. A *redrive* moves the records of a dead-letter queue back to their sources, or to another queue.
 """
 
 from __future__ import annotations
@@ -132,6 +132,7 @@ class Movers:
         return {**redrive.status(), "problem": problem} if redrive.number else {}
 
     def _has_unmeasured(self) -> bool:
+        """Return whether some of the queue's records have no recorded size."""
         shared = self._state.shared.get(QUEUE_SUBSCRIPTION)
         return shared is not None and shared.window.attributes.sizes.records < self._state.backlog_records()
 
@@ -185,6 +186,7 @@ class Movers:
         return message.promise
 
     def _drop_cycle(self, offsets: Range) -> Promise[Any]:
+        """Discard dead letters that would circle between queues without ever being delivered."""
         return self._submit(dead_letters.drop_cycle(QUEUE_SUBSCRIPTION, *offsets))
 
     def _submit(self, command: list[Any]) -> Promise[Any]:

@@ -1,4 +1,4 @@
-"""The leader's assignment of stream IDs. It runs when a batch gets its offsets, so both rise together.
+"""The leader assigns a batch's stream IDs when it assigns its offsets, so that IDs and offsets rise together.
 
 A Redis stream ID, "milliseconds-sequence", is held as one integer. A batch stores its records' IDs in a `Stamp`.
 Until a Redis client writes to the topic, batches have no stamp, and IDs are "implicit": derived from the log time
@@ -35,7 +35,10 @@ class AppendRequest(Struct):
     stamp: Stamp | None = None
     """Set once the IDs are assigned."""
     after: int = 0
-    """The number of the node's request that must be stored just before this one, or 0."""
+    """If the node sent this request while another was in flight, that one's number, and otherwise 0.
+
+    Such a "pipelined" request must be stored directly after its predecessor.
+    """
 
     def batch(self, timestamp_ms: int) -> bytes:
         """Encode the appends as a record batch, without those that the stamp skips."""
@@ -54,7 +57,10 @@ class _ProposedBatch(Struct, frozen=True):
 
 
 class IdAssigner:
-    """Tracks the IDs that one term has proposed. `end` is always the offset after the last proposed record."""
+    """Assigns IDs during one Raft term, and remembers those that are proposed but not yet applied.
+
+    In every method, `end` is the offset after the last proposed record.
+    """
 
     __slots__ = ("_proposed", "_state", "proposed_id")
 
@@ -66,7 +72,7 @@ class IdAssigner:
 
     @property
     def is_active(self) -> bool:
-        """Whether every batch needs a stamp."""
+        """Whether every batch needs a stamp, because an explicit ID has been stored or proposed."""
         return self._state.stream_marks.last_id is not None or bool(self._proposed or self.proposed_id)
 
     def withdraw(self, end: int) -> None:
@@ -98,12 +104,12 @@ class IdAssigner:
         return stamp
 
     def is_next(self, pipelined: AppendRequest) -> bool:
-        """Return whether `pipelined.after` is its sender's latest stored or proposed request."""
+        """Return whether a pipelined request's predecessor is its sender's latest stored or proposed request."""
         incarnation, _ = pipelined.request
         stamps = [*self._state.stream.recent_requests(incarnation), *(batch.stamp for batch in self._proposed)]
         latest = 0
         for stamp in stamps:
-            if stamp.request:
+            if stamp.request:  # empty for a batch from another protocol
                 sender, number = stamp.request[:2]
                 if sender == incarnation:
                     latest = max(latest, number)

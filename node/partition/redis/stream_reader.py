@@ -27,7 +27,7 @@ class StreamInfo(NamedTuple):
     max_deleted_id: int
     entries_added: int
     stable_id: int
-    """Entries that become readable later have higher IDs. Below `last_id` while a transaction is open."""
+    """The ID up to which entries are readable. It is below `last_id` while an open transaction hides entries."""
     first: StreamEntry | None
     last: StreamEntry | None
 
@@ -62,7 +62,7 @@ class StreamReader:
         self._blocks: list[Block] = []
 
     async def seek(self, target: int) -> int:
-        """Return an offset that separates the entries with IDs below `target` from the others."""
+        """Return the offset to read from for the ID `target`: the entries before it are those with lower IDs."""
         return await self._scan().seek(target)
 
     async def read(self, first_id: int, last_id: int, count: int, reverse: bool = False) -> list[StreamEntry]:
@@ -88,6 +88,7 @@ class StreamReader:
         scan = self._scan()
         offsets = {}
         for entry_id in sorted(set(ids)):
+            # The offset ranges of the entries that are not deleted, from the ID's position on.
             live_ranges = self._state.stream.live(await scan.seek(entry_id), self._state.next_offset)
             if not live_ranges:
                 continue

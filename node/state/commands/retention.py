@@ -1,8 +1,10 @@
 """Command handlers for retention and log compaction of topics.
 
-The leader chooses what to remove (node/partition/retention/). The rules that every replica enforces are: a trim
-stops at the first pending dead letter, and records leave the local disks for the archive only if the archive's
-spans cover them without a gap.
+The leader chooses what to remove (node/partition/retention/). Every replica enforces two rules:
+
+- A trim stops at the first record that still waits to be moved to a dead-letter queue.
+- With tiered storage, records leave the local disks only if the *archive*, an object store, has them without a
+  gap. `state.tier` lists the *spans*, the offset ranges that the archive has.
 
 Each handler takes (state, lease id, log time, *arguments), and `since` is its feature level; see declaration.py.
 """
@@ -33,9 +35,10 @@ def trim_dead_letters(state: State, _: int, log_time_ms: int, offset: int, lost:
 
 @command(264, since=8)
 def tier(state: State, _: int, log_time_ms: int, encoded: bytes, /) -> None:
-    """Record that the archive, an object store, has some offset ranges ("spans"), so replicas may drop them.
+    """Record that the archive has further spans, so that replicas may drop those records.
 
-    The `Offer` names the version of `state.tier` that it extends, so a repeated or outdated one is ignored.
+    `encoded` is an `Offer` of the spans. It names the version of `state.tier` that it extends, so a repeated or
+    outdated offer is ignored.
     """
     offer = msgpack.decode(encoded, type=Offer)
     if state.is_queue or offer.version != state.tier.version:
@@ -49,14 +52,14 @@ def tier(state: State, _: int, log_time_ms: int, encoded: bytes, /) -> None:
 def compact(state: State, _: int, log_time_ms: int, ranges: bytes, lift_limit: bool = False, /) -> None:
     """Record the packed ranges that compaction removed, as gaps in the log.
 
-    `lift_limit` (level 7) ends the limit on the number of gaps, which only older nodes need.
+    Nodes below feature level 7 need a limit on the number of gaps. `lift_limit` removes that limit.
     """
     if lift_limit:
         state.compaction.is_unlimited = True
     start = state.start_offset
     removed = [(max(first, start), last) for first, last in unpack_ranges(ranges) if last >= start]
     state.compaction.add_gaps(removed)
-    state.transactions.aborted.remove(removed)  # readers can no longer reach these records
+    state.transactions.aborted.remove(removed)  # a record that is gone need not be remembered as aborted
 
 
 @command(56, since=5)

@@ -1,7 +1,7 @@
 """Command handlers for a partition's part in a transaction.
 
-The argument `epoch` keeps its released name. It holds a *serial*: the producer's epoch, packed with the
-transaction's number.
+The argument `epoch` holds more than its name says: the producer's epoch and the transaction's number, packed into
+one integer. Other modules call that a *serial*. The name stays because it is part of the released commands.
 
 Each handler takes (state, lease id, log time, *arguments), and `since` is its feature level; see declaration.py.
 """
@@ -28,7 +28,7 @@ def begin(
     has_level_7: bool = False,
     /,
 ) -> PlaitError | None:
-    """Open a transaction, unless `until_ms` has passed. `has_level_7` selects the higher limits."""
+    """Open a transaction, unless `until_ms` has passed. `has_level_7` selects feature level 7's higher limits."""
     return state.transactions.begin(log_time_ms, producer_id, epoch, until_ms, has_level_7)
 
 
@@ -72,5 +72,9 @@ def end(
     budget: int = UNLIMITED_BUDGET,
     /,
 ) -> bool:
-    """Apply one step of a commit or abort, and return whether more remains."""
+    """Apply a commit or abort to about `budget` record ranges, and return whether more remain.
+
+    The leader repeats this same command (`step=47`) until none remain. The partition remembers the ended
+    transaction until `until_ms`, so that a delayed request cannot reopen it.
+    """
     return state.transactions.end(log_time_ms, producer_id, epoch, committed, until_ms, budget)

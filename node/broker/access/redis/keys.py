@@ -1,10 +1,10 @@
 """A session's Redis keys. `node/broker/redis/keys.py` and `strings.py` document the operations.
 
-Strings need the read and write permissions of their names. Creating, deleting or expiring a topic needs configure.
+A Redis key is a string or a stream, and a stream is a topic. A string needs the read and write permissions on its
+name. Creating, deleting or expiring a topic needs configure.
 
-A Redis stream is a topic.
-
-The session's `Guard` checks its rights, and turns a client's name into a *key*, which includes the namespace.
+In this file, `name` is what the client calls a string or topic. The variable `key` is not a Redis key, but that
+name with its namespace. The session's `Guard` makes it, and checks the user's rights.
 """
 
 from __future__ import annotations
@@ -55,8 +55,10 @@ class SessionKeys(GuardedService):
     def check(self, operation: Operation) -> None:
         """Raise the PlaitError with which `run` would refuse an operation on strings.
 
-        The action "stat" returns only sizes and deadlines, so any right on the name is enough ("use"). "add" and
-        "add_float" are increments, which return the new value.
+        - "stat" returns only sizes and deadlines, so any right on the name is enough. That is what "use" tests.
+        - Every action but "get" and "stat" needs write permission.
+        - An action that reveals the value needs read permission. That includes the increments "add" and
+          "add_float", and a comparison with the value.
         """
         guard = self._guard
         if not guard.unrestricted:
@@ -94,7 +96,8 @@ class SessionKeys(GuardedService):
         cursor, stored = await self._broker.strings.scan(cursor, count)
         prefix = string_prefix(guard.names.name)
         names = (name.removeprefix(prefix) for name in stored if name.startswith(prefix))
-        # The default namespace has no prefix, so the strings of the others are still among these.
+        # In the default namespace, `prefix` is empty and matches every string. Drop those of other namespaces,
+        # whose prefixes start with NAMESPACE_MARK.
         own_names = (name for name in names if not name.startswith(NAMESPACE_MARK))
         return cursor, [name for name in own_names if guard.is_granted(guard.names.qualify(name), "any")]
 
@@ -125,5 +128,6 @@ class SessionKeys(GuardedService):
         """Change the time at which a topic expires."""
         assert command.topic_id, "strings are changed with `run`"
         key = self._guard.key("configure", command.names[0])
-        self._guard.log("change expiry", key, routine=True)  # a routine request has no outcome to log
+        # No `with` block is needed, because the audit log records no outcome for a routine request.
+        self._guard.log("change expiry", key, routine=True)
         return self._broker.keys.change(replace(command, names=[key]))
