@@ -43,12 +43,13 @@ class Archive:
     """
 
     def __init__(self, store: Store, folder: str, key: bytes) -> None:
-        """`folder` is the cluster's id, or empty if the store's URL ends with it."""
+        """`folder` is the cluster's id, or empty if the store's URL ends with it. `key` is the encryption key."""
         self.store = store
         self.codec = Codec(key)
         self._folder = folder
         self._key = key
         self.url = f"{store.url}/{folder}".rstrip("/")
+        # The paths of the archive's three subfolders. A hold protects packs from deletion (holds.py).
         self.checkpoints = f"{folder}/{CHECKPOINTS}".lstrip("/")
         self.packs = f"{folder}/{PACKS}".lstrip("/")
         self.holds = f"{folder}/{HOLDS}".lstrip("/")
@@ -103,8 +104,8 @@ class Archive:
     async def last_number(self, after: int = 0) -> int:
         """Return the highest checkpoint number above `after`, or 0.
 
-        Stores list only forward. So this jumps ahead in growing strides until a listing is empty, and then
-        bisects.
+        A store lists names only in ascending order, a page at a time. So this searches for the last page: it jumps
+        ahead in growing strides until a listing is empty, and then bisects.
         """
         # The last number is at least `highest_seen`, and at most `upper_bound` once a listing has been empty.
         highest_seen = 0
@@ -120,13 +121,14 @@ class Archive:
                 return 0
             elif highest_seen == after:  # the last full page ended with the last checkpoint
                 return highest_seen
-            else:
+            else:  # the jump went past the last checkpoint
                 upper_bound = after
 
             if upper_bound is None:
                 stride *= SEARCH_GROWTH
                 after = highest_seen + stride
             else:
+                # Centre the next page on the middle of the remaining interval.
                 middle_page_start = (highest_seen + upper_bound - PAGE_NAMES) // 2
                 after = max(highest_seen, middle_page_start)
 
@@ -157,7 +159,7 @@ class Archive:
         return await checkpoint_at(self, last, time_ms)
 
     async def index(self, checkpoint: Checkpoint) -> Index:
-        """Return a checkpoint's table of contents, which is stored as a series of changes."""
+        """Return a checkpoint's table of contents. It is stored as `deltas`, a series of changes."""
         index: Index = {}
         for data in await self.read_many(checkpoint.deltas):
             msgpack.decode(data, type=Delta).apply(index)
@@ -168,7 +170,8 @@ class Archive:
     async def extents(self, span: Span, start: int) -> list[Extent]:
         """Return those extents of a span that end after the offset `start`.
 
-        A span is a range of records in tiered storage. Its own blob lists the extents: the blobs with the records.
+        A *span* is a range of a partition's records in tiered storage. The records are in blobs called *extents*.
+        One further blob, `span.blob`, has the list of those extents.
         """
         listed = decode_extents(await self.of_cluster(span.cluster_id).read(span.blob))
         return [extent for extent in listed if extent.end > start]
@@ -255,7 +258,8 @@ class Archive:
             page = await self.store.page(self.packs, max(cursor, just_before_next))
             pages += 1
             is_last_page = len(page) != PAGE_NAMES
-            # This page settles every wanted name up to the cursor. The last page settles all that are left.
+            # A wanted pack up to the new cursor is either in this page or missing. After the last page, that
+            # holds for all remaining packs.
             cursor = wanted[-1] if is_last_page else max(page)
             while wanted and wanted[0] <= cursor:
                 pack = wanted.popleft()

@@ -35,7 +35,7 @@ async def check_destination(source: Archive, destination: Archive) -> None:
     if not destination_last:
         return
     source_last = await source.last_number()
-    common = min(source_last, destination_last)
+    common = min(source_last, destination_last)  # the highest checkpoint number that both have reached
     if await source.has_expired(common) or await destination.has_expired(common):
         # One side lacks checkpoint `common`, so only the ids of the two archives can be compared.
         newest = await source.checkpoint(source_last)
@@ -44,7 +44,7 @@ async def check_destination(source: Archive, destination: Archive) -> None:
         original = await source.checkpoint(common)
         copy = await destination.checkpoint(common)
         is_same = original == copy
-        # With the same parent, the two places agreed until an archiver added a checkpoint to each.
+        # Different checkpoints with the same parent: the copy was complete, and then each place got a new one.
         if not is_same and copy.parent_id and copy.parent_id == original.parent_id:
             raise BackupInvalid(
                 f"each place has its own checkpoint {common}; nothing was copied: if `plait cluster status` shows "
@@ -60,12 +60,12 @@ async def check_destination(source: Archive, destination: Archive) -> None:
 async def copy_archive(source: Archive, destination: Archive) -> Copied:
     """Copy the objects that the destination lacks. Archivers may be running in either place."""
     copied = Copied(source.cluster_id, await source.last_number())
+    # `first` and `last` are the names of the oldest and the newest checkpoint to copy. Names sort by number.
     last = numbered(copied.checkpoint)
-    # `first` and `last` are the names of the oldest and the newest checkpoint to copy. A destination that has
-    # caught up may have expired its earlier checkpoints, which must not come back.
+    # Once the destination has caught up, an archiver may have deleted its old checkpoints. Do not bring them back.
     first = numbered(await destination.first_number())
     if await destination.last_number() < copied.checkpoint:
-        first = ""  # it is still behind, so copy them all
+        first = ""  # the destination is still behind, so copy all checkpoints
 
     async def copy(name: str) -> None:
         data = await source.store.read(source.path_of(name))
@@ -91,7 +91,8 @@ async def copy_archive(source: Archive, destination: Archive) -> Copied:
         source.store, source.checkpoints, destination.store, destination.checkpoints, is_earlier_checkpoint
     ):
         await for_each(names, copy, COPIES_IN_FLIGHT)
-    # The last checkpoint comes last, because it lets an archiver continue. `has_expired` means absent here.
+    # The newest checkpoint is copied last, because it lets an archiver continue in the destination.
+    # `has_expired` only tests whether the destination lacks it.
     if first <= last and await destination.has_expired(copied.checkpoint):
         await copy(last)
     return copied
@@ -105,7 +106,8 @@ async def _lacking(
     while True:
         source_sizes = await source.page(folder, cursor)
         destination_sizes = await destination.page(destination_folder, cursor)
-        # More names may follow a full page, so the listings are comparable only up to the earlier end of one.
+        # More names may follow a full page. So compare only up to the last name of the full page that ends first.
+        # If neither page is full, both listings are complete.
         ends_of_full_pages = [max(page) for page in (source_sizes, destination_sizes) if len(page) == PAGE_NAMES]
         cursor = min(ends_of_full_pages) if ends_of_full_pages else max(source_sizes, default="")
         yield [

@@ -32,7 +32,7 @@ class Claim(Struct, array_like=True, frozen=True):
     node_url: Url
     """The `--archive` of the node that took the snapshot, if it has one."""
     serves_nodes: bool
-    """Whether `node_url` leads to the same place as `url`. Two different URLs can, as through two mounts."""
+    """Whether `node_url` and `url` lead to the same place. They may differ and still do, as with two mounts."""
     takes_over: bool
     """`--take-over`: begin a new history, even if the archive's last checkpoint is not this cluster's."""
 

@@ -58,7 +58,7 @@ class Fields(Struct):
     properties: list[Field]
     """What the protocol or the broker set, named `amqp.*`, `sqs.*`, `redis.*` or `plait.*`."""
     is_packed: bool = False
-    """Whether the body only encodes `headers`, as it does for a Redis entry whose fields could not be headers."""
+    """Whether `headers` were decoded from the body, which has a Redis entry's fields if they fit no headers."""
 
     @property
     def shown(self) -> Fields:
@@ -131,6 +131,7 @@ def _unpack_redis(fields: Fields, marker: Field, body: bytes | None) -> None:
 
 
 def _add_sqs_types(fields: Fields, encoded: Field) -> None:
+    """Set the SQS data types of the headers from `encoded`, a JSON object that maps their names to types."""
     with suppress(msgspec.DecodeError, UnicodeDecodeError):
         types = msgspec.json.decode(encoded.value or b"", type=dict[str, str])
         for header in fields.headers:
@@ -145,7 +146,8 @@ def _decode_amqp(fields: Fields, encoded: Field) -> None:
         table = decode_table(properties.pop("headers", b""))
     except MALFORMED:
         return
-    # The gateway also stores some properties as headers of their own. Those need not be shown twice.
+    # The AMQP gateway also copies some properties into record headers of their own. Mark those copies as
+    # redundant. `copied_headers` maps each such header's name to the value that a copy would have.
     copied_headers = {
         header: properties[name] for name, header in protocols.AMQP_TEXT_PROPERTIES.items() if name in properties
     }
@@ -169,7 +171,7 @@ def _decode_amqp(fields: Fields, encoded: Field) -> None:
 
 
 def _add_amqp_types(fields: Fields, table: Table) -> None:
-    """Restore what the table's values lost as record headers: their types, and a decimal's digits."""
+    """Complete the record's headers from AMQP's `headers` table, which still has their types and exact values."""
     for header in fields.headers:
         value = table.get(header.name)
         if value is None:

@@ -4,7 +4,7 @@ Partitions can only be read forward. A backward scan therefore reads a window th
 It widens the window over offsets whose messages are gone, and narrows it if one read cannot cover it.
 
 A "chunk" is what one read returns, and its "window" is the range of offsets that was then searched. The matches
-wait in `PartitionScan.matches` until `scan` takes them for a page.
+wait in `PartitionScan.matches` until the caller (scan.py) takes them for a page of results.
 """
 
 from __future__ import annotations
@@ -102,7 +102,7 @@ class PartitionScan:
 
     @property
     def scanned(self) -> int:
-        """The number of records scanned up to `position`. Those read beyond it count on the next page."""
+        """The number of records scanned before `position`. The next page scans and counts the later ones again."""
         return self.matches[0].records_before if self.matches else self._scanned
 
     @property
@@ -246,7 +246,10 @@ def _is_too_much(count: int, size_bytes: int, limit: int) -> bool:
 
 
 def _without_dropped(window: _Window) -> _Window:
-    """Shrink a window to begin at its oldest kept match, so that the next window finds the dropped ones again."""
+    """Make a backward scan's window begin at its oldest kept match.
+
+    The next window then ends there, and so finds the older matches again that `_search` has dropped.
+    """
     oldest = window.matches[0]
     skipped = oldest.records_before
     window.first = oldest.message.record.offset

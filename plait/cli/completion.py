@@ -24,7 +24,7 @@ from plait.cli.common.options import DEFAULT_OPTIONS, Options
 from plait.config.settings import fields
 
 _SEPARATOR = "\x1f"
-"""Separates the words that cyclopts is given, and starts those of its output lines that are not candidates."""
+"""Separates the words that are passed to cyclopts. In its output, a line that starts with this is no candidate."""
 _SCRIPTS = {
     "bash": r"""_plait() {
   local rest
@@ -67,10 +67,11 @@ def completion(
         print(_SCRIPTS[shell])
         return
     words, is_quoted = _split(line.replace("\\\n", ""))
-    _program, *before, typed = words
+    _program, *before, typed = words  # `typed` is the unfinished word at the cursor
     before = [os.path.expandvars(word) for word in before]
     for word, description in _candidates(before, typed):
-        # bash gets only the untyped rest, which its script appends: bash splits words at = and :, unlike shlex.
+        # bash also splits words at = and :, so its current word ($2 in the script) may be shorter than `typed`.
+        # It therefore gets only the missing rest, which the script appends to that word.
         rest = word.removeprefix(typed)
         if shell == "fish":
             print(word, description, sep="\t")
@@ -101,6 +102,7 @@ def _split(line: str) -> tuple[list[str], bool]:
 def _candidates(before: list[str], typed: str) -> list[tuple[str, str]]:
     """Return the commands, flags and values that start with `typed`, with their descriptions."""
     app = build_for_completion()
+    # COMPLETE is the hidden command with which cyclopts lists candidates.
     reordered = move_global_flags([COMPLETE, *before, typed])
     before = reordered[1:-1]  # without COMPLETE and `typed` again
     commands, apps, rest = app.parse_commands(before)
@@ -111,7 +113,7 @@ def _candidates(before: list[str], typed: str) -> list[tuple[str, str]]:
     # The last app is the innermost command. Iterating it gives its subcommands, and flags such as --help.
     has_subcommands = any(not name.startswith("-") for name in apps[-1])
     if has_subcommands and not is_flag_value:
-        before = list(commands)  # cyclopts offers no command after a flag
+        before = list(commands)  # drops the flags, because cyclopts offers no command after one
     # Given the words in this variable, cyclopts prints each candidate with its description, after a tab.
     os.environ["CYCLOPTS_COMPLETION_WORDS"] = _SEPARATOR.join([*before, typed, ""])
     with redirect_stdout(StringIO()) as output:

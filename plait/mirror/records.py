@@ -28,14 +28,15 @@ class Record(Struct, gc=False):
 def build_batches(records: Sequence[Record], may_compress: bool = False) -> Iterator[CopiedBatch]:
     """Pack records with ascending offsets into batches.
 
-    The offsets may have gaps, so each batch comes with its runs of consecutive offsets, as (first, end).
+    The offsets may have gaps, so each batch comes with its runs of consecutive offsets, as (first, end). For
+    example, the offsets 3, 4 and 9 give the runs (3, 5) and (9, 10).
     """
     now_ms = time.time_ns() // 1_000_000
     builder = BatchBuilder()
     runs: list[tuple[int, int]] = []
     first = 0  # where the current run starts
     end = 0  # the offset after the current run
-    limit = 0  # the first offset that the current batch cannot span
+    limit = 0  # a batch spans at most BATCH_RECORDS_MAX offsets, gaps included, so this offset needs a new one
     for record in records:
         value = record.value
         is_full = builder.size_bytes + len(value or b"") > BATCH_BYTES or builder.count == RECORDS_MAX
@@ -68,7 +69,10 @@ def _encode(builder: BatchBuilder, may_compress: bool) -> bytes:
     """
     plain = builder.build()
     sample = plain[-SAMPLE_BYTES:]
-    if not may_compress or 3 * len(compress("gzip", sample)) > 2 * len(sample):
+    if not may_compress:
+        return plain
+    compressed_bytes = len(compress("gzip", sample))
+    if 3 * compressed_bytes > 2 * len(sample):  # over two thirds of the size remain
         return plain
     builder.compression = "gzip"
     return builder.build()

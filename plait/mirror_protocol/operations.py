@@ -1,7 +1,10 @@
 """The operations of the native request MIRROR, and their results. Only `AddMessages` is unsafe to repeat.
 
-A "run" is the ID of one connection of a mirror process. It claims each queue or topic that it copies, and gets an
-epoch that fences earlier runs. "The way back" is a copy from Plait to the other broker.
+A mirror is a process that copies queues and topics between another broker and Plait. "The way back" is the
+direction from Plait to the other broker. A "name" is one queue or topic.
+
+Each connection of a mirror has an ID, called its "run". A run claims each name that it copies, and gets an epoch
+that fences the earlier runs.
 """
 
 from __future__ import annotations
@@ -33,7 +36,10 @@ CONNECTION_PREFIX = "plait-mirror-"
 
 Unsigned = Annotated[int, Meta(ge=0)]
 Anchor = tuple[Count, Count]
-"""An offset in Plait, and the same record's offset in the other broker. Both count up until the next anchor."""
+"""(offset in Plait, the same record's offset in the other broker).
+
+The anchor (10, 7) also maps 11 to 8, 12 to 9 and so on, up to the next anchor.
+"""
 
 
 class Failure(Struct):

@@ -94,7 +94,7 @@ async def serve_node(settings: Settings, plan: StartupPlan, link: SupervisorLink
                 peer_environment = testing.for_peers(peer_environment)
                 node_config = replace(node_config, tap=testing.controls)  # partitions report to the tap
             node = await _open_node(peer_environment, node_config, health, signals, while_waiting)
-            if node is None:
+            if node is None:  # a signal came first
                 nursery.cancel_scope.cancel()
                 return
             if testing is not None:
@@ -158,7 +158,7 @@ async def _shut_down(
     await node.hand_over()
     if node.has_successor():  # another host can serve the clients
         await gateways.send_consumers_away()
-    routes.broker = None
+    routes.broker = None  # HTTP keeps running, but its API no longer reaches the broker
     async with trio.open_nursery() as stopping:
         for listener in gateways.listeners:
             stopping.start_soon(listener.stop)
@@ -170,7 +170,10 @@ async def _shut_down(
 def _set_up_archive(
     settings: Settings,
 ) -> tuple[Callable[[Node, MetricsCollector], Awaitable[None]], ObjectStore | None]:
-    """Return the continuous backup's task, and a reader of its archive. Without --archive, the task only waits."""
+    """Return the task that runs the continuous backup, and a reader of the archive that it writes.
+
+    Without --archive, the task does nothing until the node is removed, and there is no reader.
+    """
     if not settings.archive:
         return (lambda node, metrics: node.removed.wait()), None
     from plait.archive.reader import StoredBlobs
@@ -199,8 +202,8 @@ def _report_to_supervisor(
     if link.shard.number == 0:
         metrics.add_shards = monitor.add_shards
         node.health.of_shards = monitor.failures
-        # A shard that the cluster has removed fails to start. Report the removal before `Started`, or the
-        # supervisor would stop the whole host for that failure.
+        # If the cluster has removed another shard of this host, that shard fails to start. Report such removals
+        # before `Started`, or the supervisor would stop the whole host for that failure.
         link.report_removed(node.metadata, link.shard.siblings)
         environment.tasks.spawn("removed shards", link.watch_removals, node.metadata)
     link.send(Started(ready))
@@ -284,13 +287,14 @@ def node_settings(settings: Settings, plan: StartupPlan) -> NodeSettings:
         low, critical = space_thresholds(settings.storage.min_free_bytes)
         storage = replace(storage, low_space_bytes=low, critical_space_bytes=critical)
     dead_after_s = settings.dead_after_s
+    # `decoy_key` is the secret for the made-up salts of unknown users, which hide whether a user exists.
     authentication = EnableAuthentication(
         plan.admin_hash, decoy_key=os.urandom(32), reset=settings.reset_admin_password, log_time_ms=0
     )
     return NodeSettings(
         limits=BatchLimits(record_bytes, max(MAX_BATCH_BYTES, record_bytes + BATCH_MARGIN_BYTES)),
         storage=storage,
-        shares_space=settings.storage.min_free_bytes is None,
+        shares_space=settings.storage.min_free_bytes is None,  # then the cluster-wide `min_free_bytes` applies
         name=settings.name,
         node_id=addresses.node_id,
         initial=addresses.initial,

@@ -1,10 +1,12 @@
 """Copies the tiered records of restored topics into this cluster's own folder of the archive.
 
-A restore leaves them in the source cluster's folder. They are only *borrowed*, because that cluster's archiver may
-delete them.
+A restore leaves those records in the source cluster's folder. They are only *borrowed*, because that cluster's
+archiver may delete them.
 
-An *extent* is a blob with the messages of one range of offsets. A partition's *tier* is its old records, which
-only the archive has. It is divided into *spans*, and each span has a stored *list* of its extents.
+- A partition's *tier* is its old records, which only the archive has. It is divided into *spans*.
+- A span has a stored *list* of its *extents*. An extent is a blob with the messages of one range of offsets.
+- Blobs are stored together in objects called *packs*.
+- A `SavedPart` is what a backup has recorded about one partition, including its spans.
 """
 
 from __future__ import annotations

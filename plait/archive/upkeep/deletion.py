@@ -1,8 +1,11 @@
 """The rule that deletes from an archive, which may have the only copy of a record. No I/O.
 
-A *checkpoint* is one numbered, incremental backup, and *packs* are the objects with its data. A *tier pack* has
-records that the nodes have offloaded. A partition refers to those through *spans*, each with a stored *list* of
-its blobs. The archiver *offers* new spans to a partition, which drops its own copy when it accepts them.
+- A *checkpoint* is one numbered, incremental backup. *Packs* are the objects with its data, and its *index* says
+  which packs each partition uses.
+- A *tier pack* has records that the nodes have offloaded to the archive (tiered storage).
+- A partition refers to its offloaded records, its *tier*, through *spans*. Each span covers a range of offsets,
+  and has a stored *list* that says where in the tier packs those records are.
+- The archiver *offers* new spans to a partition, which drops its own copy of the records when it accepts them.
 
 `may_delete` is true only for an object that no kept checkpoint, no later checkpoint and no node can need. It reads
 the needs of a few checkpoints, the *roots*, and relies on these invariants for the rest:
@@ -48,7 +51,7 @@ class Expiry(Struct, frozen=True):
     """The evidence that the checkpoints before `oldest` have expired."""
 
     oldest: Checkpoint
-    """The oldest to keep: the one that a restore to `keep_ms` ago chooses."""
+    """The oldest checkpoint to keep. It is the one that a restore to the time `keep_ms` ago would use."""
     successor: Checkpoint
     """The checkpoint right after `oldest`."""
     latest: Checkpoint
@@ -68,9 +71,9 @@ class Needs(Struct, frozen=True):
     packs: Container[str]
     """The packs that those indexes name, and those in the lists of their tiers and offers."""
     unread_lists_up_to: int
-    """If some spans' lists could not be read, the number of the newest pack that holds one. Otherwise 0."""
+    """The number of the newest pack with a span's list that could not be read, or 0 if all lists were read."""
     no_restore_after: int | None
-    """The number of the last checkpoint before the check for running restores. None if the check found one.
+    """The number of the checkpoint that was the latest when a check found no restore running, or else None.
 
     That check is made after the expired checkpoints have been deleted.
     """
@@ -88,6 +91,7 @@ def may_delete(name: str, expiry: Expiry, needs: Needs | None = None) -> bool:
     if not is_pack_name(name):  # the archiver did not write it
         return False
 
+    # Any pack stays unless the indexes of the oldest and the latest checkpoint were read.
     if needs is None or not needs.roots.issuperset({oldest.number, needs.latest.number}):
         return False
     assert needs.latest.number >= expiry.latest.number
@@ -99,7 +103,7 @@ def may_delete(name: str, expiry: Expiry, needs: Needs | None = None) -> bool:
     # A tier pack may have the only copy of a record, so every other use of it must be ruled out.
     if oldest.format == LEVEL_8_FORMAT:  # version 0.3 did not record anchors
         return False
-    if not needs.roots.issuperset(root_numbers(oldest.number, needs.latest)):
+    if not needs.roots.issuperset(root_numbers(oldest.number, needs.latest)):  # an anchor was not read
         return False
     if number_of(name) <= needs.unread_lists_up_to:  # an unread list may name any pack up to its own
         return False
@@ -127,15 +131,17 @@ def root_numbers(oldest: int, latest: Checkpoint) -> list[int]:
 def _is_ancestor(expiry: Expiry) -> bool:
     """Return whether the later checkpoints descend from the oldest kept one.
 
-    They do not if it was copied in from elsewhere, and then invariant 2 does not hold.
+    They do not if that checkpoint was copied in from another archive, and then invariant 2 does not hold.
     """
     oldest = expiry.oldest
     if expiry.successor.parent_id != oldest.id:
         return False
+    # Also compare the archive ids, unless a later checkpoint was a full copy instead of an increment. A full copy
+    # may change the archive's id.
     latest_full_copy = expiry.latest.series  # a checkpoint number
     if oldest.number < latest_full_copy:
-        return True  # that copy may have changed the archive's id
-    return oldest.archive_id in ("", expiry.latest.archive_id)  # format 2 has no id
+        return True
+    return oldest.archive_id in ("", expiry.latest.archive_id)  # a checkpoint in the older format has no id
 
 
 # What the writer records for this rule
@@ -149,7 +155,7 @@ def adds_old_spans(previous: Index, index: Index, cluster_id: str) -> bool:
     """
     for group, saved in index.items():
         before = previous.get(group)
-        if before is saved or not saved.spans:
+        if before is saved or not saved.spans:  # the partition is unchanged, or has no tier
             continue
         known = {*before.spans, *before.offered_spans} if before else set()
         if any(span.cluster_id == cluster_id and span not in known for span in saved.spans):

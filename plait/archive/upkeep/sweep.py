@@ -1,12 +1,11 @@
-"""Goes through the store's listing, a few pages at a time: first the packs, and then the checkpoints.
+"""Deletes an archive's unneeded packs, and looks for missing objects, by going through the store's listing.
 
-It deletes a pack only if `may_delete` agrees, and never one that is expected to exist. It also notes missing
-objects, and *sparse* packs, of which less than half is still needed.
+A *checkpoint* is one numbered, incremental backup in an archive. A *pack* is a stored object with backup data,
+and has the number of the checkpoint that wrote it. A *tier pack* holds records of topics with tiered storage.
 
-A *checkpoint* is one numbered, incremental backup in an archive. A *pack* is a stored object that holds many
-compressed *blobs*.
-
-A pack has the number of the checkpoint that wrote it. A *tier pack* holds records of topics with tiered storage.
+The sweep lists a few pages at a time: first the packs, and then the checkpoints. It deletes a pack only if
+`may_delete` agrees, and never one that is expected to exist. In `Findings`, it notes the missing objects and the
+*sparse* packs, of which less than half is still needed.
 """
 
 from __future__ import annotations
@@ -74,7 +73,7 @@ class Sweep:
             deleted_count = await self._sweep_packs()
             if deleted_count < PAGE_NAMES // 2:
                 pages += 1
-            elif trio.current_time() > until_s:
+            elif trio.current_time() > until_s:  # a mostly deleted page is not counted, so only time limits these
                 return False
         self._findings.sparse_tier_packs = self._sparse
         return True
@@ -94,6 +93,7 @@ class Sweep:
 
         self._has_more_packs = len(page) == PAGE_NAMES
         self._pack_cursor = max(page, default="")
+        # Check the expected packs whose names fall within this page. Any that the page lacks is missing.
         while self._unseen_packs:
             if self._has_more_packs and self._unseen_packs[0] > self._pack_cursor:
                 break  # it belongs to a later page

@@ -103,15 +103,16 @@ def print_summary(options: Options, verb: str, manifest: Manifest, **fields: obj
         return
     counts = [(manifest.counts.get(key, 0), word) for key, word in COUNTED.items()]
     listing = ", ".join(plural(count, word) for count, word in counts if count)
-    is_directory = manifest.format == FORMAT
+    is_directory = manifest.format == FORMAT  # a checkpoint's manifest has the archive's format instead
     if is_directory:
         name = f"backup {manifest.id}"
     else:
-        number = int(manifest.id[8:], 16)  # a checkpoint's id ends with its number, in hexadecimal
+        # A checkpoint's id is 8 characters for its cluster, and then its number in hexadecimal.
+        number = int(manifest.id[8:], 16)
         name = f"checkpoint {number}"
     print_line(f"{verb} {name} of {manifest.started}: {listing or 'the cluster was empty'}")
     if manifest.omitted:
-        which = "" if is_directory else "latest "
+        which = "" if is_directory else "latest "  # an archive may have older ones from an earlier checkpoint
         print_line(f"the backup lacks the {which}messages of {abridged(manifest.omitted)}")
 
 

@@ -76,8 +76,8 @@ async def copy_older_cluster(connection: Connection, directory: Path, *, skip_un
                 if _topic_of(entry) not in deleted:
                     write_item(file, item)
                     counts[entry.type] += 1
-            # Redis strings live in the only partition of an internal topic. Version 0.1.0 lists them among the
-            # definitions, and later versions list them separately.
+            # Redis strings live in partition 0, the only one, of an internal topic. Version 0.1.0 has listed them
+            # among the definitions above, but later versions list them separately.
             if strings_are_separate and (STRINGS_TOPIC, 0) not in copier.omitted:
                 async for item in list_pages(connection, BackupStrings):
                     write_item(file, item)
@@ -102,7 +102,7 @@ class _Copier:
         """The partitions that the backup leaves out, by name and number."""
 
     def omit(self, partitions: list[Omitted]) -> None:
-        check_omitted(partitions, self._skip_unavailable)
+        check_omitted(partitions, self._skip_unavailable)  # raises unless the backup may lack them
         self.omitted |= {(partition.name, partition.partition): partition for partition in partitions}
 
     async def copy_topics(self, topics: list[TopicEntry], file: BinaryIO) -> tuple[list[Section], set[str]]:
@@ -118,7 +118,7 @@ class _Copier:
                     # The topic was deleted meanwhile, unless the client has reconnected to another cluster.
                     if self._connection.cluster_id != self._cluster_id:
                         raise
-                    file.truncate(file.seek(start_bytes))
+                    file.truncate(file.seek(start_bytes))  # discards what was written of it
                     deleted.add(topic.name)
         return sections, deleted
 

@@ -66,7 +66,7 @@ async def status(client: Client, *, options: Options = DEFAULT_OPTIONS) -> None:
         names = plural(mirror["names"], "name")  # how many queues and topics it copies
         line = f"mirror {mirror['direction']} {mirror['url']}: {names}, lag {mirror['lag']:,}"
         print_line(f"{line}; {mirror['problem']}" if mirror["problem"] else line)
-    if report.get("restoring") and not report["archives"]:
+    if report.get("restoring") and not report["archives"]:  # a standby is "restoring" too, but lists its archive
         print_line("a restore is incomplete; if `plait restore` has stopped, run it again")
     for node in nodes:
         for reason in node.get("not_ready", ()):
@@ -199,7 +199,7 @@ def _node_row(node: Mapping[str, Any]) -> dict[str, Any]:
         "backlog": node.get("backlog_records"),
         "free_disk": _format_rounded_size(node.get("disk_free_bytes")),
         "memory": _format_rounded_size(node.get("memory_bytes")),
-        "starts": node["incarnation"],
+        "starts": node["incarnation"],  # rises by one with each start
         "uptime": _format_uptime(node.get("uptime_s")),
         "version": node.get("version"),
         "rack": node.get("rack") or None,
@@ -210,7 +210,8 @@ def _describe_shard(shard: Mapping[str, Any]) -> str:
     state = f"leads {shard['leads']:,}" if "leads" in shard else "unreachable"
     if shard.get("leaving"):
         state = f"leaving, {state}"
-    return f"{shard['shard']} is id {shard['node']} ({state})"  # each shard has its own node ID
+    # For example, "1 is id 7 (leads 12)": shard 1 of this host has the node ID 7, and leads 12 Raft groups.
+    return f"{shard['shard']} is id {shard['node']} ({state})"
 
 
 def _lag_row(node: Mapping[str, Any], replica: Mapping[str, Any]) -> dict[str, Any]:
@@ -274,7 +275,8 @@ def parse_settings(
 
 
 def setting_row(setting: Mapping[str, Any]) -> dict[str, Any]:
-    override = f", unless overridden by {setting['over']}" if setting["over"] else ""
+    overridden_by = setting["over"]  # such as a topic's own setting, or ""
+    override = f", unless overridden by {overridden_by}" if overridden_by else ""
     return {
         "name": setting["name"],
         "value": _format_value(setting["value"], setting["unit"]) + (" *" if setting["changed"] else ""),

@@ -109,7 +109,7 @@ async def revoke(
             name, read=read, write=write, configure=configure, view=view, group=group, create=create
         )
     else:
-        # This request is only for the dry run.
+        # Without patterns, all permissions go. First send this as a dry run, to learn how others are affected.
         request = RevokePermissions(
             correlation=0,
             user=name,
@@ -162,7 +162,8 @@ def print_users(users: Sequence[Mapping[str, Any]]) -> None:
 async def _effects_of_groups(client: Client, user: str, patterns: Sequence[str], remove: bool) -> list[str]:
     """Return warnings for a change of the patterns of consumer groups and subscriptions.
 
-    Once any user has a pattern for a group, users without one are refused. So a change can affect other users.
+    Once any user has a --group pattern that matches a group, all users without such a pattern are refused there.
+    So granting or revoking one can affect other users.
     """
     if not patterns:
         return []

@@ -1,4 +1,8 @@
-"""The flags, search and output that `peek` has for queues, shared subscriptions and topics."""
+"""The flags, search and output that `peek` has for queues, shared subscriptions and topics.
+
+`peek` shows messages without consuming them. Normally it scans the partitions, page by page. With --next, a flag
+of the calling commands, it lists the messages in the order in which they would be delivered.
+"""
 
 from __future__ import annotations
 
@@ -207,6 +211,7 @@ async def _search(source: MessageSource, query: Query, flags: PeekOptions, optio
             scanned += page.scanned
             progress.advance(page.scanned)
             has_scanned_enough = is_search and scanned >= scan_max
+            # `page.after` is the cursor for the next page, or None at the end.
             if page.after is None or len(messages) >= query.limit or has_scanned_enough:
                 break
             # The cursor has not moved, because the user's quota is throttling the reads.

@@ -85,8 +85,10 @@ class Failover:
 
     def next(self) -> tuple[Address, float]:
         """Return the next address and the seconds to wait before connecting."""
-        wait_s, self._wait_s = self._wait_s, 0.0
-        target, self._target = self._target, None
+        wait_s = self._wait_s
+        self._wait_s = 0.0
+        target = self._target
+        self._target = None
         if target is None:
             self._index = (self._index + 1) % len(self.addresses)
             target = self.addresses[self._index]
@@ -110,8 +112,10 @@ class Failover:
     def on_failed_attempt(self, error: Exception) -> TlsFailed | None:
         """Record a failure. Return a TLS error if the client should stop reconnecting, and otherwise None.
 
-        One node's bad certificate must not stop the client, so it stops only once every address has failed. Before
-        its first connection, one TLS error among those failures is enough. Afterwards, all must be TLS errors.
+        One node's bad certificate must not stop the client. So it stops only once every address has failed, and:
+
+        - it has never been connected, and at least one of the failures is a TLS error, or
+        - it has been connected before, and all of the failures are TLS errors.
         """
         if isinstance(error, TimeoutError) and self.patience < PATIENCE_MAX:
             self._timeouts[self._current] += 1
@@ -136,6 +140,7 @@ class Failover:
             self._wait_s = 0.0 if stable else min(self._redirects.next_s(), REDIRECT_WAIT_MAX_S)
         elif attempt_failed or not self.has_alternative:
             self._wait_s = self._failures.next_s()
+        # Otherwise a working connection has broken, and the next address is tried without a delay.
 
     def on_not_leader(self, error: NotLeader, now_s: float) -> bool:
         """Handle NotLeader, and return whether to switch brokers now."""
@@ -149,7 +154,7 @@ class Failover:
                 self._leaderless_since_s = now_s
             if now_s - self._leaderless_since_s < NO_LEADER_S:
                 return False
-        if target is None:
+        if target is None:  # no leader's address is known, so try the next configured one
             if not self.has_alternative:
                 return False
             target = self.addresses[(self._index + 1) % len(self.addresses)]

@@ -1,6 +1,7 @@
 """Finds the source's queues, and creates them in Plait with their exchanges, bindings and policies.
 
-The source is RabbitMQ. `context.local` has the queues and topics that Plait already has, by name.
+This is part of `plait mirror`, which copies messages from RabbitMQ, the *source*, into Plait. `context.local` has
+the queues and topics that Plait already has, by name.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ def queue_in_plait(name: str, local: Local) -> Queue:
     arguments = given_arguments(local.attributes)
     durable = arguments.pop("durable", True)
     kind = arguments.setdefault("x-queue-type", "quorum" if local.is_queue else "stream")
-    prefix = POLICY_PREFIX + "x-"
+    prefix = POLICY_PREFIX + "x-"  # Plait stores a policy's settings as attributes with this prefix
     policy = {key.removeprefix(prefix): value for key, value in local.attributes.items() if key.startswith(prefix)}
     return Queue(
         name, kind, durable, exclusive=local.is_temporary, arguments=arguments, effective_policy_definition=policy
@@ -86,7 +87,7 @@ class Definitions:
         return self._queues
 
     def consumer_tags(self) -> dict[str, list[str]]:
-        """Return the consumers on running nodes, by queue. Without the management API, none is known."""
+        """Return the tags of each queue's consumers on running nodes, or {} without the management API."""
         tags: dict[str, list[str]] = {}
         if self._management_has_answered:
             with suppress(MirrorError):  # RabbitMQ refuses if its statistics are turned off
@@ -105,7 +106,7 @@ class Definitions:
         context.notice(f"{cause}, so only the queues that Plait has or --only names are found")
         for name in sorted(names - self._queues.keys()):
             try:
-                if self._rabbitmq.inspect(name) is None:
+                if self._rabbitmq.inspect(name) is None:  # RabbitMQ has no such queue
                     continue
                 if name in in_plait:
                     self._queues[name] = queue_in_plait(name, context.local[name])
@@ -131,7 +132,7 @@ class Definitions:
                     channel.queue_declare(name, arguments=arguments, **flags)
             except exceptions.ChannelClosedByBroker as error:
                 difference = _DIFFERENCE.search(error.reply_text)
-                if difference is None:
+                if difference is None:  # another refusal, as for lack of the `configure` permission
                     break
                 argument, text, amqp_type = difference.groups()
                 if argument in flags:
@@ -153,6 +154,7 @@ class Definitions:
         self._note_removed(bindings)
         refused = {}
         for name in names:
+            # Without the export, the bindings of a dead-letter exchange are unknown, and cannot be created.
             if not exported and self._needs_unknown_route(name):
                 refused[name] = f"its expired messages would have no route in Plait; {IMPORT_ADVICE}"
                 self._context.notice(f"queue {name}: {refused[name]}")

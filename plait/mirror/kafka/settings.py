@@ -80,20 +80,25 @@ def _from_jaas(jaas: str) -> dict[str, str]:
 
 def _from_java(properties: dict[str, str]) -> dict[str, str]:
     """Translate the Java client's properties to librdkafka's."""
-    properties |= _from_jaas(_unescape(properties.pop("sasl.jaas.config", "")))
+    # The JAAS text is escaped twice: as a value in a properties file, and again inside its own quotes.
+    jaas = _unescape(properties.pop("sasl.jaas.config", ""))
+    properties |= _from_jaas(jaas)
     if properties.pop("ssl.truststore.type", "") == "PEM" and "ssl.truststore.location" in properties:
         properties["ssl.ca.location"] = properties.pop("ssl.truststore.location")
     if properties.get("ssl.keystore.type") == "PEM" and "ssl.keystore.location" in properties:
+        # A PEM keystore is one file with both the key and the certificate.
         properties["ssl.key.location"] = properties.pop("ssl.keystore.location")
         properties["ssl.certificate.location"] = properties["ssl.key.location"]
-    if properties.get("ssl.endpoint.identification.algorithm") == "":
+    if properties.get("ssl.endpoint.identification.algorithm") == "":  # Java's way to skip the host name check
         properties["ssl.endpoint.identification.algorithm"] = "none"
     return {name: value for name, value in properties.items() if name not in _JAVA_ONLY}
 
 
 def connection_settings(endpoint: Endpoint) -> dict[str, str]:
     settings = {"client.id": "plait-mirror", **endpoint.options}
-    if settings.pop("ssl.truststore.location", "") and not endpoint.tls_ca:
+    # `_from_java` has renamed this setting for a PEM file, so what is left is a truststore in a Java format.
+    java_truststore = settings.pop("ssl.truststore.location", "")
+    if java_truststore and not endpoint.tls_ca:
         raise BadRequest(
             "a Java truststore cannot be read; export it with `keytool -list -rfc`, and pass --tls-ca"
         )

@@ -4,8 +4,9 @@ A shard is one of several node processes on a host. The supervisor has no thread
 fork them. It imports the server's code first, so the shards share that memory, and a restarted shard runs the same
 version as the others.
 
-The rule for deleting: a shard's directory goes only after the first shard has reported that the cluster removed
-the node whose identity is stored there. The first shard's directory is the host's, and is never deleted.
+Each shard has a data directory, which stores its node's identity. The supervisor deletes that directory only after
+the first shard (number 0) has reported that the cluster removed the node. The first shard uses the host's data
+directory itself, which is never deleted.
 """
 
 from __future__ import annotations
@@ -68,6 +69,7 @@ class Supervisor:
         self._shards = {number: ShardProcess(number) for number in numbers}
         self._signals, self._wakeup = socket.socketpair()
         self._has_started = False
+        """Whether the host's startup is over: all shards have been ready at once."""
         self._exit_code: int | None = None
         """Set once the host is stopping."""
 
@@ -111,9 +113,8 @@ class Supervisor:
                 except OSError as error:
                     if not self._has_started:
                         raise
-                    _logger.error(
-                        "cannot start a shard", shard=shard.number, why=str(error), retry_s=shard.back_off()
-                    )
+                    retry_s = shard.back_off()  # schedules the next attempt
+                    _logger.error("cannot start a shard", shard=shard.number, why=str(error), retry_s=retry_s)
         waits = [shard.start_at_s - time.monotonic() for shard in self._shards.values() if not shard.pid]
         return max(0, min(waits, default=HEARTBEAT_S))
 
@@ -129,13 +130,14 @@ class Supervisor:
         plan = replace(self._plan, addresses=self._ports.addresses[number])
         siblings = tuple(identity.node_id for other, identity in self._identities().items() if other != number)
         shard = Shard(number, count, siblings, self._shared_native_address())
-        others = [
+        sockets_to_close = [  # the forked child inherits them
             self._signals,
             self._wakeup,
             *(running.connection for running in self._running() if running.connection),
         ]
         process.start(
-            lambda link: self._run_shard(settings, plan, SupervisorLink(shard, self._ports.reserved, link)), others
+            lambda link: self._run_shard(settings, plan, SupervisorLink(shard, self._ports.reserved, link)),
+            sockets_to_close,
         )
 
     def _shared_native_address(self) -> str:
@@ -145,7 +147,7 @@ class Supervisor:
             return ""
         host, port = advertised
         _, bound_port = self._ports.shared["native"]
-        return join_address(host, port or bound_port)
+        return join_address(host, port or bound_port)  # port 0 means that the OS has chosen one
 
     def _identities(self) -> dict[int, NodeIdentity]:
         """Return the stored identity of each shard that is in the same cluster as the first, by shard number.
@@ -199,7 +201,7 @@ class Supervisor:
 
     def _on_message(self, shard: ShardProcess, message: Message | None) -> None:
         shard.missed_heartbeats = 0
-        if message is None:
+        if message is None:  # the connection has ended, so the process has exited
             self._on_exit(shard, shard.reap())
         elif isinstance(message, Started):
             shard.ready = message.ready
@@ -211,22 +213,26 @@ class Supervisor:
             self._announce()
         elif isinstance(message, Stopping):
             shard.is_stopping = True
-            if message.is_removed and shard.number == 0:
+            if message.is_removed and shard.number == 0:  # without its first shard, the whole host stops
                 self._stop(exit_codes.DONE)
 
     def _on_exit(self, shard: ShardProcess, code: int) -> None:
-        if self._exit_code is not None:
-            is_clean = code in (exit_codes.DONE, -signal.SIGTERM)  # a negative code is the killing signal
+        """Handle a shard's exit. A negative `code` is minus the number of the signal that killed it."""
+        if self._exit_code is not None:  # the host is stopping, and exits with the code of the first failure
+            is_clean = code in (exit_codes.DONE, -signal.SIGTERM)
             if not is_clean and self._exit_code == exit_codes.DONE:
                 self._exit_code = code if code > 0 else exit_codes.FAILED
         elif code > 0 and not self._has_started:
+            # It failed during the host's startup. Do not restart it: `_stop_if_start_failed` decides what follows.
             shard.start_failure = code
             shard.start_at_s = math.inf
         elif code == exit_codes.DONE:  # it was removed, or stopped by a signal
-            _logger.info("shard stopped", shard=shard.number, restart_s=shard.back_off())
+            restart_s = shard.back_off()  # schedules the restart
+            _logger.info("shard stopped", shard=shard.number, restart_s=restart_s)
         else:
             cause = {"code": code} if code > 0 else {"signal": signal.strsignal(-code)}
-            _logger.error("shard exited", shard=shard.number, **cause, restart_s=shard.back_off())
+            restart_s = shard.back_off()
+            _logger.error("shard exited", shard=shard.number, **cause, restart_s=restart_s)
 
     def _on_signal(self, number: int) -> None:
         if number == signal.SIGHUP:
@@ -258,7 +264,11 @@ class Supervisor:
             shard.send_signal(number)
 
     def _release_stopping(self) -> None:
-        """Let stopping shards close. When the host stops, they wait until no other one has clients."""
+        """Let the shards that have reported `Stopping` close their nodes.
+
+        Such a shard has no clients left, and waits for this permission. If it stops alone, it gets it at once. If
+        the whole host stops, the shards get it only when all of them have reported.
+        """
         running = self._running()
         if self._exit_code is None or all(shard.is_stopping for shard in running):
             for shard in running:

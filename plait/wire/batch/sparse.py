@@ -3,10 +3,10 @@
 As with Kafka's log cleaner, the base offset and last offset delta are kept, so the batch covers the same offset
 range with a lower record count.
 
-A batch that is large when decompressed is read in several "sections", so that it is never in memory at once.
+A batch that is large when decompressed is read in several "sections", so that it is never all in memory at once.
 
-The rule for deleting: `retain_records` removes a record only if its offset is in none of the ranges to keep, and
-never changes a control batch.
+`retain_records` removes a record only if its offset is in none of the ranges to keep. It never changes a control
+batch.
 """
 
 from __future__ import annotations
@@ -91,7 +91,8 @@ def retain_records(
 
     parts = sections(buffer, header, max_bytes)
     body, section_header = next(parts)
-    if section_header is header:  # only a batch's sole section comes with the batch's own header
+    # If the whole batch fits in one section, `sections` yields the very header object that it was given.
+    if section_header is header:
         count, data = _retain(body, header, kept)
         return None if count == header.count else _with_header(header, compress(header.compression, data), count)
     # Several sections are compressed as a stream. `count` is complete only after this loop.
@@ -133,6 +134,7 @@ def _retain(body: Buffer, header: BatchHeader, kept: Sequence[tuple[int, int]]) 
     chunks: list[memoryview] = []
     count = 0
     base = header.base_offset
+    # Go through the kept ranges that overlap the section, and copy the records of each as one slice.
     first_overlapping = bisect_left(kept, base + deltas[0], key=_last_offset)
     for at in range(first_overlapping, len(kept)):
         first, last = kept[at]
