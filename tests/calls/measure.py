@@ -55,7 +55,7 @@ class Cost:
 
 
 def measure(cluster, path, rounds=ROUNDS):
-    """Return the cheapest round, which is the one that timers disturbed least."""
+    """Return the round that timers disturbed least: the cheapest of those within both caps, if any is."""
     costs = []
     with path.setup(cluster) as run_round:
         for _ in range(WARM_UP_ROUNDS):
@@ -64,7 +64,8 @@ def measure(cluster, path, rounds=ROUNDS):
         while len(costs) < (rounds if any(cost.is_within(path) for cost in costs) else ROUNDS_MAX):
             requests = run_round()
             costs.append(Cost({name: count / requests for name, count in cluster.take_calls().items()}))
-    return min(costs, key=lambda cost: cost.calls)
+    within_caps = [cost for cost in costs if cost.is_within(path)]
+    return min(within_caps or costs, key=lambda cost: cost.calls)
 
 
 def repeat(times, request):
