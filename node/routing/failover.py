@@ -26,10 +26,10 @@ async def through_failover(
         try:
             return await attempt()
         except PlaitError as error:
-            if not is_transient(error):
-                raise
+            if not error.retriable:
+                raise  # an answer, such as NotFound, and not a refusal
             if isinstance(error, OutcomeUnknown):
                 unknown = error
-            if clock.monotonic_ns() >= until_ns or gives_up(error):
+            if not is_transient(error) or clock.monotonic_ns() >= until_ns or gives_up(error):
                 raise unknown or error  # a later refusal must not hide that an attempt may have succeeded
         await clock.sleep_ms(RETRY_MS)
