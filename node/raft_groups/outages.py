@@ -127,6 +127,7 @@ class Outages(Actor):
         unreachable = self.unreachable_nodes()
         if not unreachable:
             self._answers.clear()
+            self._update_bridges()  # a node that is removed while it is down causes no `_node_changed`
             return
         if self._catalogue.features >= LEVEL_7:  # older nodes do not serve CHANNEL
             for peer in self._peers_to_ask():
