@@ -114,7 +114,8 @@ def parse_endpoint(url: str) -> Endpoint:
     if len(hosts) > 1 and scheme.protocol in ("redis", "sqs"):
         raise BadRequest("only Kafka and AMQP URLs can list several hosts")
     user, _, password = (parts["login"] or "").partition(":")
-    options = dict(parse_qsl(parts["query"] or ""))
+    query = (parts["query"] or "").replace("+", "%2B")  # a + in a password is no space, as it would be in a form
+    options = dict(parse_qsl(query))
     return Endpoint(
         scheme.protocol, hosts, scheme.has_tls, path, unquote(user), unquote(password), options=options
     )

@@ -17,6 +17,10 @@ isolation.level=read_uncommitted
 """
 
 
+def test_url_keeps_a_plus_in_an_option():
+    assert parse_endpoint("kafka://h?sasl.password=a+b%20c").options == {"sasl.password": "a+b c"}
+
+
 def test_url_shows_no_login():
     endpoint = parse_endpoint("amqps://app:hunter%2F2@a,[::1]:7/%2Fshop?heartbeat=5")
     assert (endpoint.url, endpoint.password) == ("amqps://a:5671,[::1]:7/%2Fshop", "hunter/2")
