@@ -146,7 +146,9 @@ class Groups:
             if in_target == commit:
                 continue
             # The mirror may lower an offset that it wrote itself, to follow a reset at the source.
-            is_from_mirror = in_target == self._copied.get((group, partition))
+            # Only offsets are compared, because some logins cannot write the metadata.
+            copied = self._copied.get((group, partition))
+            is_from_mirror = in_target is not None and copied is not None and in_target.offset == copied.offset
             if in_target is None or in_target.offset < commit.offset or is_from_mirror:
                 request[partition] = commit
             elif in_target.offset > commit.offset:
