@@ -142,6 +142,13 @@ def test_cursor_of_a_deleted_topic_is_refused():
         trio.run(scan, source, "name", 2, 1, Query(1, "tail", after=page_of(source, Query(1)).tail))
 
 
+def test_tail_of_a_later_page_repeats_nothing():
+    source = Partitions([[record(offset, 1) for offset in range(count)] for count in (4, 2)])
+    second = page_of(source, Query(9, "offset", after="1:0"))
+    assert len(second.messages) == 2
+    assert not page_of(source, Query(9, "tail", after=second.tail)).messages
+
+
 def test_scan_max_ends_a_page_early():
     source = Partitions([[record(offset, 1) for offset in range(5_000)]])
     assert 0 < page_of(source, Query(1, "newest", Search(text=b"absent"), scan_max=100)).scanned < 500
