@@ -81,7 +81,7 @@ class Keys:
         previous = self._value(names[0], now_ms) if command.wants_previous else None
         deadlines = {name: self._new_deadline(command, name, now_ms) for name in names}
         matched = [name for name in names if self._matches(command, name, deadlines[name], now_ms)]
-        if command.action == "set":
+        if command.action == "set" and matched:
             self._check_room(matched, command.value)
         for name in matched:
             if command.action == "set":

@@ -39,6 +39,13 @@ def test_repeated_request_keeps_its_first_outcome():
     assert harness.catalogue.keys.strings == {"a": b"second"}
 
 
+def test_a_set_that_matches_nothing_needs_no_room(monkeypatch):
+    harness = modern()
+    harness.value(change("set", "a", value=b"first"))
+    monkeypatch.setattr(keys, "STRINGS_BYTES_MAX", 1)  # a new namespace can lengthen names beyond the limit
+    assert outcome(harness, change("set", "a", value=b"second", conditions=["absent"])) == (0, None)
+
+
 def test_request_older_than_the_kept_outcomes_is_refused(monkeypatch):
     monkeypatch.setattr(keys, "OUTCOMES_BYTES_MAX", 2 * keys.ENTRY_BYTES)
     harness = modern()
