@@ -72,6 +72,8 @@ def load_contexts() -> Contexts:
 
 def save_contexts(contexts: Contexts) -> None:
     """Replace the file atomically with one that only the user can read. Raises ContextError."""
+    if not contexts_path().is_absolute():
+        raise ContextError("there is no home directory to save contexts in; set XDG_CONFIG_HOME to a directory")
     path = Path(os.path.realpath(contexts_path()))  # keep a link into a dotfiles repository
     temporary = path.with_suffix(f".{os.getpid()}.tmp")
     try:

@@ -64,6 +64,15 @@ def test_only_use_selects_a_context():
     assert "secret" not in contexts_path().read_text()
 
 
+def test_nothing_is_saved_without_a_home_directory(tmp_path, monkeypatch, capsys):
+    monkeypatch.delenv("XDG_CONFIG_HOME")
+    monkeypatch.setattr(os.path, "expanduser", lambda path: path)
+    monkeypatch.chdir(tmp_path)
+    assert context("add", "other", "--server", OTHER) != 0
+    assert "XDG_CONFIG_HOME" in capsys.readouterr().err
+    assert not (tmp_path / "~").exists()
+
+
 def test_passwords_are_private(capsys):
     assert contexts_path().stat().st_mode & 0o777 == 0o600
     for command in (["list"], ["list", "--json"], ["show", "prod"], ["show", "--context", "prod", "--json"]):
