@@ -114,17 +114,17 @@ class Brokers:
 
     def wait_quiesced(self) -> list[int]:
         """Wait until all replicas are idle and stop Raft heartbeats. Return their count per node."""
-        counts: list[tuple[int, int]] = []
+        counts: list[tuple[float, float]] = []
 
         def condition() -> bool:
             nonlocal counts
             asleep = self.scrape("plait_raft_asleep_replicas")
             totals = self.scrape("plait_raft_replicas")
-            counts = [(int(quiesced), int(total)) for quiesced, total in zip(asleep, totals, strict=True)]
+            counts = list(zip(asleep, totals, strict=True))
             return all(quiesced == total for quiesced, total in counts)
 
         self._wait_until(condition, lambda: f"the (quiesced, total) replica counts are {counts}")
-        return [quiesced for quiesced, _ in counts]
+        return [int(quiesced) for quiesced, _ in counts]
 
     def wait_idle(self) -> None:
         """Wait until no node has background work left. Raises BrokerFailed."""
