@@ -42,6 +42,7 @@ def purge(shared: SharedSubscription, log_time_ms: int, first: int, before: int,
     resume_at = before
     if first < window.end:
         resume_at = min(before, shared.chunk_end(first, PURGE_RUNS_MAX))
+    assert first < resume_at <= before, "a step must make progress, and stop at the purge's bound"
     last = resume_at - 1
     window.ready.remove(first, last)  # cheaper than removing run by run
     dropped_count = shared.drop(log_time_ms, first=first, last=last, leased=leased)
@@ -77,6 +78,7 @@ def _sweep(shared: SharedSubscription, before: int, leased: bool) -> int | None:
     if window.end < before:  # these records were never delivered
         extend(dropped, window.end, before - 1)
     for first, last in dropped:
+        assert last < before, "a purge must not drop a record at or after its bound"
         shared.history.record(DROPPED, first, last)
     new_end = max(before, window.end)
     old_backlog = shared.backlog_records(new_end)

@@ -57,6 +57,7 @@ def _end_in_partition(partition: ReplayedPartition, committed: set[tuple[int, in
     for producer_id, transaction in list(state.transactions.open.items()):
         serial = transaction.epoch  # despite its name, this field holds the whole serial
         commits = (producer_id, serial) in committed
+        assert commits or not transaction.committed, "recovery must not abort a committed transaction"
         is_undecided = transaction.committed is None
         if is_undecided and not commits:
             partition.aborted_records += transaction.published

@@ -1,7 +1,8 @@
 """Decides whether a host is slow, for how long it stays set aside, and which hosts may be set aside together.
 
 A host that is *set aside* hands its leaderships to others. Rules:
-- A host is slow only in comparison with a majority of the hosts. If all are slow, none is set aside.
+- A host is slow only in comparison with a majority of the hosts that report delays. If all are slow, none is set
+  aside.
 - At most a minority of the hosts is set aside.
 - A host that is set aside still votes and replicates, and leads what no other can. So a wrong judgement costs
   only speed.

@@ -191,6 +191,7 @@ class Follower:
                 if section.name not in begun_names or _has_changed(section, previous, backup)
             ]
         self._loaded = None  # if loading fails midway, the standby matches no checkpoint
+        assert survey.reached <= number or not is_automatic, "only the operator may take a standby back"
         await loader.drop_others(target.loading, survey.misfits)
         await loader.put_entries("definitions", topics)
         await loader.put_messages(sections)

@@ -243,6 +243,7 @@ class Importer:
 
     def _proposals(self, page: Page, hold: bool) -> list[Proposal]:
         """Return the log entries for the parts of a page that are not imported yet."""
+        assert self._partition.publishes.proposed_next == 0, "an import must not replace published messages"
         progress = self._partition.state.imported
         proposals = []
         if not progress.is_active:

@@ -45,10 +45,14 @@ class QueueRetention:
 
     def check(self, log_time_ms: int) -> None:
         due_ms = self.next_ms()
-        if due_ms is None or due_ms > log_time_ms:
+        max_age_ms = self._max_age_ms()
+        if due_ms is None or max_age_ms is None or due_ms > log_time_ms:
             return
         self._not_before_ms = log_time_ms + CHECK_INTERVAL_MS
-        before = self._state.time_index.trim_point(log_time_ms, self._max_age_ms(), None)
+        time_index = self._state.time_index
+        before = time_index.trim_point(log_time_ms, max_age_ms, None)
+        youngest_age_ms = log_time_ms - time_index.stored_by_ms(before - 1)
+        assert youngest_age_ms >= max_age_ms, "retention must not discard a message early"
         first = self._first_unlocked(before)
         if first < before:
             self._purge(first, before)
