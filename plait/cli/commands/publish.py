@@ -89,7 +89,7 @@ def publish(
         return usage_error(problem)
     try:
         headers = [*(parse_header(text) for text in header or ()), *delivery.headers()]
-        descriptor = _open_input(from_)
+        descriptor = None if from_ is None else _open_input(from_)
     except (ValueError, OSError) as error:
         return usage_error(str(error))
     except BadRequest as error:
@@ -98,7 +98,7 @@ def publish(
     value = None if tombstone else os.fsencode(message or "")
     # Without --from, `template` is the one message to publish. With --from, each line replaces its value.
     template = None if ndjson else Message(value, key=key_bytes, headers=headers)
-    file = InputFile(descriptor, template, partition, BATCH_BYTES if batch in (None, NOT_GIVEN) else batch)
+    batch_bytes = BATCH_BYTES if batch in (None, NOT_GIVEN) else batch
 
     async def work(client: Client) -> None:
         destination = await client._open_existing(target)
@@ -109,10 +109,11 @@ def publish(
                 f"{', '.join(name.removeprefix('plait.') for name in ignored)}; "
                 "publish to a queue to use delivery options"
             )
-        if from_ is None and template is not None:
+        if descriptor is None:
+            assert template is not None, "--ndjson requires --from"
             await _publish_one(destination, template, partition, options)
         else:
-            await _publish_file(destination, file, options)
+            await _publish_file(destination, InputFile(descriptor, template, partition, batch_bytes), options)
 
     return with_client(options, work)
 
@@ -285,8 +286,10 @@ def _warn_unknown(names: list[str], number: int, warned: set[str]) -> None:
             )
 
 
-def _open_input(path: str | None) -> int:
-    if path is None or path == STANDARD_INPUT:
+def _open_input(path: str) -> int:
+    if path == STANDARD_INPUT:
+        if sys.stdin is None:
+            raise ValueError("standard input is closed; pass a file to --from")
         return sys.stdin.fileno()
     return os.open(expand_home(path), os.O_RDONLY | getattr(os, "O_BINARY", 0))  # Windows defaults to text mode
 
