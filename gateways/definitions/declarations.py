@@ -140,6 +140,8 @@ class Declarations:
         if misplaced:
             raise BadRequest(f"a {self._kind} in a file cannot have {min(misplaced)}")
         check_applicable(self._kind, own)
+        if own.get("replicas") is None:  # null counts as left out, because a number cannot be unset again
+            own.pop("replicas", None)
         return own
 
     def _declared(self, body: Table, queue_type: str | None) -> Table:
