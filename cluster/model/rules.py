@@ -118,7 +118,8 @@ def queue_rules(attributes: Attributes, strict_priorities: bool = False) -> Rule
     common = _common_rules(attributes)
     overflow = _argument(attributes, "x-overflow")
     queue_type = _argument(attributes, "x-queue-type")
-    if queue_type == "quorum" and overflow == "reject-publish":  # only then does RabbitMQ offer a choice
+    # RabbitMQ lets only a quorum queue that rejects publishes choose its dead-letter strategy.
+    if queue_type == "quorum" and overflow == "reject-publish":
         strategy = _argument(attributes, "x-dead-letter-strategy")
     elif common["by_amqp"]:
         strategy = "at-most-once"

@@ -177,7 +177,7 @@ class TransactionTable:
     """The transactions of one coordinator partition, by transactional id."""
 
     limits = LIMITS
-    """The size limits in force for the command that is being applied."""
+    """The size limits in force for the command that is being applied. The coordinator sets them beforehand."""
 
     def __init__(self) -> None:
         self._by_name: OrderedDict[str, Transaction] = OrderedDict()  # longest idle first
@@ -186,6 +186,7 @@ class TransactionTable:
         self.active: dict[str, None] = {}
         """Ids whose transaction the leader must still time out or complete."""
         self._views: TableViews[str] = TableViews()
+        """The snapshots in progress. `before_change` lets them copy a row before it is modified."""
 
     def __len__(self) -> int:
         return len(self._by_name)
@@ -420,9 +421,10 @@ class TransactionTable:
         """
         transaction = self._by_name.get(command.name)
         held = ProducerEpoch(command.producer_id, command.epoch)
+        # A request is a retry if its id and epoch are in `previous`, unless the state is IDLE: then InitProducer
+        # has set `previous`, and there is no decision to repeat.
         if transaction is None or transaction.previous != held or transaction.state == IDLE:
-            # This is not a retry, so it decides the transaction. A retry has the epoch in `previous`. But in the
-            # state IDLE, InitProducer has set `previous`, and there is no decision to repeat.
+            # This is not a retry, so it decides the transaction.
             transaction = self._of_producer(command)
             if transaction.is_decided:
                 raise finishing_error(command.name)
@@ -440,6 +442,7 @@ class TransactionTable:
                 raise _fenced_error(command.name, transaction, command.epoch)
             raise _state_error(command, transaction)
         if transaction.successor is None:
+            # `next_id` is the same producer id, or a new one once the old id has used up its epochs.
             is_exhausted = command.epoch == EPOCH_MAX
             transaction.successor = ProducerEpoch(command.next_id, 0 if is_exhausted else command.epoch + 1)
         return transaction.decision

@@ -267,7 +267,7 @@ class Connection:
                 # Some protocols still answer a client that has stopped sending. Then wait until the session
                 # closes itself, which cancels `_reading`.
                 if not session.closing and self._owner.answers_after_eof(session):
-                    await trio.Event().wait()
+                    await trio.Event().wait()  # never set; only the cancellation ends this
             if session.closing and not self._is_aborted:
                 with trio.move_on_after(self._owner.limits.shutdown_flush_s):
                     await flushed.wait()
@@ -306,7 +306,7 @@ class Connection:
                 def on_data(data: bytes) -> bool:
                     """Process input, and return whether to keep reading."""
                     self._silent_checks = 0
-                    if session.throttle_ms:
+                    if session.throttle_ms:  # keep the input; `_read` feeds it after the throttle time
                         self._unread += data
                         return False
                     self._feed(session, data)
@@ -448,7 +448,7 @@ class Connection:
                 # Some protocols discard the output, and go on to process the input that has already arrived.
                 if not (self._session and self._owner.reads_after_failed_write(self._session)):
                     raise
-        if self._sending.cancelled_caught:
+        if self._sending.cancelled_caught:  # the write timed out
             raise trio.TooSlowError
 
     def _update_send_timeout(self) -> None:

@@ -106,14 +106,15 @@ async def _change_each(
         try:
             results.append(await change(edit, grants, item))
         except (KafkaError, PlaitError) as error:
-            results.append(request.failure(_refusal(error.message) if isinstance(error, NameInvalid) else error))
+            reported = _refusal(error.message) if isinstance(error, NameInvalid) else error
+            results.append(request.failure(reported))
     return results
 
 
 async def _create(edit: AclEditor, _: dict[str, Grant], creation: Any) -> Response:
     rule = _rule(creation)
     user = creation.principal.removeprefix(USER)
-    remove = False
+    remove = False  # `edit` adds the rule
     await edit(EVERYONE if user == "*" else user, "acls", rule, remove).wait()
     return {}
 
@@ -222,6 +223,7 @@ def _matches(acl: Acl, acl_filter: Any) -> bool:
 
 
 def operation_bits(operations: Iterable[str]) -> int:
+    """Return Kafka's `authorized_operations` field, which has the bit of each operation's code set."""
     return sum(1 << OPERATIONS[operation] for operation in operations)
 
 

@@ -1,4 +1,8 @@
-"""XDELEX and XACKDEL: deletes that take account of consumer groups."""
+"""XDELEX and XACKDEL: deletes that take account of consumer groups.
+
+A group *references* the entries that it has pending or has not read yet. KEEPREF deletes an entry but leaves it
+pending, DELREF also removes it from the pending lists, and ACKED deletes it only if no group references it.
+"""
 
 from __future__ import annotations
 
@@ -78,4 +82,5 @@ def _parse(options: list[bytes]) -> tuple[References, list[bytes]]:
     return references or References.KEEP, ids
 
 
+# The numbers are arities, as in Redis: -5 means at least five arguments, including the command's name.
 HANDLERS: Handlers = {"XDELEX": Command(delete, -5), "XACKDEL": Command(ack_and_delete, -6)}

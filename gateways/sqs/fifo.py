@@ -107,7 +107,7 @@ async def originals(
     results = []
     for values, dedup_id in zip(headers, dedup_ids, strict=True):
         offset, message_id = remembered[dedup_id]
-        if not message_id:
+        if not message_id:  # the queue remembers no id for the first message, so use this message's own
             message_id = (values.get(MESSAGE_ID) or b"").decode()
         results.append((message_id, sequence_number(offset)))
     return results

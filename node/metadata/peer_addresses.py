@@ -1,4 +1,4 @@
-"""Keep the peer links in sync with the nodes in the catalogue.
+"""Keep the peer links in sync with the nodes in the catalogue, the cluster's replicated metadata.
 
 Addresses are also saved in the identity file, because a starting node needs a peer to get the current catalogue.
 """
@@ -57,7 +57,8 @@ class PeerAddresses:
             if node.node_id != own_id and node.peer and address != self._known.get(node.node_id):
                 self._connect(node.node_id, address)
         # A peer that the catalogue lacks was either removed, or is too new to be listed here.
-        unlisted = sorted(self._known.keys() - catalogue.hosts_by_node().keys())
+        listed = catalogue.hosts_by_node().keys()  # the ids of all nodes
+        unlisted = sorted(self._known.keys() - listed)
         for node_id in filter(catalogue.node_was_removed, unlisted):
             del self._known[node_id]
             self.announced.pop(node_id, None)

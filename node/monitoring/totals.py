@@ -40,6 +40,7 @@ class PartitionSum(Struct):
         self.backlog_records += state.backlog_records()
         self.backlog_bytes += state.backlog_bytes()
         self.archived_bytes += state.archived_bytes()
+        # `state.shared` has the subscriptions whose consumers compete for messages. A queue has exactly one.
         for name, shared in state.shared.items():
             # A soft lease is a delivery that only the leader's memory records so far.
             self.leased += shared.window.leased_count + partition.dispatcher.soft.records(name)

@@ -60,7 +60,8 @@ class LeaderCache:
         if isinstance(term, int) and isinstance(leader, int) and leader not in (0, node):
             self._table.record_hint(group, Leader(leader, term))
         elif leader == node:
-            self._table.confirm(group, node, term)  # the node leads, but in a later term than requested
+            # The node names itself: it still leads, but in a later term than the request had. Cache it again.
+            self._table.confirm(group, node, term)
 
     def invalidate(self, group: int, node: int) -> None:
         """Invalidate the cached leader if it is `node`."""

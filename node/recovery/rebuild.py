@@ -83,6 +83,7 @@ class Survivor:
     def has_end_of(self, group: int) -> bool:
         """Return whether the group's log is known to end with the last entry that this node synced."""
         logs = self._logs_by_group.get(group, [])
+        # Damage of the kind "lost" may have erased even the knowledge that an acknowledged entry existed.
         return bool(logs) and not self.store.may_lack_end and all(log.damage_kind != "lost" for log in logs)
 
     @cached_property
@@ -97,7 +98,10 @@ class Recovery:
     """The state of the new cluster. `plan` builds it in memory, and `write` stores it."""
 
     def __init__(self, hosts: Sequence[Survivor], shards: Sequence[Survivor] = ()) -> None:
-        """The new node takes the id of the first host. Raises BadRequest if the directories' clusters differ."""
+        """`hosts` has each surviving host's main data directory, and `shards` those of the further shards.
+
+        The new node takes the id of the first host. Raises BadRequest if the directories' clusters differ.
+        """
         self._survivors = [*hosts, *(shard for shard in shards if shard.identity or shard.store.logs)]
         _check_same_cluster(hosts, shards)
         logs = _nonempty_logs(self._survivors)
@@ -212,13 +216,15 @@ class Recovery:
             state = partition.state
             await _copy_batches(writer, group, partition.source, state.live_entries(), on_copied)
             index = self._last_index(partition.source)
-            self._add_snapshot(writer, group, index, max(0, state.next_offset - 1), state.snapshot())
+            last_offset = max(0, state.next_offset - 1)
+            self._add_snapshot(writer, group, index, last_offset, state.snapshot())
         for group, (strings, source) in self._strings.items():
             await _copy_batches(writer, group, source, strings.live_entries(), on_copied)
             index = self._last_index(source)
-            self._add_snapshot(writer, group, index, strings.next_offset - 1, run_steps(strings.snapshot()))
+            last_offset = strings.next_offset - 1  # never negative, because these offsets begin at 1
+            self._add_snapshot(writer, group, index, last_offset, run_steps(strings.snapshot()))
         await writer.finish()
-        write_identity(environment.disk, self._identity)
+        write_identity(environment.disk, self._identity)  # `_fork` has created it
 
     # Replay
 
@@ -285,6 +291,7 @@ class Recovery:
                 if await holds_strings(source):
                     self._orphan_strings = source
                 else:
+                    # Assume a topic. If the log has a snapshot, that says whether it is a queue after all.
                     orphans[group] = await replay_partition(source, is_queue=False)
         return orphans
 
@@ -432,6 +439,7 @@ class Recovery:
         return report
 
     def _last_index(self, source: SurvivingLog | None) -> int:
+        """Return the Raft index for a group's new snapshot. A group without a log begins at the first index."""
         return source.log.last_index if source is not None else 1
 
     def _add_snapshot(self, writer: StoreWriter, group: int, index: int, last_offset: int, state: bytes) -> None:

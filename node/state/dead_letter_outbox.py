@@ -10,6 +10,7 @@ in the log. After a change, the pinned queue may already have stored the head. I
 is sent the head again until it has stored or refused it. Only then does the new target get anything.
 
 With a dead-letter exchange, records move from the outbox's FIFO to `routed` once their targets are chosen.
+A *redrive*, which moves dead letters out of their queue again, sends them through an outbox too.
 
 A message has left a queue "unseen" if no consumer received it there or anywhere since, as when it expired. If it
 would be dead-lettered back into such a queue, it is in a cycle, and is not sent.
@@ -173,7 +174,7 @@ class Outbox:
         A redrive, which returns dead letters to their source, finds the subscription through that id.
         """
         self._unpin(queue)
-        has_recorded_target = self.target.version != 0
+        has_recorded_target = self.target.version != 0  # the version is 0 until the first call
         if has_recorded_target and queue != self.target.queue:
             self.epoch = (self.epoch + 1) % EPOCHS
             self.moved = 0
@@ -184,7 +185,7 @@ class Outbox:
 
         Does nothing if `queue` is no longer the target.
         """
-        if self.target.queue in ("", queue):
+        if self.target.queue in ("", queue):  # "" means that the log records no target, so any queue is accepted
             self.pinned = queue.removeprefix(VIA_EXCHANGE)  # empty for an exchange, which is not pinned
             self.former = None
 
@@ -499,6 +500,7 @@ async def pack_head(
             offset = record.offset + 1
             if builder.size_bytes >= MOVE_BYTES:
                 break
+        # If the batch has room and the rest of the head is not cached, load it for the next round.
         if builder.size_bytes < MOVE_BYTES and first_uncached <= head.last:
             await source.load(first_uncached)
     batch = builder.build() if sending else b""
@@ -520,6 +522,7 @@ def _cached_records(source: RecordCache, first: int, last: int) -> tuple[Iterabl
         runs, first_uncached = source.runs(first, last)
     except BatchInvalid:
         first_uncached = min(last, source.end_of(first)) + 1
+        # Each placeholder has no timestamp (-1), no key and an empty value.
         return (Record(offset, -1, None, b"") for offset in range(first, first_uncached)), first_uncached
     return chain.from_iterable(map(_repaired_records, runs)), first_uncached
 
@@ -543,5 +546,5 @@ def _repaired_records(run: RecordRun) -> Iterator[Record]:
         except BatchInvalid:
             record = Record(record.offset, record.timestamp_ms, record.key, record.value)
         if not -1 <= record.timestamp_ms <= TIMESTAMP_MS_MAX:
-            record.timestamp_ms = -1
+            record.timestamp_ms = -1  # no timestamp
         yield record

@@ -97,6 +97,7 @@ class SortedInts:
             index = 0
         block = self._blocks[index]
         position = bisect_right(block, number)
+        # `position` is at least 1, because the block starts at or below `number`.
         is_present = block[position - 1] == number  # also true for a new minimum, which was added above
         if not is_present:
             block.insert(position, number)

@@ -86,7 +86,7 @@ class Archive:
             has_more = len(names) == PAGE_NAMES
             if numbers or not has_more:
                 return numbers, has_more
-            cursor = max(names)
+            cursor = max(names)  # a full page had only names that are not checkpoints, so read on
 
     async def numbers(self) -> list[int]:
         """List every checkpoint. The cost grows with the archive, so periodic work must not call this."""

@@ -185,6 +185,7 @@ class Host:
         ready = self._ready
         until_ns = self.clock.monotonic_ns() + HOLD_NS
         actors_left = ACTORS_PER_YIELD
+        # Each round runs the actors that were ready when it began. The clock is read only between rounds.
         while ready:
             count = min(len(ready), actors_left)
             actors_left -= count

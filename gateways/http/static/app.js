@@ -75,6 +75,7 @@ function App() {
   if (session.login_required && !session.user) return html`<${Login} />`;
   // The key discards a page's state, such as an open dialog, when the address names another object.
   const key = address(route.path, { namespace: route.query.namespace });
+  // If other machines can use this console without a login, `session.exposure` says what they can do.
   return html`
     <button class="skip" onClick=${() => document.querySelector("main").focus()}>Skip to content</button>
     <div class="shell ${session.read_only ? "read-only" : ""}">

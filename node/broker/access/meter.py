@@ -61,7 +61,7 @@ class Meter:
         self._slow_reads: Callable[[int], None] | None = None
         self._paused: tuple[int, str] | None = None  # (until when, the key of the last publish)
         self._rates: dict[tuple[str, str], list[tuple[Holder, Rate]]] = {}  # by (quota, key)
-        self._revision = -1
+        self._revision = -1  # the `usage.revision` for which `_rates` is valid; a change of metadata raises it
         # The publishes that wait out a debt, as (when each may start, the promise that starts it). It is None
         # while no `_release` task runs.
         self._waiting: deque[tuple[int, Promise[None]]] | None = None
@@ -90,7 +90,7 @@ class Meter:
         self._slow_down = slow_down
         self._abort = abort
         self._slow_reads = slow_reads
-        if self.limits and self._connected:
+        if self.limits and self._connected:  # `_connected` is empty for an exempt session
             # Begin with a pause, or a client could leave its debt behind by reconnecting.
             self._pause_for_debt(PUBLISH_RATE, slow_down)
             if slow_reads is not None:
@@ -166,7 +166,7 @@ class Meter:
 
     def admit(self, key: str, size_bytes: int) -> None:
         """Count a single message, and raise LimitReached if its destination is over a storage quota."""
-        self.count_message(key, size_bytes)
+        self.count_message(key, size_bytes)  # as in `publish`, a refused message counts too
         error = self._refusal(key)
         if error:
             raise error
@@ -337,6 +337,7 @@ class Meter:
 
     def _holders(self, key: str) -> tuple[Holder, Holder]:
         """Return the user, and the namespace of a key or else of the session."""
+        # A key such as "shop.orders" begins with its namespace. For "", the session's prefix, "shop.", stands in.
         namespace = self._usage.table.namespace_of(unpinned(key) or self._guard.names.prefix)
         return Holder(USER, self._guard.user), namespace
 

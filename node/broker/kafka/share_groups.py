@@ -125,6 +125,7 @@ class ShareGroups(BrokerService):
             rejoin_ms = min(heartbeat_ms, _HEARTBEAT_WAIT_MS_MAX) + REJOIN_MS
             # A coordinator's new leader learns of the members only from their heartbeats. So the group is known to
             # be empty only once `led_ms`, the time for which that leader has led, has reached `rejoin_ms`.
+            # There is no wait for a group that has no offsets in any topic.
             while topics and not report.members and report.led_ms < rejoin_ms:
                 await self._clock.sleep_ms(rejoin_ms - report.led_ms)
                 report = await self._call(group, DescribeShareGroupRpc(group)).wait()
@@ -166,7 +167,7 @@ class ShareGroups(BrokerService):
         calls = [self._rpc.call(raft_group, DescribeRpc()) for raft_group in topic.groups]
         for number, pending in enumerate(calls):
             stats = await pending.wait()
-            if subscription not in stats.shared:
+            if subscription not in stats.shared:  # the figures of the partition's shared subscriptions, by name
                 continue
             backlog, *_ = stats.shared[subscription]
             # A queue's start is its first unsettled offset. A topic reports that offset for each subscription.

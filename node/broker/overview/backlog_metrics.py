@@ -34,7 +34,7 @@ async def put_backlogs(page: Page, overviews: ClusterOverview) -> None:
     queues: list[Row] = []
     subscriptions: list[Row] = []
     for destination in overview.destinations:
-        if destination.unavailable_partitions:
+        if destination.unavailable_partitions:  # its figures are incomplete
             continue
         if destination.kind == "queue":
             queues.append(Row(labels=(destination.name,), figures=destination))
@@ -68,6 +68,7 @@ def _put_rows(page: Page, family: metrics.BacklogMetrics, rows: list[Row]) -> No
         _put(page, family.consumed, figures.consumed, *labels)
         _put(page, family.acked, figures.acked, *labels)
         _put(page, family.dead_letters, figures.dead_letters, *labels)
+        # `stuck` has the reasons why messages are not moving. Each distinct reason gets a series.
         for code in dict.fromkeys(reason.code for reason in figures.stuck):
             page.put(family.stuck, 1, *labels, code)
     rest = [row.figures for row in ranked[ROWS_MAX:] + named_like_other]

@@ -91,8 +91,9 @@ class Choices:
         selects_checkpoint = self.at is not None or self.checkpoint is not None
         is_standby = self.follow or self.promote
         modes = [self.check, self.follow, self.promote, self.resume_expiry]
-        lacks_location = not location and not self.resume_expiry
-        if lacks_location or (location and self.resume_expiry):
+        needs_location = not self.resume_expiry
+        has_location = bool(location)
+        if has_location != needs_location:
             return "pass a backup's directory or an archive's URL, or only --resume-expiry"
         if modes.count(True) > 1:
             return "pass only one of --check, --follow and --promote"
@@ -267,7 +268,7 @@ def _print_outcome(options: Options, run: Restore, manifest: Manifest) -> None:
         warn(warning)
     if options.json:
         return
-    if run.kept:
+    if run.kept:  # the users and settings that the cluster already had, with other values than the backup's
         print_line(f"kept the cluster's own {', '.join(run.kept)}")
     if run.paused:
         print_line(f"nothing expires in {abridged(run.paused)} until you run: plait restore --resume-expiry")

@@ -57,10 +57,12 @@ class LogCopier(ABC):
         return bool(self._tasks)
 
     def start(self, claimed: dict[Task, list[PartitionStatus]]) -> None:
+        """Start to copy. `claimed` maps each task to Plait's status of its partitions, in partition order."""
         statuses: dict[Partition, PartitionStatus] = {}
-        for task, of_task in claimed.items():
+        for task, task_statuses in claimed.items():
             self._tasks[task.name] = task
-            statuses.update(zip(partitions_of(task), of_task, strict=False))
+            statuses.update(zip(partitions_of(task), task_statuses, strict=False))
+        # Each of these steps can fail a task, so the next one checks again which partitions are active.
         self._measure_bounds(list(claimed))
         self._resume({partition: status for partition, status in statuses.items() if self._is_active(partition)})
         self._read([partition for partition in statuses if self._is_active(partition)])
@@ -88,6 +90,7 @@ class LogCopier(ABC):
             self._read(lost)
 
     def measure(self, tasks: list[Task]) -> dict[Task, Level]:
+        """Return how far each task is copied, its `Level`. Tasks that have failed are left out."""
         self._measure_bounds(tasks)
         self.flush()
         levels = {}

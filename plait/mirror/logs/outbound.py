@@ -98,11 +98,12 @@ class OutboundLogs(LogCopier):
         if target.end < _first_target_offset(plan):
             raise MirrorError(_lost(partition, target.end))
         position = _position(plan, target.end)
-        differs = self._first_difference(partition, plan, plan.confirmed, target, tolerates_missing=True)
-        if differs or target.end > plan.planned_end:
+        # Another client has written there if an unconfirmed record differs, or if there are more than planned.
+        difference = self._first_difference(partition, plan, plan.confirmed, target, tolerates_missing=True)
+        if difference or target.end > plan.planned_end:
             if not self._context.job.force:
                 raise MirrorError(_other_writer(partition, to_target(plan, plan.confirmed)))
-            if differs:  # the unconfirmed records there may be the other client's, so send them again
+            if difference:  # the unconfirmed records there may be the other client's, so send them again
                 position = plan.confirmed
         return ReturnPlan(
             plan.step + 1,
@@ -144,7 +145,7 @@ class OutboundLogs(LogCopier):
         for partition, end in ends.items():
             task = self._tasks[partition.name]
             plan = self._plans[partition]
-            if end != plan.planned_end:
+            if end != plan.planned_end:  # the records did not get their planned offsets
                 task.problem = _other_writer(partition, to_target(plan, plan.confirmed))
             else:
                 task.copied += len(records[partition])

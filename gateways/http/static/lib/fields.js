@@ -84,7 +84,8 @@ export function toBody(fields, texts, values, onlyChanges) {
     if (text || field.isRequired || field.type === "boolean") return fromText(field, text, before);
     // The field is optional and empty.
     if (!onlyChanges) return undefined;
-    return "default" in field ? field.default : fromText(field, text);
+    if ("default" in field) return field.default;
+    return fromText(field, text); // There is no default to return to, so the empty text is parsed like any other.
   }
   return Object.fromEntries(fields.map((field) => [field.name, valueOf(field)]));
 }

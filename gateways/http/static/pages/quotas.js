@@ -6,7 +6,8 @@ import { act } from "../lib/api.js";
 import { count, label, size } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 
-const id = "change_quotas"; // The API reports under this id why the user may not take these actions.
+// The id of all three actions. If the user may not take them, the API's response has the reason under this id.
+const id = "change_quotas";
 
 function holder({ kind, name }) {
   if (name) return `${kind} ${name}`;
@@ -69,7 +70,7 @@ function Save({ path, target, onDone, onClose }) {
 function Clear({ path, target, onDone, onClose }) {
   const { kind, name } = target;
   const quotas = Object.keys(ownLimits(target));
-  const limits = Object.fromEntries(quotas.map((quota) => [quota, null]));
+  const limits = Object.fromEntries(quotas.map((quota) => [quota, null])); // A null removes the limit.
   const send = () => act(path, { kind, name, limits }, "PATCH").then(() => onDone("Cleared the quotas."));
   return html`
     <${FormDialog}

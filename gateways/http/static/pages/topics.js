@@ -32,7 +32,7 @@ const TABS = { activity: "Activity", messages: "Messages", bindings: "Bindings",
 const create = creation("topic", "CreateTopic");
 const ACTIONS = [
   publish,
-  creation("subscription", "CreateSubscription", { list: ["subscriptions"] }),
+  creation("subscription", "CreateSubscription", { list: ["subscriptions"] }), // Posts to topics/NAME/subscriptions.
   editing("ChangeTopic"),
   deletion(
     ({ records, subscriptions }) =>
@@ -109,10 +109,11 @@ function Details({ path, topic, tab }) {
 }
 
 export function Topic({ path, query: { tab = "activity" } }) {
+  const [, name] = path; // The path is ["topics", name].
   const resource = useResource(apiUrl(path));
   return html`
     <${ActionHeader}
-      title=${path[1]}
+      title=${name}
       parent=${html`<${Link} to=${["topics"]}>Topics<//>`}
       path=${path}
       target=${resource.data}
