@@ -56,12 +56,14 @@ ACL_RIGHTS: dict[tuple[str, str], tuple[str, ...]] = {
 }
 """Maps an allow rule's (resource, operation) to the rights of `plait user grant` that it also gives.
 
-The keys are also the only rules that older nodes, at feature level 7, can enforce.
+A rule with an empty tuple gives none of those rights. The keys are also the only rules that older nodes, at
+feature level 7, can enforce.
 """
 
 _ESCAPED_CHARACTER = r"\[[*?\[r]\]"  # [*], [?], [[] or [r]
 _ORDINARY_CHARACTER = r"[^*?\[]"
 _PLAIN_GLOB = re.compile(rf"(?P<name>(?:{_ESCAPED_CHARACTER}|{_ORDINARY_CHARACTER})*)(?P<star>\*?)")
+"""Matches a glob that is a literal name, optionally followed by one "*" that makes it a prefix."""
 
 
 class StoredAcl(NamedTuple):
@@ -119,7 +121,7 @@ def parse_acl(text: str) -> StoredAcl:
 
 def normalize_acl(typed: str) -> str:
     """Return the stored form of a rule that a person has typed. Raises BadRequest if it could never match."""
-    is_deny = typed.split()[:1] == [DENY.strip()]
+    is_deny = typed.split()[:1] == [DENY.strip()]  # whether the first word, if there is one, is "deny"
     words_before_name = 3 if is_deny else 2  # the name itself may contain spaces
     words = typed.strip().split(maxsplit=words_before_name)
     acl = parse_acl(" ".join(words))

@@ -42,7 +42,7 @@ class Issuer(Struct, frozen=True, forbid_unknown_fields=True):
     audience_claim: Literal["aud", "client_id"] = "aud"
     """The claim that must have `audience`. Amazon Cognito's access tokens have no `aud`."""
     expand_claim: bool = False
-    """Whether dots in `user_claim` lead into nested claims, and each word of a scope is a value to map."""
+    """Whether `user_claim` may be a path such as "realm.roles", and a scope claim is split into its words."""
     kubernetes: bool = False
     """Whether the keys come from the API server of the Kubernetes cluster in which the nodes run."""
 

@@ -63,12 +63,15 @@ class LoginThrottle:
 
     def succeeded(self, source: str, user: str) -> None:
         known = self._known.get((source, user))
-        if known is None:
+        if known is None:  # an existing entry is only marked as recent, so that it keeps its `changed_until_ms`
             known = _KnownLogin(self._credential_of(user), changed_until_ms=0)
         _remember(self._known, (source, user), known)
 
     def _is_changed(self, source: str, user: str, now_ms: int) -> bool:
-        """Return whether the user has logged in from this address, and its password has changed recently."""
+        """Return whether the user has logged in from this address, and its password has changed recently.
+
+        This is also where a change is noticed: the first call that sees a new credential starts CHANGED_FOR_MS.
+        """
         known = self._known.get((source, user))
         if known is None:
             return False

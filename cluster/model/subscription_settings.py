@@ -49,6 +49,7 @@ def _filter(name: str, value: Any) -> Any:
 
 
 def _setting(default: Any, check: Check, since: int = LEVEL_5) -> Any:
+    """Declare a setting. `since` is the feature level that all nodes must have reached before it can be used."""
     return field(default=default, metadata={"check": check, "since": since})
 
 
@@ -67,8 +68,8 @@ class SubscriptionSettings:
     filter: Filter | None = _setting(None, _filter)  # noqa: RUF009 - returns a field()
     """If set, only matching records are delivered and the rest are skipped."""
     isolation: Literal["read_uncommitted", "read_committed"] | None = _setting(None, _isolation, LEVEL_7)
-    """The isolation level of a Kafka share group, whose subscriptions have one. With "read_committed", an open
-    transaction holds back later records too. Without a level, it holds back only its own.
+    """The isolation level, for a Kafka share group. With "read_committed", an open transaction holds back later
+    records too. Without a level, it holds back only its own records.
     """
     max_leased: int | None = _setting(None, IntegerCheck(1, QUANTITY_MAX, "records", optional=True), LEVEL_7)
     """Maximum unacknowledged records per partition."""

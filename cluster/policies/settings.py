@@ -206,7 +206,8 @@ class _Merge:
             and declared.dead_letter_routing_key is None
         ):
             self._set("dead_letter_routing_key", self._definition[routing_key], routing_key)
-        # A stored "at-most-once" may be the default and not the client's choice, so the policy overrides it.
+        # The policy's "at-least-once" wins even if the queue has "at-most-once", because that value may be only
+        # the default and not the client's choice.
         if self._is_quorum and self._definition.get(strategy) == "at-least-once":
             self._store_argument(strategy, "at-least-once")
 
@@ -225,6 +226,7 @@ class _Merge:
             if has_default_limit and "dead_letter_exchange" in self.values:
                 self._set("max_deliveries", DELIVERY_LIMIT_DEFAULT + 1, "dead-letter-exchange")
             return
+        # `limit < current` means `limit + 1 <= current`: the policy allows no more deliveries than the queue does.
         is_stricter = current is None or 0 <= limit < current
         if has_default_limit or is_stricter:
             max_deliveries = limit + 1 if 0 <= limit < DELIVERIES_MAX else None
@@ -269,7 +271,8 @@ class _Merge:
         if "x-overflow" in self._declared_arguments:
             return False
         if self._is_amqp:
-            # An AMQP declaration never gives "block", so only that mode must have come from the native setting.
+            # The other modes can result from the AMQP declaration itself. Only "block" shows that a client has
+            # chosen the mode through the native setting.
             return declared.overflow != "block"
         return declared.overflow == "refuse"  # the native default
 

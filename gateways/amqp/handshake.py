@@ -84,11 +84,12 @@ async def _log_in(session: Session, method: methods.ConnectionStartOk) -> None:
             await session.login.check_certificate(session.certificate_names)
         elif password is None:
             session.login.skip()  # raises if a login is required
-        else:  # this includes EXTERNAL while no login is required
+        else:  # while no login is required, any password passes, including the empty one of EXTERNAL
             await session.login.check_password(user, password)
     except AuthenticationFailed:
         if "authentication_failure_close" not in session.capabilities:
-            session.disconnect()  # such a client takes the end of the stream to mean a refusal
+            # This client expects a closed socket as the refusal, so it does not get the error below.
+            session.disconnect()
         advice = (
             "A user name and password are required." if password is None else "For details see the broker logfile."
         )

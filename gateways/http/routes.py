@@ -103,7 +103,7 @@ class HttpRoutes:
             return await self._asset(request, path.removeprefix(STATIC_PREFIX))
         if path == "/" and b"text/html" in request.headers.get(b"accept", b""):
             reason = self._policy.why_disabled(self._login_required)
-            if reason:
+            if reason:  # the browser gets the JSON index, whose field "console" says why the console is off
                 return await self._index(console=reason)
             return await self._asset(request, "index.html")
         if path == "/metrics":

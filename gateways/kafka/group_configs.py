@@ -46,7 +46,7 @@ async def alter(request: Request, admin: AdminRequest, resource: Any) -> None:
             raise KafkaError(Code.INVALID_CONFIG, f"config {config.name!r:.100} can only be set or deleted")
         if operation == SET:
             values[config.name] = _canonical(config.name, config.value)
-        elif config.name in CONFIGS:
+        elif config.name in CONFIGS:  # DELETE, which ignores an unknown name
             values[config.name] = None
     _check_name(group)
     try:
@@ -78,5 +78,5 @@ def _canonical(name: str, text: str) -> str:
         if _kind(name) is Type.INT:
             parse = integer(low=0)
             return str(parse(text.strip()))
-        return described(_kind(name), text)
+        return described(_kind(name), text)  # strips spaces, and puts a boolean in lower case
     return text

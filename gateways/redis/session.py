@@ -176,7 +176,10 @@ class Session(PipelinedSession[Parsed, Request]):
         self._parsed_at_bytes = 0  # `bytes_received` when `_parse_next` last looked
         self._on_proceed: trio.Event | None = None
         self._is_pipelining = False
-        """Whether a command has ever had to wait for another while `repeat` was set, which ends that fast path."""
+        """Whether the client has turned out to pipeline: a command had to wait for another while `repeat` was set.
+
+        This connection then never takes the fast path of `repeat` again.
+        """
         self._waits_for_running = False
         """Whether to start no further command until `_running` is empty."""
         self._overlap = Overlap(context, self.error_reply)
@@ -219,11 +222,12 @@ class Session(PipelinedSession[Parsed, Request]):
         if self.closing or self._protocol_error:
             return
         self.bytes_received += len(data)
-        if not (self._running or self._waiting or self._unparsed):
+        if not (self._running or self._waiting or self._unparsed):  # idle, so the fast path may apply
             self._parse(bytes(data))
             if self.repeat is not None and len(self._waiting) == 1 and self._start_repeat(self.repeat):
                 return
-        # `super()._is_input_full()` means that enough parsed commands are waiting. Keep further input unparsed.
+        # Keep the input unparsed if earlier input still is, or if enough parsed commands are waiting. The base
+        # class's `_is_input_full` tells the latter. This class's override decides when to stop reading.
         elif self._unparsed or super()._is_input_full():
             self._unparsed.append(bytes(data))
             self._count_unparsed(len(data))
@@ -490,7 +494,8 @@ class Session(PipelinedSession[Parsed, Request]):
     async def _parse_next(self) -> None:
         """Parse one read's worth of input per task, so that other connections get their turns."""
         clock = self.env.clock
-        # While a large pipeline is still arriving, reading it comes first, or the client's write could time out.
+        # Put off parsing while a large pipeline is still arriving, which means ARRIVING_BYTES or more since the
+        # last look. Reading it comes first, or the client's write could time out.
         while self.bytes_received >= self._parsed_at_bytes + limits.ARRIVING_BYTES and not self.reading_paused:
             self._parsed_at_bytes = self.bytes_received
             await clock.sleep_ms(limits.ARRIVING_MS)
@@ -528,7 +533,8 @@ class Session(PipelinedSession[Parsed, Request]):
     def _may_overfill(self) -> bool:
         """Return whether to run further commands although the write buffer is full.
 
-        A client may write a whole pipeline before it reads, and would wait forever for the broker to read.
+        A client may write a whole pipeline before it reads any reply. If the input is full too, each side would
+        wait forever for the other to read. So the commands go on, up to the listener's limit on unread output.
         """
         if self._client_left:
             return True
@@ -569,7 +575,8 @@ class Session(PipelinedSession[Parsed, Request]):
             if self.repeat is not None:
                 self._is_pipelining = True
             return False
-        # Assume that the command must wait for the running ones. Cleared if it starts or its quota pauses it.
+        # If this command has to wait for the running ones, the flag stays set, so that it is not checked again
+        # before they have all finished. The flag is cleared below if it starts, or if its quota pauses it.
         self._waits_for_running = True
         self.repeat = None
         self._awaited_pause = None

@@ -41,6 +41,7 @@ class Authenticator:
             self._auth.record_failure(_client(request), reason)
             raise
         accounts = self._auth.accounts
+        # Logins are already required while this node is about to turn authentication on, before `enabled` is set.
         key = accounts.keys.get(signature.key_id) if accounts.enabled else None
         if key is None:  # this node's copy of the accounts may be behind
             return self._admit_after_lookup(request, signature)
@@ -90,9 +91,10 @@ def _refuse_web_pages(request: Request) -> None:
     A page can make a browser send a form or a URL to any port, but cannot add Authorization without CORS.
     """
     headers = request.http.headers
-    if b"authorization" not in headers and (
-        b"origin" in headers or headers.get(b"sec-fetch-site") in (b"cross-site", b"same-site")
-    ):
+    if b"authorization" in headers:
+        return
+    is_from_web_page = b"origin" in headers or headers.get(b"sec-fetch-site") in (b"cross-site", b"same-site")
+    if is_from_web_page:
         raise AwsError(
             "MissingAuthenticationToken",
             "The request comes from a web page and has no Authorization header. Send it with an AWS SDK.",

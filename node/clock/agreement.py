@@ -72,7 +72,10 @@ def choose_time(readings: Sequence[Reading], nodes: int, is_guess: bool = False)
 
     # No reading has an agreed time. If the safest one agrees with this node's system clock, use that clock.
     own = readings[0]
-    last_ms = min(reading.cluster_ms for reading in readings) if is_guess else own.cluster_ms
+    if is_guess:  # this node has no last known time of its own, so take the earliest that any node uses
+        last_ms = min(reading.cluster_ms for reading in readings)
+    else:
+        last_ms = own.cluster_ms
     chosen_ms = _safest_time(votes, last_ms)
     if agree(chosen_ms, own.system_ms):
         return own.system_ms, False

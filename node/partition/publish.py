@@ -13,9 +13,14 @@ Terms:
 - "Admission" applies backpressure and the backlog limits. A queue's "length limit" is separate from those: it is
   RabbitMQ's max-length, which counts only ready messages.
 - The "outbox" lists this queue's dead letters that have yet to reach their dead-letter queue.
+- A "routed" dead letter is one that arrives through a dead-letter exchange.
+- A "stamp" is the part of a log entry that stores the records' Redis stream IDs.
 
-`refuse`, which `_reject` also calls, confirms the leadership before it rejects a publish for good. That is because
-a deposed leader may have outdated state.
+There are three ways to fail a publish, and each includes the one before:
+- `refuse` rejects its promise. It confirms the leadership before it gives a final error, because a deposed leader
+  may have outdated state.
+- `_reject` also reports the error to `on_refused`, forgets the publish, and rejects the retries that wait for it.
+- `on_failed` also frees the capacity that admission has reserved for it.
 """
 
 from __future__ import annotations
@@ -266,9 +271,10 @@ class PublishHandler:
         return self._unleasable[0] if self._unleasable else self.proposed_next
 
     def awaits_eviction(self) -> bool:
-        """Return whether expiry must wait for the length limit to act on the newest records, whose TTL has ended.
+        """Return whether the leader must enforce the length limit before it expires any records.
 
-        RabbitMQ applies the limit before the TTL. The order decides which reason their dead letters carry.
+        That is so if a record of the newest batch has outlived its TTL while the limit has records to remove.
+        RabbitMQ applies the limit before the TTL, and the order decides which reason the dead letters carry.
         """
         newest_are_due = 0 < self._newest_expiry_ms <= self.log_time_ms
         if not newest_are_due:
@@ -576,10 +582,10 @@ class PublishHandler:
             return None
         rejected = self.length.rejected(header.count, publish.sizes, end, publish.zero_ttl)
         fitting_records = next(rejected, header.count)  # the number of records before the first rejected one
-        # A batch that is larger than the whole limit could never fit. So `admits_oversized` makes an exception for
-        # it while no other message waits in the queue.
+        # What is larger than the whole limit could never fit. `admits_oversized` accepts it anyway if no other
+        # message waits in the queue. It is asked about the smallest part that the sender could send on its own.
         if is_from_exchange:
-            # Dead letters can be resent in parts. So only the first record, which blocks the others, may need it.
+            # Routed dead letters can be resent one by one, so that part is the first record.
             first_is_rejected = fitting_records == 0
             allows_records = limit.records != 0
             if first_is_rejected and allows_records and self.length.admits_oversized(1, publish.sizes[:1], end):
@@ -602,7 +608,8 @@ class PublishHandler:
         return zero_ttl_indexes(attributes, self.log_time_ms)
 
     def _propose_appends(self, publish: Publish, appends: AppendRequest, now_ns: int) -> None:
-        """Assign stream IDs to Redis XADDs, and propose the XADDs that got one. The "stamp" stores the IDs."""
+        """Assign stream IDs to Redis XADDs, and propose the XADDs that got one."""
+        # A pipelined request must directly follow the request that its `after` names.
         if appends.after and not self.stream_ids.is_next(appends):
             self.on_failed(publish, behind_refused_error(), now_ns)
             return
@@ -629,14 +636,14 @@ class PublishHandler:
         )
 
     def _begin_sequence(self, publish: Publish, waited: bool) -> bool:
-        """Register the batch's producer sequence. If it is a duplicate or invalid, handle it and return False."""
+        """Register the batch's producer sequence. If it is a duplicate or invalid, answer it and return False."""
         if publish.header.producer_id < 0:
-            if publish.producers:
+            if publish.producers:  # a merged batch has a producer for each record
                 self._producers.begin_each(PRODUCER.iter_unpack(publish.producers), self.proposed_next)
             return True
         if waited and self._handle_duplicate(publish):  # the original was admitted in the meantime
             self._forget(publish)
-            for retry, _ in publish.retries:
+            for retry, _ in publish.retries:  # the retries of this duplicate get the same answer as it does
                 publish.promise.then(retry.complete_from)
             return False
         try:
@@ -769,6 +776,7 @@ class PublishHandler:
         attributes = list(resolve_attributes(publish.options, self.log_time_ms, self.settings, self.features()))
         if self.features() < LEVEL_6:
             attributes = [attrs._replace(message_id="") for attrs in attributes]
+        # A plain record has no delay, priority, message group or deduplication id, and can be leased at once.
         if any(not attrs.is_plain for attrs in attributes) and not publish.header.is_transactional:
             leasable_records = self._deliverable_at_once(attributes)
             if leasable_records < publish.header.count:
@@ -778,14 +786,15 @@ class PublishHandler:
     def _deliverable_at_once(self, attributes: Sequence[RecordAttributes]) -> int:
         """Return how many of a new batch's records may go to idle AMQP consumers before the batch commits.
 
-        As in RabbitMQ, these go in the order of arrival. Sorting them by priority would have to wait for the
-        commit, during which a short TTL could end.
+        This applies to records with priorities. As in RabbitMQ, idle consumers get them in the order of arrival.
+        Sorting them by priority would have to wait for the commit, during which a short TTL could end.
         """
         if any(attrs.deliver_at_ms or attrs.group or attrs.dedup for attrs in attributes):
             return 0
         credit = self.length.credit()  # how many more messages the AMQP consumers can take
         if not credit:
             return 0
+        # The records that already wait in the queue use up the credit first.
         return max(0, credit - self.length.ready_records(self.proposed_next))
 
     def _mark_leasable(self, publish: Publish) -> None:
@@ -842,8 +851,9 @@ def eviction_command(state: PartitionState, outcome: Evict, publishes: PublishHa
     """Build the command that drops or dead-letters the oldest records of a full queue.
 
     The incoming records are never evicted, so a queue whose other records are all leased stays over its limit.
-    The command removes no more than the excess at apply time: the incoming batch may be a duplicate, and the
-    size of the evicted records is not known earlier.
+    The number of records is only an estimate. When the command is applied, it stops once the backlog is down to
+    `backlog_target`. Only then is it known whether the incoming batch was a duplicate, and how large the evicted
+    records are.
     """
     mean_bytes = max(1, state.mean_record_bytes())
     by_bytes = (outcome.size_bytes + mean_bytes - 1) // mean_bytes  # rounded up

@@ -68,8 +68,9 @@ def batch_limits(settings: Settings, node_limits: BatchLimits, size_bytes: int) 
     # the node's limits.
     kafka_config_bytes = settings.rules.max_message_bytes or 0
     kafka_limit_bytes = min(kafka_config_bytes, RECORD_BYTES_MAX)
-    # Setting that config has also set `max_record_bytes`: to the same value, or to the node's limit if that is
-    # lower. Any other value means that `max_record_bytes` was changed later, and overrides the config.
+    # When a client sets that config, the topic's `max_record_bytes` is set too: to the same value, or to the
+    # node's limit if that is lower. If `max_record_bytes` now has any other value, it was changed later, and the
+    # config no longer applies.
     capped_config_bytes = min(kafka_config_bytes, record_bytes)
     kafka_config_applies = settings.max_record_bytes in (kafka_config_bytes, capped_config_bytes)
     if kafka_config_applies and size_bytes <= kafka_limit_bytes:
@@ -103,7 +104,8 @@ def check_batch(
 
     Returns the batch to store: a corrected copy if the header's highest timestamp is wrong, because searches by
     time rely on it. Returns None if the check is too slow for the event loop, and must be repeated in a thread.
-    `features` is the cluster's feature level. Raises BatchInvalid or RecordTooLarge.
+    `features` is the cluster's feature level. `needs_keys` does not check the keys: it only skips the timestamps
+    of records without one. Raises BatchInvalid or RecordTooLarge.
     """
     max_bytes = (
         DECODED_BYTES_MAX if features >= LEVEL_7 else _limit_before_level_7(batch, header, limits, features)

@@ -1,7 +1,9 @@
 """RPCs that export a partition and import it into an empty one.
 
 Backups and restores use them. An export is a series of *pages*, with the partition's record batches and then its
-snapshot.
+snapshot. node/partition/backup/importer.py explains the steps of an import.
+
+`@rpc` takes the request's number on the wire, its encoding, and in `since` the feature level that it needs.
 """
 
 from __future__ import annotations
@@ -34,7 +36,7 @@ class TransferRpc(PartitionRpc[T]):
         raise NotImplementedError
 
     def serve(self, partition: Partition, promise: Promise[T]) -> None:
-        if partition.failure is not None:  # the local replica does not lead, or does not serve
+        if partition.failure is not None:  # set whenever this replica is not serving as the leader
             promise.reject(partition.refusal())
         else:
             partition.tasks.spawn(f"{partition.name}/transfer", self._run_task, partition, promise)

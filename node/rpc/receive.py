@@ -34,12 +34,15 @@ from replication.runtime.promise import Promise
 
 _EVENTS = {
     leases.ack.number: (ACKED,),
-    leases.extend.number: (),
+    leases.extend.number: (),  # an extension does not end the lease
     leases.return_.number: (REQUEUED,),
     leases.release.number: (REQUEUED,),
     leases.reject.number: (REJECTED, DISCARDED + REJECTED),  # dead-lettered, or else discarded
 }
-"""The history events that each settle command leaves. A discard's event is DISCARDED plus its reason code."""
+"""Maps each settle command's number to the events that it can leave in the history.
+
+Events are integers. The event for "discarded because it was rejected" is the sum DISCARDED + REJECTED.
+"""
 
 
 @rpc(110, HEADER, since=6, traffic=True)

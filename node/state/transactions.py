@@ -10,6 +10,8 @@ transaction of that epoch.
 A transaction may begin here until `until_ms`, a deadline in log time that the coordinator sets. Its end is
 remembered until the same deadline, as a "fence", so that a delayed begin cannot reopen it.
 
+A large transaction ends in several steps. Each step has a "budget": roughly how many offset ranges it may update.
+
 `OpenTransaction.epoch` holds a serial. Everywhere else, `epoch` is the bare epoch.
 """
 
@@ -281,7 +283,8 @@ class Transactions:
             return _not_open(producer_id, epoch)
         all_acked = transaction.acked.get(subscription, PackedRanges())
         requested = normalize((first, last) for _, first, last in items)
-        # Check the limit on ranges. New ones merge with the acknowledged ones that they overlap or touch.
+        # Check the limit on ranges. A new range merges with the acknowledged ones that it overlaps or touches.
+        # For example, acking 5..6 next to the acknowledged 1..4 gives 1..6, which adds no range.
         touching: list[tuple[int, int]] = []
         for first, last in requested:
             touching += all_acked.overlapping(first - 1, last + 1)
@@ -293,6 +296,7 @@ class Transactions:
         shared = self._shared.get(subscription)
         if shared is None:
             return Settled(records=0, lost=requested)
+        # A retry repeats records that are in `nearby_acked`. They have no lease any more, but are not lost.
         locked, lost = transaction_locks.lock_acked(shared, items, nearby_acked)
         for first, last in locked:
             # At the subscription's first ack, `all_acked` is new. It is stored only once it gets a range.
@@ -422,8 +426,8 @@ class Transactions:
     def _caught_up(self, offset: int) -> list[SharedSubscription]:
         """Return the subscriptions that have read up to `offset` and must not deliver uncommitted records.
 
-        A subscription that is further behind skips such records when it reaches them, by consulting `uncommitted`.
-        A queue's subscription has None there, and is always included.
+        A topic's subscription that is further behind skips such records when it reaches them, by looking them up
+        in its `uncommitted`. A queue's subscription, whose `uncommitted` is None, is always included.
         """
         isolated = (shared for shared in self._shared.values() if shared.rules.isolation != READ_UNCOMMITTED)
         return [shared for shared in isolated if shared.uncommitted is None or shared.window.end >= offset]

@@ -77,11 +77,12 @@ async def pages(page: Page, batches: AsyncIterator[bytes], snapshot: bytes) -> A
     async for data in batches:
         decoded = _decode_batches(data)
         for start in range(0, len(decoded), PAGE_BATCHES):
-            if page.batches:  # a page is sent only now, when it is known not to be the last one with batches
+            # Send the previous page only now that more batches follow. The last one must wait for the snapshot.
+            if page.batches:
                 yield finish_page()
             candidates = decoded[start : start + PAGE_BATCHES]
             page.batches = [batch for batch in candidates if batch.base_offset >= page.previous_end]
-            free_bytes = max(0, PAGE_BYTES - len(data))
+            free_bytes = max(0, PAGE_BYTES - len(data))  # a low estimate if the page has only a part of `data`
     # Fill the rest of the last page of batches with the snapshot, and then as many more pages as it needs.
     while page.batches or page.chunk_position < len(snapshot):
         page.chunk = snapshot[page.chunk_position : page.chunk_position + free_bytes]

@@ -158,7 +158,7 @@ class BindingEntry(_Entry, tag="binding"):
 
 
 class OwnerEntry(_Entry, tag="owner"):
-    """The items that a definitions file with this owner has applied."""
+    """The items, such as queues, that `plait apply` has applied from a definitions file with the owner `name`."""
 
     name: str
     items: bytes

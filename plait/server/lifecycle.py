@@ -81,7 +81,7 @@ async def serve_node(settings: Settings, plan: StartupPlan, link: SupervisorLink
             metrics.sources.append(tls.put_metrics)
             # Start HTTP first, so that health checks are answered while the node opens.
             has_tls = plan.client_certificate is not None
-            http_host = (plan.addresses.http or plan.addresses.native)[0]
+            http_host, _ = plan.addresses.http or plan.addresses.native
             routes = http_routes(environment, settings, http_host, has_tls, metrics)
             http_address = await _open_http(tls.for_clients("http"), settings, plan, routes)
             # Open the node, which may wait for its peers.
@@ -92,7 +92,7 @@ async def serve_node(settings: Settings, plan: StartupPlan, link: SupervisorLink
                 node_config = replace(node_config, shard=link.shard)
             if testing is not None:
                 peer_environment = testing.for_peers(peer_environment)
-                node_config = replace(node_config, tap=testing.controls)  # partitions report to the tap
+                node_config = replace(node_config, tap=testing.controls)  # partitions report to the controls
             node = await _open_node(peer_environment, node_config, health, signals, while_waiting)
             if node is None:  # a signal came first
                 nursery.cancel_scope.cancel()

@@ -13,9 +13,10 @@ from replication.storage.wal import Wal
 STALL_MS = 500
 """Time without a completed sync after which the WAL is stalled."""
 RELAPSE_MS = 60_000
+"""A disk that hangs again within this time of its recovery has relapsed."""
 RECOVERY_FACTOR_MAX = 16
-"""A hung disk counts as healthy again after `hung_after_ms` without a stall. That time doubles whenever the disk
-hangs again within RELAPSE_MS, up to this factor.
+"""A hung disk counts as healthy again after `hung_after_ms` without a stall. That time doubles with each relapse,
+up to this factor.
 
 The reason is that a node with a hung disk stops replicating. It then writes nothing, so even a very slow disk
 looks healthy.
@@ -59,7 +60,8 @@ class DiskWatchdog:
         # If the node has peers, a hung disk must not block the event loop. The loop has to tell the peers about
         # the disk, and to forward requests to them.
         wal.may_block_loop = not has_peers
-        # One sample alone never makes a stall: a long gap may be a pause of this process, and not of the disk.
+        # Cap the time, so that one sample alone never makes a stall. A long gap between two samples may be a pause
+        # of this process, and not of the disk.
         elapsed_ms = min((now_ns - self._sampled_ns) // NS_PER_MS, STALL_MS - 1)
         if wal.has_work and wal.blocks_written == self._blocks:
             self.waited_ms += elapsed_ms
@@ -71,13 +73,14 @@ class DiskWatchdog:
         self._sampled_ns = now_ns
 
         stalled = self.waited_ms >= STALL_MS
+        # Once set, `backlogged` stays set until the stall ends.
         self.backlogged = stalled and (self.backlogged or wal.has_queued(settings.wal_backlog_bytes))
         if not self.hung and self.waited_ms >= settings.hung_after_ms:
             self.hung = True
             is_relapse = now_ns < self._relapse_until_ns
             self._recovery_factor = min(2 * self._recovery_factor, RECOVERY_FACTOR_MAX) if is_relapse else 1
             _logger.error("disk is hung", waited_ms=self.waited_ms)
-        if stalled:
+        if stalled:  # each stalled sample postpones the recovery
             self._recovered_ns = now_ns + self._recovery_factor * settings.hung_after_ms * NS_PER_MS
         elif self.hung and now_ns >= self._recovered_ns:
             self.hung = False

@@ -27,7 +27,7 @@ from plait.wire.errors import BadRequest
 from plait.wire.native.requests.exchanges import PREDECLARED
 
 _SNS_RECORDED = "Endpoint", "SubscriptionPrincipal"
-"""Attributes that record a client's request, and stay if the file leaves them out."""
+"""Attributes that are recorded when a client subscribes. They keep their values if the file leaves them out."""
 
 
 def put_exchange(state: State, place: Place, body: Any) -> Iterator[Command]:
@@ -38,7 +38,7 @@ def put_exchange(state: State, place: Place, body: Any) -> Iterator[Command]:
     if name in PREDECLARED and given in (schema.Exchange(), schema.Exchange(PREDECLARED[name])):
         return  # the file lists this built-in exchange only to give it bindings
     default_type = "direct" if given.sns is None else "fanout"
-    fields = (
+    fields = (  # the leading fields of both `Exchange` and `DeclareExchange`
         host,
         name,
         given.type or default_type,
@@ -87,8 +87,10 @@ def _subscription_attributes(given: dict[str, str], old: Mapping[str, str]) -> d
     """Return an SNS subscription's attributes. The file's values override the default and recorded ones."""
     if REDRIVE in given and "dead_letter" not in given:
         raise BadRequest(f"in place of {REDRIVE}, name the queue as dead_letter")
+    # `checked_attributes` accepts only what an SNS client may set, so it must not see these.
     unchecked = {name: given[name] for name in ("dead_letter", *_SNS_RECORDED) if name in given}
-    checked = checked_attributes({name: text for name, text in given.items() if name not in unchecked}, {})
+    to_check = {name: text for name, text in given.items() if name not in unchecked}
+    checked = checked_attributes(to_check, current={})
     recorded = {name: old[name] for name in _SNS_RECORDED if name in old}
     return {RAW: "false", **recorded, **unchecked, **checked}
 

@@ -75,6 +75,7 @@ async def unbind(call: Call) -> Json:
 
     JSON cannot hold every AMQP value, so the binding is found by how the API shows it.
     """
+    # Prefer an exact match. Otherwise remove the first stored binding whose JSON form equals the request's.
     given = BindingInfo(**fields_of(call.body(Binding)))
     stored = call.broker.exchanges.find_bindings(given.source, given.to, given.destination)
     shown_alike = [binding for binding in stored if to_json(binding) == to_json(given)]

@@ -37,8 +37,10 @@ def _descriptions(settings: type) -> dict[str, str]:
         if isinstance(field, ast.AnnAssign) and isinstance(following, ast.Expr):  # a field and its docstring
             docstring = ast.literal_eval(following.value)
             line = " ".join(docstring.split())
-            # The console shows this text, so write Python's None as "none", unless it follows a full stop.
-            descriptions[ast.unparse(field.target)] = line.replace("None", "none").replace(". none", ". None")
+            # The console shows this text, so Python's None becomes the ordinary word "none".
+            line = line.replace("None", "none")
+            line = line.replace(". none", ". None")  # after a full stop, it gets its capital back
+            descriptions[ast.unparse(field.target)] = line
     return descriptions
 
 
@@ -48,7 +50,9 @@ def _properties(settings: type, omitted: Collection[str] = ()) -> Json:
     properties = {}
     for field in fields(settings):
         if field.name not in omitted:
-            schema = msgspec.json.schema(Json | None if field.name == "filter" else hints[field.name])
+            # A client gives a subscription's filter as a JSON object, and not as the `Filter` that is stored.
+            field_type = (Json | None) if field.name == "filter" else hints[field.name]
+            schema = msgspec.json.schema(field_type)
             check = field.metadata["check"]
             if isinstance(check, IntegerCheck):
                 schema |= {"minimum": check.low, "maximum": check.high, "x-unit": check.unit}

@@ -78,7 +78,8 @@ def subscription_arn(request: Request, topic: str, queue: str) -> str:
 
 def page(items: Sequence[T], token: str) -> tuple[Sequence[T], Result]:
     """Return one page of a listing, and the result's NextToken field if more follow."""
-    if token and not (token.isascii() and token.isdigit() and len(token) < 10):
+    is_index = token.isascii() and token.isdigit() and len(token) < 10  # a token is the index of the next item
+    if token and not is_index:
         raise invalid(f"NextToken Reason: {token:.100} is not from an earlier response")
     start = int(token or 0)
     end = start + PAGE_SIZE

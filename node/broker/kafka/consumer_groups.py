@@ -77,7 +77,8 @@ class KafkaGroups(BrokerService):
     async def fetch(self, group: str, topic_ids: list[int] | None) -> FetchedOffsets:
         """Return a group's offsets in some topics, or in all if `topic_ids` is None."""
         fetched = await self._call(group, FetchGroupOffsetsRpc(group, topic_ids)).wait()
-        # Leave out the leader epochs of topics that may have been restored from a backup.
+        # Leave out the leader epochs of topics that may have been restored from a backup. Their epochs start again
+        # at 1, and a consumer would ignore a leader whose epoch is below the committed one.
         return replace(fetched, offsets=await self._epochs.hide_restored(fetched.offsets))
 
     def delete(self, group: str, topics: list[tuple[int, str, list[int]]]) -> Promise[list[int]]:
@@ -98,7 +99,7 @@ class KafkaGroups(BrokerService):
         _check_heartbeat(heartbeat)
         heartbeat = replace(heartbeat, client=heartbeat.client[:MEMBER_CLIENT_CHARACTERS_MAX])
         if heartbeat.epoch == JOIN_EPOCH:
-            await self._metadata.read_barrier()
+            await self._metadata.read_barrier()  # waits until this node knows every topic created so far
             heartbeat = replace(heartbeat, topics=await match(heartbeat.topic_names or [], heartbeat.regex or ""))
         elif heartbeat.epoch > 0 and (heartbeat.topic_names or heartbeat.regex):
             # An existing member sends a subscription. Before the coordinator stores it, let `match` raise for a

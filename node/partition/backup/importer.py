@@ -7,7 +7,8 @@ the log lacks.
 An import can also stay open while a restore follows an archive, as a standby cluster does. That client is called
 "the follower" here, and is not a Raft follower. It announces each new checkpoint of the source with `prepare`, and
 frees space with `trim`. The latest such checkpoint is the import's "origin". The follower's pages have a
-`snapshot_bytes` of 0. Once a snapshot is announced, the import is "final" and follows no later checkpoint.
+`snapshot_bytes` of 0. When the operator "promotes" the standby, so that it can serve clients, the real size of the
+snapshot is announced. From then on, the import is "final" and follows no later checkpoint.
 
 Rules: only a partition that has received no messages is imported into. `trim` drops only batches that the source
 no longer retains, and an import does not finish if its snapshot needs a dropped one.
@@ -139,7 +140,7 @@ class Importer:
             return partition.state.imported.end
 
     def _commands_to_prepare(self, request: PrepareImport) -> list[list[Any]]:
-        """Return the commands that `request` still needs.
+        """Return the commands that bring the import's state in line with `request`.
 
         The new origin is logged first, so that no batch is dropped while the import names an older checkpoint.
         """
@@ -149,10 +150,12 @@ class Importer:
             commands.append(imports.begin(request.export_id, request.snapshot_bytes))
             # Decide on the other commands by the state that `begin` is going to create.
             progress = ImportProgress(request.export_id, request.snapshot_bytes, is_active=True)
-        keeps_origin = progress.is_final and progress.origin is not None  # it follows no later checkpoint
+        # A final import follows no later checkpoint, so it keeps the origin that it has.
+        keeps_origin = progress.is_final and progress.origin is not None
         if request.origin != progress.origin and not keeps_origin and self._context.features() >= LEVEL_9:
             commands.append(imports.set_origin(list(astuple(request.origin)) if request.origin else []))
-        # The request's ranges exclude their end, and the import's include it.
+        # Drop the offsets that the request gives up, unless they are dropped already. The request's ranges exclude
+        # their end, and the import's include it.
         gaps = normalize((first, end - 1) for first, end in request.dropped if first < end)
         dropped = [gap for gap in gaps if not _covers(progress.dropped, gap)]
         if dropped or request.snapshot_bytes != progress.snapshot_bytes:
@@ -220,7 +223,7 @@ class Importer:
         self._check(page, hold)
         if proposals := self._proposals(page, hold):
             await leader.proposals.propose_import(partition.group, proposals).wait()
-        if hold or not state.imported.has_snapshot:
+        if hold or not state.imported.has_snapshot:  # `has_snapshot` is true once the last chunk has arrived
             return False
         await self._finish(leader)
         return True

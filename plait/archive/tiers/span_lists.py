@@ -155,5 +155,5 @@ class SpanLists:
         while self._cached_extents > CACHED_EXTENTS:
             evicted_blob, evicted = self._cache.popitem(last=False)
             self._cached_extents -= len(evicted)
-            if evicted_blob not in self._summaries:
+            if evicted_blob not in self._summaries:  # `summary` must still answer once the list has left the cache
                 self._summaries[evicted_blob] = Summary.of(evicted)
