@@ -2,6 +2,7 @@
 
 An issuer is a trusted identity provider. Its *mappings* (`Issuer.users`) are an ordered list of (claim value,
 user), and a token logs in as the user of the first that matches. Without mappings, the claim is the user's name.
+`Issuer.mappings()` returns them as a dict, which has only the first mapping of each value.
 
 Invariant: if a change only removes or reorders mappings, passes `check_keeps_mappings` and has no
 `fallthrough_users`, then every token selects the same user as before, or nobody.
@@ -53,9 +54,9 @@ def fallthrough_users(old: Issuer, new: Issuer) -> list[str]:
         if old_mappings[value] != user:  # an earlier mapping of the same value used to hide this one
             reached.add(user)
         elif new.user_claim not in SINGLE_VALUED and user not in reached:
-            # The claim may be a list, so a token can have both `value` and a `rival` value of another user. That
-            # token changes its user if the rival used to come first, and no longer does. `unmatched` is in the
-            # old order, so it is enough to test the first rival.
+            # The claim may be a list, so a token can have both `value` ("staff" in the example) and a `rival`
+            # value that selects another user ("interns"). A rival in `unmatched` no longer comes before `value`.
+            # If it used to, the token changes its user. `unmatched` is in the old order, so test its first rival.
             rival = next((other for other, selected in unmatched.items() if selected != user), None)
             if rival is not None and old_ranks[rival] < old_ranks[value]:
                 reached.add(user)

@@ -150,6 +150,7 @@ class Assignment(Struct, frozen=True, gc=False):
         if replicas:
             origin = self.origin or Origin(self.placements, self.requested)
             return replace(self.reassigned(placements), requested=replicas, origin=origin, home=0)
+        # This is a cancellation, so move back to the origin.
         if self.origin is None:
             raise BadRequest("no requested move is in progress; nothing was changed")
         return replace(self.reassigned(self.origin.placements), requested=self.origin.requested, origin=None)

@@ -182,7 +182,8 @@ class Unacked:
             source.settle(partition, "ack", ())  # an empty ack commits the delayed ones
 
     def _send(self, settled: Promise[None]) -> None:
-        if settled is not self._unsent_settled:  # already sent
+        """Send the collected settlements, and complete `settled` once they have all committed."""
+        if settled is not self._unsent_settled:  # `_hurry` has sent them before the end of the turn
             return
         unsent = self._unsent
         self._unsent = {}
@@ -219,7 +220,8 @@ class Unacked:
                     oldest[source] = delivery
                 held = [*oldest.values(), *self._in_transaction.values()]
                 now_ns = clock.monotonic_ns()
-                self._timer_ns = now_ns + TIMEOUT_CHECK_MS * NS_PER_MS if held else _NEVER_NS
+                # Wake up again for the next regular check, or at the earliest deadline if that comes sooner.
+                self._timer_ns = (now_ns + TIMEOUT_CHECK_MS * NS_PER_MS) if held else _NEVER_NS
                 for source, *_, delivered_ns in held:
                     timeout_ms = self.refresh_timeout(source)
                     if timeout_ms:

@@ -1,4 +1,8 @@
-"""queue.declare, delete and purge."""
+"""queue.declare, delete and purge.
+
+The management API shares the functions that take a `Scope`: a channel or an API request, in its virtual host.
+The *catalogue* is the cluster's replicated metadata.
+"""
 
 from __future__ import annotations
 
@@ -95,7 +99,10 @@ def _confirm_declaration(
 async def find_or_create(
     scope: Scope, name: str, method: methods.QueueDeclare, owner: Callable[[], str] | None = None
 ) -> QueueStatus | None:
-    """Return the existing queue, or None after creating it. `owner` returns the owner of an exclusive queue."""
+    """Return the existing queue, or None after creating it.
+
+    `owner` is given for an exclusive queue. It is called just before the creation, and returns the owner's id.
+    """
     parse = partial(
         parse_declaration,
         name,
@@ -118,7 +125,8 @@ async def find_or_create(
                 default_type != "classic"
                 and declared_arguments(existing.declared).get("x-queue-type") == "classic"
             ):
-                # The queue may predate the host's default type, so let a declaration without a type mean classic.
+                # This classic queue may predate the virtual host's default type. Parse the declaration again
+                # without that default, so that a client which names no type can still redeclare the queue.
                 declaration = parse()
             declaration.check_equivalent(existing.kind, existing.declared)
             return existing
@@ -131,7 +139,8 @@ async def find_or_create(
 
 async def _create(scope: Scope, name: str, declaration: Declaration, owner: Callable[[], str] | None) -> bool:
     """Create a queue. Return False if another client has just created it differently, or deleted it."""
-    # The settings record the queue's namespace if its full name does not show it.
+    # A full name such as "shop.orders" may not tell which namespace the queue is in. `ambiguous_owner` then
+    # returns the namespace, for the settings to record.
     settings = declaration.settings(scope.broker.names.ambiguous_owner(name))
     if scope.broker.topology.features < LEVEL_7 and queue_rules(settings["attributes"]).dead_letters_rejected:
         raise SettingInvalid(f"invalid arg 'x-overflow' for {declaration.label}: upgrade every node to use it")

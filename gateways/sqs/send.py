@@ -1,4 +1,7 @@
-"""SendMessage and SendMessageBatch."""
+"""SendMessage and SendMessageBatch.
+
+A handler returns a `Pending` response: usually a promise, which is cheaper than a task, or else a coroutine.
+"""
 
 from __future__ import annotations
 
@@ -195,7 +198,8 @@ def _publish(
 
     async def respond_with_originals() -> Result:
         """Respond with the stored MessageId and SequenceNumber: a duplicate must get those of its original."""
-        await when_done(copies, dict).wait()  # waits for all publishes; `dict` builds a dummy response
+        # This only waits for all publishes. `when_done` needs a function that builds a result, so it gets `dict`.
+        await when_done(copies, dict).wait()
         stored = [
             message
             for message, copy_count in zip(messages, copies, strict=True)

@@ -17,7 +17,7 @@ SEPARATOR = ":"
 def lookup_any(session: BrokerSession, name: str) -> SqsQueue | None:
     """Like `lookup`, but also find topics and their shared subscriptions."""
     parent = parent_topic(session, name)
-    if parent:
+    if parent:  # the name has the form TOPIC:NAME
         topic, subscription = parent
         shared = session.topology.subscription(topic, subscription)
         if shared is None:
@@ -44,6 +44,7 @@ def lookup_any(session: BrokerSession, name: str) -> SqsQueue | None:
     queue = lookup(session, name)
     if queue:
         return queue
+    # It is no queue, so try it as a topic. "use" is the right that a gateway needs to look up a name for a user.
     view = session.topology.topic(name, "use")
     if view is None:
         return None
@@ -52,7 +53,10 @@ def lookup_any(session: BrokerSession, name: str) -> SqsQueue | None:
 
 
 async def find_any(session: BrokerSession, name: str, current: bool = False) -> SqsQueue:
-    """Like `find_queue`, but also find topics and their shared subscriptions."""
+    """Like `find_queue`, but also find topics and their shared subscriptions.
+
+    With `current`, this node first brings its copy of the cluster's metadata up to date.
+    """
     return await find_queue(session, name, current, lookup_any)
 
 

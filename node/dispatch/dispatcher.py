@@ -6,7 +6,7 @@ consumer reports the last record it received, and its later leased records are s
 A record goes through three stages. `choose` reserves it for a consumer in a `Grant`. The leader proposes the grant
 as a lease. When that has committed, the record waits as a `_PendingDelivery` until it has been read and sent. A
 consumer's credit is the unused part of its prefetch. `proposed_next` is the offset after the last record that the
-leader has proposed, whether or not it has committed.
+leader has proposed, whether or not it has committed. A "turn" is one pass of the leader over its pending work.
 
 A subscription's `window` holds the state of its unsettled records. Those from `window.end` on were never
 delivered, and `window.ready` has the earlier ones that can be delivered now.
@@ -93,6 +93,7 @@ class _ConsumerPool(Struct):
         first = min(candidates, key=lambda consumer: consumer.rank, default=None)
         if first is None:
             return gets
+        # `first` has the best rank. It becomes active only once the other consumers are done with their records.
         own_reserved = sum(consumer.reserved for consumer in (first, *gets))
         if self.selector.reserved_count != own_reserved:  # another consumer is about to get records
             return gets
@@ -153,7 +154,7 @@ class Dispatcher:
         """A topic's log, whose oldest records may be only in the archive. None for a queue."""
         self._is_waiting_for_disk = False  # whether leasing is paused until disk reads have caught up
         self._in_flight: dict[Grant, None] = {}  # grants that have neither been leased nor failed
-        self._ranges_left = ENTRY_RANGES_MAX  # the remaining work budget of this turn
+        self._ranges_left = ENTRY_RANGES_MAX  # the work budget: how many more offset ranges this turn may lease
         self._room = 0  # how many more records the rate limit allows the current subscription in this turn
         self._last_attach_ms = 0
         self._timed_out: dict[str, Consumer] = {}  # by id, the consumers yet to be told of a lease timeout
@@ -332,7 +333,7 @@ class Dispatcher:
             pool.selector.large = self.large
             available = min(pool.selector.available(proposed_next), room) if pool.consumers else 0
             if pool.selector.is_limited and pool.consumers:  # the in-flight limit holds back records
-                self.retry_ms = self.retry_ms or self.now_ms + WINDOW_RETRY_MS
+                self.retry_ms = self.retry_ms or (self.now_ms + WINDOW_RETRY_MS)
                 if not was_limited:
                     self.on_window_full()
             if available > 0 and pool.shared.fair is not None and pool.shared.fair.is_waiting:
@@ -527,7 +528,9 @@ class Dispatcher:
             consumers_left = len(with_credit) - index
             even_share = (available + consumers_left - 1) // consumers_left  # rounded up
             left = min(credit, even_share, grant_max)
-            if consumer.whole_groups:  # `available` counts only the first record of each message group
+            if consumer.whole_groups:
+                # This consumer takes many records of a message group at once. `available` counts only the first
+                # record of each group, so the even share would be too small.
                 left = min(credit, self._room, grant_max)
             if left > 0 and pool.shared.window.suspects:
                 left = self._isolate(pool, consumer, left, proposed_next)
@@ -564,8 +567,9 @@ class Dispatcher:
         """Reserve up to `limit` records for a consumer. With `whole_batches`, round up to a stored batch's end."""
         if consumer.whole_groups:
             return pool.selector.choose_groups(limit, proposed_next, self._ranges_left, self.now_ms)
-        # A consumer that handles a batch of records fails them all together. So its batch may have to shrink if it
-        # can contain a record that has failed before: one that is already reserved for it, or is ready again.
+        # A consumer with `batch_records_max` handles its records as one batch, so they all fail together. A record
+        # that is near its delivery limit must therefore go into a smaller batch. Such a record has been delivered
+        # before (RETURNED), so it is either reserved for this consumer already, or in `window.ready`.
         may_have_failed = pool.shared.rules.max_deliveries and pool.shared.window.counts[RETURNED]
         may_shrink = consumer.batch_records_max and may_have_failed
         if may_shrink and (consumer.reserved or pool.shared.window.ready.count):
@@ -583,7 +587,10 @@ class Dispatcher:
     def _select_fitting(
         self, pool: _ConsumerPool, consumer: Consumer, limit: int, proposed_next: int
     ) -> list[Range]:
-        """Like `_shrink` for a fair queue, where putting records back would cost their tenants a turn."""
+        """Select from a fair queue only the records that fit into the consumer's batch.
+
+        Selecting more, for `_shrink` to put back, would cost their tenants a turn.
+        """
         batch = BatchRoom(pool.shared, consumer.reserved, consumer.batch_records_max)
         ranges = pool.selector.choose(limit, proposed_next, self._ranges_left, batch.admit)
         return self._shrink(pool, consumer, ranges)
@@ -599,7 +606,7 @@ class Dispatcher:
                 end, pool.archive_problem = missing
                 kept = [(low, min(high, end - 1)) for low, high in ranges if low < end]
                 pool.selector.release(subtract(ranges, kept))
-                self.retry_ms = self.retry_ms or self.now_ms + RETRY_MS
+                self.retry_ms = self.retry_ms or (self.now_ms + RETRY_MS)
                 return kept
         return ranges
 
@@ -619,6 +626,7 @@ class Dispatcher:
         """Return how many of `wanted` records the consumer may get while poison messages are being isolated."""
         held = consumer.reserved + pool.shared.leased_by(consumer.consumer_id)
         isolation = consumer.isolation
+        # Next in line are `ordinary` records, and then a suspect that has lost `suspicion` leases in a row.
         ordinary, suspicion = pool.selector.next_suspect(wanted, proposed_next)
         allowed = isolation.limit(self.now_ms, wanted, held, ordinary, suspicion)
         if not allowed:
@@ -634,6 +642,7 @@ class Dispatcher:
         return isolation_ms(state.suspicion) if state is not None else 0
 
     def _credit(self, pool: _ConsumerPool, consumer: Consumer) -> int:
+        """Return the unused prefetch. Leased records whose ack is in flight (`acking`) no longer use it."""
         return (
             consumer.prefetch + consumer.acking - consumer.reserved - pool.shared.leased_by(consumer.consumer_id)
         )

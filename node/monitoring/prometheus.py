@@ -44,10 +44,14 @@ class Page:
 
         Skip a metric that this page already has without that label, such as one that describes the whole host.
         """
-        for name, kind, text, label_names, samples in rows:
-            if Metric(name, kind, text, tuple(label_names)) not in self._values:
-                labelled = self._values.setdefault(Metric(name, kind, text, (*label_names, label)), {})
-                labelled.update({(*label_values, value): sample for label_values, sample in samples})
+        for name, kind, help_text, label_names, samples in rows:
+            without_label = Metric(name, kind, help_text, tuple(label_names))
+            if without_label in self._values:
+                continue
+            with_label = Metric(name, kind, help_text, (*label_names, label))
+            own_samples = self._values.setdefault(with_label, {})
+            for label_values, sample in samples:
+                own_samples[(*label_values, value)] = sample
 
     def encode(self) -> bytes:
         """Encode all samples, sorted by metric name and labels."""

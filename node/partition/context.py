@@ -150,8 +150,8 @@ class PartitionContext:
     stream_cache: EntryCache = field(init=False)
     closed_traffic: TrafficCounters = field(default_factory=TrafficCounters)
     """The summed counters of closed partitions."""
-    # These four hold the private methods of the same names, below. Each lookup of a method creates an object, so
-    # binding them once here saves that object in each of up to 100,000 partitions.
+    # `__post_init__` sets these four to the private methods of the same names. Python creates a new bound method
+    # at each lookup, so a partition that stored one would have its own. This way, up to 100,000 share one.
     has_spare_memory: Callable[[], bool] = field(init=False)
     count_full_window: Callable[[], None] = field(init=False)
     allows_large_windows: Callable[[], bool] = field(init=False)
@@ -195,7 +195,7 @@ class PartitionContext:
 
     async def refresh_catalogue(self) -> None:
         """Wait until this node has every catalogue change made so far. Raises PlaitError."""
-        if self.dead_letter_router is not None:
+        if self.dead_letter_router is not None:  # its `refresh` updates the whole catalogue, not only routes
             await self.dead_letter_router.refresh()
 
     def dead_letter_of(self, topic: Topic, subscription: str) -> str:

@@ -104,7 +104,9 @@ def length_limit_of(settings: Settings, features: int) -> LengthLimit | None:
         """Return the setting's current value if the client declared this limit, and otherwise None."""
         if declared is None:
             return None
-        return 0 if declared == 0 and setting == 1 else setting  # the settings store a declared 0 as 1
+        if declared == 0 and setting == 1:  # the settings store a declared 0 as 1, so this one is unchanged
+            return 0
+        return setting
 
     rules = settings.rules
     records = limit(rules.max_length, settings.max_backlog_records)
@@ -153,7 +155,7 @@ class LengthLimiter:
     def ready_records(self, end: int) -> int:
         """Count the ready records, given that the log will reach the offset `end`."""
         window = self._shared.window
-        waiting_in_window = window.counts[RETURNED]  # the state of the window's ready records
+        waiting_in_window = window.counts[RETURNED]  # within the window, ready records have the state RETURNED
         never_delivered = max(0, end - window.end)
         return max(0, waiting_in_window + never_delivered - window.reserved.count)
 
@@ -188,9 +190,8 @@ class LengthLimiter:
     def rejected(self, count: int, sizes: Sequence[int], end: int, zero_ttl: Sequence[Range]) -> Iterator[int]:
         """For a batch of `count` records to be stored at `end`, yield the indexes that RabbitMQ would reject.
 
-        `sizes` is the result of `measure`. The argument `zero_ttl` has the indexes of the batch's records with a
-        TTL of 0, which need room to enter but do not occupy it. `self.zero_ttl` has such records of earlier
-        batches, by offset.
+        `sizes` is the result of `measure`. `zero_ttl` has the indexes of the batch's records with a TTL of 0. Such
+        a record is rejected if the queue is full, but once admitted, it leaves the room to the next record.
         """
         limit = self.limit
         if limit is None or limit.overflow != "refuse":
@@ -207,7 +208,8 @@ class LengthLimiter:
         occupying_bytes = self._ready_bytes(end) - self._head_bytes(credit, end) if occupying else 0
         if occupying and self.zero_ttl.ranges:
             self.zero_ttl.prune()
-            # Waiting records with a TTL of 0 that no consumer takes will expire, so they occupy nothing.
+            # `self.zero_ttl` has the offsets of earlier batches' records with a TTL of 0. Those behind the head
+            # that the consumers take will expire, so they occupy nothing.
             for first, last in subtract(self.zero_ttl.ranges, normalize(self._head(credit, end))):
                 occupying -= last - first + 1
                 occupying_bytes -= self._bytes_of(first, last)
@@ -289,8 +291,8 @@ class LengthLimiter:
         self._proposed_sizes.remove(base_offset, HIGHEST_OFFSET - 1)  # sizes left by batches that were withdrawn
         if self._state.next_offset:
             self._proposed_sizes.remove(0, self._state.next_offset - 1)  # the window has the committed ones
-        # Each item of `attributes` describes a range of indexes in the batch. Records without one need a plain one
-        # for their size. Then each range is split wherever the size changes.
+        # Each item of `attributes` describes a range of indexes in the batch, and can hold one size. So add plain
+        # items for the records that no item covers, and then split each item wherever the size changes.
         uncovered = subtract([(0, len(sizes) - 1)], [(attrs.first, attrs.last) for attrs in attributes])
         plain = [RecordAttributes(first, last) for first, last in uncovered]
         sized = []

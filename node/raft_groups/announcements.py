@@ -53,7 +53,7 @@ class Announce(Message):
     wants_everything: bool
     """Whether the receiver must announce its whole state again."""
     is_starting: object = False
-    """True until the sender has opened its listeners. Any other value counts as False."""
+    """True until the sender has opened its listeners. Parsing accepts any other value, which counts as False."""
 
 
 class _Outbox(Struct):
@@ -187,6 +187,7 @@ class Announcements(Actor):
                 has_listener = listener in self._addresses.get(node.node_id, ())
                 if serves_clients and not has_listener and self._has_started(node.node_id):
                     names.append(f"{node.node_id} ({node.name})")
+            # `update` logs a change of `names` only after a grace period, and returns the time that is left of it.
             if wait_ms := missing.update(names, now_ms):
                 self._schedule(wait_ms)
 
@@ -205,14 +206,14 @@ class Announcements(Actor):
         outbox.in_flight = True
         addresses = [(name, host, port) for name, (host, port) in self._addresses[self.node_id].items()]
         leaderships = [(group, self._led[group]) for group in groups if group in self._led]
-        wants_everything = node not in self._current
+        wants_everything = node not in self._current  # this node has yet to get that peer's state
         head = Announce(addresses, leaderships, wants_everything, self._starting[self.node_id]).to_head()
         self._peers.call(node, CHANNEL, head, timeout_ms=TIMEOUT_MS).then(partial(self._on_response, node, outbox))
 
     def _on_response(self, node: int, outbox: _Outbox, done: Promise[ReceivedResponse]) -> None:
         outbox.in_flight = False
         if done.error is not None:
-            self._outboxes.pop(node, None)
+            self._outboxes.pop(node, None)  # so that the peer is told everything again
             self._schedule(RETRY_MS)
         elif outbox.due:
             self._schedule()

@@ -2,7 +2,8 @@
 
 A *serial* identifies one transaction of a producer: it packs the producer's epoch and a transaction number.
 `name` is the transactional id. A transaction's *participants* are the partitions and group coordinators that it
-writes to. They are named by their Raft groups, and refuse to open the transaction after `until_ms`.
+writes to, and are named by their Raft groups. A participant *opens* the transaction, but refuses to do so after
+the deadline `until_ms`. A commit or abort *marker* ends the transaction at that participant.
 
 In Kafka's transaction protocol 1, the producer adds each partition itself. In protocol 2 (KIP-890), the broker
 adds it with the first write.
@@ -168,6 +169,7 @@ class ExtendTransactionRpc(CoordinatorRpc[tuple[int, int]]):
 
     def execute(self, coordinator: Coordinator) -> Promise[tuple[int, int]]:
         transaction = coordinator.state.transactions.table.get(self.name)
+        # Refuse a sender that has the right producer id, but is not the user to whom the transaction belongs.
         if (
             transaction
             and transaction.current.producer_id == self.producer_id
@@ -196,9 +198,9 @@ class VerifyParticipantRpc(CoordinatorRpc[tuple[int, int] | None]):
         if ongoing is not None:
             serial, _ = ongoing
             if serial > self.newest_serial:
-                # Answer without `when_current`, which confirms this coordinator's leadership. A stale answer is
-                # safe here: the partition has not seen this transaction's commit or abort marker, so that marker
-                # is still to come, and will end the transaction there.
+                # Skip `when_current`, which first confirms that this coordinator still leads. A deposed one may
+                # report a transaction that has already ended, but that is safe here. The transaction is newer than
+                # any that the partition knows, so its marker has yet to arrive there, and will then end it.
                 return resolved(ongoing)
         return coordinator.replica.when_current(lambda: self._find(coordinator))
 

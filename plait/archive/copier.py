@@ -36,7 +36,9 @@ from plait.backup_protocol.tiers import Extent
 
 PARTS_IN_FLIGHT = 4
 SPARSE_FACTOR = 6
-"""A pack or extent is rewritten once less than a sixth of it is live, which adds at most a fifth to uploads."""
+"""A pack or extent is rewritten once less than a sixth of it is live. So at most one byte is uploaded again for
+every five that have died.
+"""
 SMALL_EXTENTS_MAX = 64
 """A run of this many small extents is copied again in full pages, which bounds the index of a slow partition."""
 NO_VERSION = -1
@@ -105,8 +107,8 @@ class Copier:
         saved = self.index.get(part.group)
         if saved is None or part.group in self._incomplete:
             return True
-        # An archive that the nodes do not use needs its own copy of the tier. They may have started or stopped
-        # using this one since the part was saved.
+        # An archive that the nodes do not use needs its own copy of the tier. If the nodes have started or stopped
+        # using this archive since the part was saved, the part must be saved again, without or with that copy.
         needs_tier_copy = not serves_nodes
         has_offloaded_records = bool(saved.tier.spans)
         if has_offloaded_records and saved.has_tier_copy != needs_tier_copy:
@@ -132,17 +134,17 @@ class Copier:
         extents = await self._reusable(cut, part, chunk, saved.extents, start)
         gaps = _uncovered(extents, start, chunk.end)
         live_counts = await self._count_live(cut, part, chunk, gaps)
-        self._incomplete.add(part.group)
+        self._incomplete.add(part.group)  # it stays there if copying a gap fails
         try:
             for gap, live_count in zip(gaps, live_counts, strict=True):
                 if live_count > 0:
                     await self._copy_range(cut, part, gap, extents)
-        finally:  # the next attempt continues from here
+        finally:  # even after a failure, record what was uploaded, so that the next attempt can reuse it
             extents.sort(key=lambda extent: extent.first)
             self.index[part.group] = replace(saved, state=state, extents=extents)
 
-        # An offer tells the partition which records it may drop, because they are archived. It is valid for one
-        # version of the tier, and stays in the index for as long as that version is current.
+        # An *offer* is the archive's message to a partition that it may drop certain records, because they are
+        # archived. It is valid for one version of the tier, and stays in the index while that version is current.
         offer = saved.offer
         if offer is not None and offer.version != chunk.tier.version:
             offer = None  # the partition has accepted it, or can no longer do so

@@ -641,14 +641,14 @@ class Client:
             raise SettingInvalid(
                 "Settings cannot be combined with `create=False`. Omit one, or use `change` to update settings."
             )
-        try:
-            # Without settings, a lookup is enough if the name exists. With settings, CREATE is always sent, so
-            # that the broker compares them with those of an existing queue or topic.
-            if not create or not settings:
+        # Without settings, a lookup is enough if the name exists. With settings, CREATE is always sent, so that
+        # the broker compares them with those of an existing queue or topic.
+        if not settings:
+            try:
                 return self._check_kind(kind, await self._look_up(name))
-        except NotFound:
-            if not create:
-                raise
+            except NotFound:
+                if not create:
+                    raise
         created = await self._connection.request(lambda: Create(0, kind, name, settings), Described)
         # After a reconnect, the client tells the broker again which settings it has declared.
         self._connection.declarations.add(name, subscription="", settings=settings)
@@ -755,7 +755,7 @@ class connect:  # noqa: N801 - used like a function: `async with plait.connect(.
         if on_asyncio():
             client._tasks.detach()  # runs the connection in an asyncio task of its own
         else:
-            await client._tasks.enter()
+            await client._tasks.enter()  # opens a task group in this task, which `_tasks.exit` closes
         self._client = await self._connected(client)
         return client
 

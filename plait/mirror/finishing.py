@@ -77,7 +77,7 @@ class Finisher:
         requests: dict[FinishRequest, list[Task]] = {}
         for task in self._tasks.values():
             record = self._context.mirrored.get(task.key)
-            if record is None or record.run != task.run or task.is_finished:
+            if record is None or record.run != task.run or task.is_finished:  # not claimed by this mirror, or done
                 continue
             if record.request and not record.refusal:
                 requests.setdefault(record.request, []).append(task)
@@ -121,16 +121,18 @@ class Finisher:
                 self._context.notice(f"finishing by force, although {reason}")
             self.finish(watch.tasks)
             return
-        is_quiet = not reasons
-        if is_quiet:
-            # A slow, last check for messages that the lag omits, such as other consumers' unacknowledged ones.
-            reasons = [f"{task.name}: {cause}" for task, cause in self._link.find_hidden(watch.tasks).items()]
-        if not reasons:
-            self.finish(watch.tasks)
-        elif watch.periods < PERIODS_MAX and not is_quiet:  # what `find_hidden` finds gets no second period
-            self._watch = _Watch(watch.request, watch.tasks, after, time.monotonic(), watch.periods + 1)
+        if reasons:
+            if watch.periods < PERIODS_MAX:
+                self._watch = _Watch(watch.request, watch.tasks, after, time.monotonic(), watch.periods + 1)
+            else:
+                self._refuse(watch.request, watch.tasks, reasons)
+            return
+        # A slow, last check for messages that the lag omits, such as other consumers' unacknowledged ones.
+        hidden = [f"{task.name}: {cause}" for task, cause in self._link.find_hidden(watch.tasks).items()]
+        if hidden:
+            self._refuse(watch.request, watch.tasks, hidden)
         else:
-            self._refuse(watch.request, watch.tasks, reasons)
+            self.finish(watch.tasks)
 
     def _refuse(self, request: FinishRequest, tasks: list[Task], reasons: list[str]) -> None:
         text = "; ".join(reasons[:REASONS_SHOWN])

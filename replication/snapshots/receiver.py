@@ -62,6 +62,7 @@ class _Round(Struct, frozen=True):
     entries: int
     """By how many entries the replica was behind before it."""
     boost: int
+    """The factor by which it enlarged its disk writes (see `SnapshotTransfers._boost`)."""
     ended_ns: int
 
 
@@ -213,7 +214,8 @@ class _Download:
 
     async def _commit(self, install: SnapshotInstall, state: PartialState) -> tuple[int, bytes]:
         data = bytes(state.data)
-        on_installed = await self._prepare(state.index, data) if self._prepare is not None else lambda: None
+        on_installed = (await self._prepare(state.index, data)) if self._prepare is not None else (lambda: None)
+        # With `live=None`, all entries count as still needed.
         await install.commit(data, live=None, last_offset=state.last_offset, on_installed=on_installed)
         self._partials.pop(self._log, None)
         return state.index, data
@@ -300,8 +302,8 @@ class _Download:
                 pending = self._send(request)
             head, payload = await self._await_response(pending, request)
             match parse(head, SnapshotMoved, EntriesChunk):
-                case SnapshotMoved(index):
-                    return index
+                case SnapshotMoved(newer_index):
+                    return newer_index
                 case EntriesChunk(index, next_offset) if index == install.index:
                     pass  # the expected response; its `next_offset` is None after the last chunk
                 case _:
@@ -351,7 +353,7 @@ class _Download:
             else:
                 if not head or head[0] != Wait.TAG:
                     return head, payload
-                failures = 0
+                failures = 0  # the sender has answered `Wait`: it is reachable, but busy
                 await self._pause(self._settings.wait_ms)
             if self._log.deleted:
                 raise Unavailable(f"group {self._group} was deleted on this node")

@@ -1,6 +1,7 @@
 """The health checks. One that fails answers with 503 and the reason. Any user may run them.
 
-`call.around` has the rest of the server: its broker, listeners and health.
+`call.around` has the rest of the server: its broker, listeners and health. That broker sees every queue, while
+`call.cluster` is the user's session, and shows only what the user may see.
 """
 
 from __future__ import annotations

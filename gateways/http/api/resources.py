@@ -1,7 +1,8 @@
 """Lists and details of nodes, queues, topics, subscriptions, groups, exchanges and connections.
 
 Figures come from the broker's *overview*, a recent summary of the cluster that needs no quorum. Details that do
-need a quorum are null while there is none. A *destination* is a queue or topic.
+need a quorum are null while there is none: `try_detail` then returns the error in their place. `find_row` waits
+briefly for a name that is newer than the overview. A *destination* is a queue or topic.
 
 In the overview, a subscription's kind changes from "stream" to "group" while it has members. `stable_kind` always
 gives "stream" for these, so that the API's kind does not change.
@@ -19,7 +20,7 @@ from node.broker.overview.results import Overview, Subscription, stable_kind, to
 
 
 class SubscriptionQuery(Params, frozen=True):
-    kind: str = ""
+    kind: str = ""  # "" matches any kind
 
 
 async def overview(call: Call) -> Json:
@@ -133,6 +134,7 @@ async def subscription(call: Call, topic: str, name: str) -> Json:
 
 
 async def exchanges(call: Call) -> Json:
+    # With `local`, this node answers from its own copy of the metadata, and needs no quorum.
     return await page_of(call, await call.broker.exchanges.names(local=True).wait(), call.env.clock.wall_ms())
 
 

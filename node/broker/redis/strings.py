@@ -94,7 +94,8 @@ class StringService(BrokerService):
         is_read = all(operation.action in READS for operation in operations)
         has_group = self._catalogue.topic(STRINGS_TOPIC) is not None
         if not has_group and self._catalogue.features >= LEVEL_7:
-            # Create the Raft group only for an operation that may change something.
+            # `_move` creates the Raft group, which is needed only for an operation that may change something.
+            # A read of strings that are still in the catalogue takes neither branch, and is served below.
             may_create = any(operation.action in GROWING for operation in operations)
             changes_old_strings = self._catalogue.keys.strings and not is_read
             if may_create or changes_old_strings:
@@ -204,6 +205,7 @@ class StringService(BrokerService):
         client has written.
         """
         async with self._moving:
+            # `submit` replaces each `log_time_ms=0` with the current time.
             if self._catalogue.topic(STRINGS_TOPIC) is None:
                 await self._keys.submit(
                     MoveStrings(is_done=False, avoid=self._metadata.unreachable_nodes(), log_time_ms=0)
@@ -270,13 +272,15 @@ class StringService(BrokerService):
     def _string_name_of_topic(self, topic: str) -> str:
         """Return the name of the string that has the same Redis key as a topic.
 
-        If "shop" is a registered namespace:
+        For example, if "shop" is a registered namespace:
 
-        - The topic "x" gives "x", and the topic ESCAPE + "shop.x" gives "shop.x". Both are in the default
-          namespace, and `key_of` turns the result back into the topic's name.
-        - The topic "shop.x" gives `string_prefix("shop")` + "x".
+            topic               namespace   string
+            "x"                 default     "x"
+            ESCAPE + "shop.x"   default     "shop.x"
+            "shop.x"            "shop"      string_prefix("shop") + "x"
         """
         name = self.name_of(topic)
+        # `key_of` gives names in the default namespace, so only such a topic gets its own name back.
         is_in_default_namespace = self.key_of(name) == topic
         if is_in_default_namespace:
             return name
@@ -290,6 +294,7 @@ class StringService(BrokerService):
             name = self._string_name_of_topic(topic.name)
             if replica is not None and replica.state.index.get(name):
                 with suppress(PlaitError):  # the next leader tries again
+                    # This node's catalogue may be behind. Update it, and check that the topic still exists.
                     await self._metadata.read_barrier()
                     topic_key = self._keys.peek(topic.name)
                     if topic_key and not topic_key.is_expired:

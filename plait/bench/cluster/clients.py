@@ -20,7 +20,10 @@ STDERR_TAIL_CHARACTERS = 4_000
 
 
 class ClientProcess:
-    """A client subprocess that runs one scenario."""
+    """A client subprocess that runs one scenario.
+
+    It prints lines of JSON: first {"ready": ...}, then any `ProgressSample`s, and last its `JobResult`.
+    """
 
     def __init__(self, job: Job, profile: Path | None = None) -> None:
         command = [sys.executable, "-m", "plait.bench.cluster.load", msgspec.json.encode(job).decode()]
@@ -123,7 +126,7 @@ def rate_between(samples: Sequence[ProgressSample], begin_s: float, end_s: float
 def _done_at(samples: Sequence[ProgressSample], at_s: float) -> float:
     """Interpolate a client's progress at a given time."""
     # Before the first sample, the progress counts as 0.
-    before = ProgressSample(0, at_s)
+    before = ProgressSample(done=0, at_s=at_s)
     for sample in samples:
         if sample.at_s >= at_s:
             span_s = sample.at_s - before.at_s

@@ -85,6 +85,7 @@ class DeliverySuite:
         cluster.wait_healthy()
         time.sleep(SETTLE_S)
         memory = cluster.memory_bytes()
+        # "due" adds messages with delays of a second or two, and measures how late they arrive.
         due = self._run(Job("due", cluster.addresses, "delayed", CLUSTER_WORKLOAD.due_messages))
         yield Measurement(
             what=f"{count:,} delayed messages, memory",
@@ -150,6 +151,7 @@ class DeliverySuite:
                 name = f"held-{number}"
                 cluster.create_queue(name)
                 self._run(Job("fill", cluster.addresses, name, count))
+                # The holder leases all messages before it reports ready. The successor kills it, and takes over.
                 with clients([Job("hold", cluster.addresses, name, count)]) as (holder,):
                     successor = Job("redeliver", cluster.addresses, name, count, kill_pid=holder.pid)
                     result = self._run(successor)

@@ -30,7 +30,8 @@ class LeaderConnection(Connection):
     """A direct connection to one node. It never reconnects; the pool replaces it."""
 
     def __init__(self, main: Connection, node_id: int, address: Address) -> None:
-        super().__init__([address], main.name, main.namespace, math.inf, main.environment, main.login)
+        deadline_s = math.inf
+        super().__init__([address], main.name, main.namespace, deadline_s, main.environment, main.login)
         self.node_id = node_id
         self._main = main
         self._address = address
@@ -55,8 +56,9 @@ class LeaderConnection(Connection):
 
     def _check_welcome(self, welcome: Welcome) -> None:
         """Raise Unavailable if the advertised address leads to a different node or cluster."""
-        own = self._main.welcome
-        if own is None or own.cluster_id != welcome.cluster_id or welcome.node_id != self.node_id:
+        main_welcome = self._main.welcome
+        is_same_cluster = main_welcome is not None and main_welcome.cluster_id == welcome.cluster_id
+        if not is_same_cluster or welcome.node_id != self.node_id:
             raise Unavailable("another broker answers at the leader's address; nothing was done")
 
     def _check_redirect(self, reply: Reply) -> None:
@@ -91,8 +93,8 @@ class LeaderPool:
 
     def connection_to(self, node_id: int, address: str) -> Connection | None:
         """Count a publish forwarded to `node_id`, and return a direct connection to it if one is ready."""
-        own = self._main.welcome
-        if own is not None and own.node_id == node_id:
+        main_welcome = self._main.welcome
+        if main_welcome is not None and main_welcome.node_id == node_id:
             return self._main
         leader = self._leaders.get(node_id)
         if leader is None:

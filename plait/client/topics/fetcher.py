@@ -219,7 +219,7 @@ class Fetcher:
             return False
         is_first_failure = not self._archive_deadline_s
         if is_first_failure:
-            self._archive_deadline_s = self._connection.deadline_at_s
+            self._archive_deadline_s = self._connection.deadline_at_s  # now, plus the client's `deadline_s`
             broker_logger.warning("partition %d: %s", self.partition, error.message)
         return self.stop_at is not None and anyio.current_time() > self._archive_deadline_s
 

@@ -40,6 +40,7 @@ class Stopping(Struct, tag=True):
     """The shard has no clients left. The supervisor answers when it may close."""
 
     is_removed: bool
+    """Whether it stops because the cluster has removed it."""
 
 
 class Heartbeat(Struct, tag=True):

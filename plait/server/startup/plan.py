@@ -52,7 +52,7 @@ HTTP = "http"
 RABBITMQ_API = "rabbitmq_api"
 OFFSET_SETTING = "shard_port_offset"
 LISTENERS = (HTTP, RABBITMQ_API, OFFSET_SETTING, "native", "amqp", "kafka", "kafka_internal", "sqs", "redis")
-"""Values of `OSError.filename` that attribute a bind error to a listener."""
+"""The settings that choose a port. If binding fails, `OSError.filename` has the name of the setting to blame."""
 
 
 @dataclass(frozen=True, slots=True)
