@@ -87,7 +87,7 @@ def sample_name(rule: str) -> str | None:
 
 
 def shortest_name(sample: str) -> str:
-    """Return the sample name in which each `*` stands for no text."""
+    """Turn a result of `sample_name` into the glob's shortest match, such as "orders." for "orders.*"."""
     return sample.replace(_ANY_TEXT, "")
 
 

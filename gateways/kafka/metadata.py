@@ -54,8 +54,8 @@ async def metadata(request: Request) -> Response:
             keys[wanted.name or ""] = None
     # A topic is reported as missing, or created, only if this node's copy of the metadata (its catalogue) is
     # current. Refreshing it is unnecessary if all the requested topics are known to exist.
-    is_known = not wants_all_topics and await _are_known(request, keys)
-    is_current = is_known or await topics.refresh()
+    can_skip_refresh = not wants_all_topics and await _are_known(request, keys)
+    is_current = can_skip_refresh or await topics.refresh()
     failures: dict[str | bytes, Exception] = {}
     if is_current and body.allow_auto_topic_creation and request.session.options.auto_create_topics:
         failures = await _create_missing(request, [key for key in keys if isinstance(key, str)])
@@ -156,7 +156,8 @@ async def describe_topic_partitions(request: Request) -> Response:
     body = request.body
     topics = request.session.state(Topics)
     is_current = await topics.refresh()
-    names = {topic.name for topic in body.topics or await request.broker.topology.topics(right="describe")}
+    wanted = body.topics or await request.broker.topology.topics(right="describe")
+    names = {topic.name for topic in wanted}
     cursor_topic, cursor_partition = (
         (body.cursor.topic_name, body.cursor.partition_index) if body.cursor else ("", 0)
     )

@@ -94,6 +94,7 @@ class Broker:
         self.incarnation = metadata.incarnation
         self.tasks = context.tasks
         self.pressure = forwarder.pressure
+        # `self.auth` is created below and needs `self.access`, hence the lambda.
         self.access = AccessControl(
             metadata.catalogue, context.clock, lambda: self.auth.required, limits_reached, metadata.check_current
         )
@@ -104,7 +105,7 @@ class Broker:
         self.subscriptions = TopicSubscriptions(context)
         self.overview = ClusterOverview(context, self.access.audit)
         self.usage = QuotaUsage(context, self.overview, limits_reached)
-        self.usage.reconcile()
+        self.usage.reconcile()  # applies the current quotas; the listener below repeats it after each change
         self.new_meter: Callable[..., object] | None = None
         """Replaces the `Meter` of new sessions, to inject faults."""
         self.access.listeners[self.usage.reconcile] = None  # an ordered set of callbacks

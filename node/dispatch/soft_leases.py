@@ -111,8 +111,8 @@ class SoftLeases:
         self._unconfirmed.clear()
         self._ranges = 0  # total ranges in `_held`
         self._last_id = 0
-        self._others = 0  # commands in flight other than leases and settlements
-        self._now_ms = 0  # log time of the last turn
+        self._others = 0  # the number of commands in flight that are neither leases nor settlements
+        self._now_ms = 0  # the log time of the last call of `order_commands`
 
     def __bool__(self) -> bool:
         return bool(self._held or self._writing)
@@ -120,9 +120,10 @@ class SoftLeases:
     @property
     def is_open(self) -> bool:
         """Whether new leases may be kept in memory for now, instead of being written to the log."""
-        # Log entry N owns the LEASE_POSITIONS lease ids from N * LEASE_POSITIONS on. Its own commands use at most
-        # the first ENTRY_RANGES_MAX of them. Soft leases borrow the unused ids of `self.entry`, and stop
-        # ENTRY_RANGES_MAX before their end.
+        # Each log entry owns a block of LEASE_POSITIONS lease ids, and the block of entry N starts at
+        # N * LEASE_POSITIONS. The entry's own commands use at most the first ENTRY_RANGES_MAX ids. Soft leases
+        # have no entry, so they take the remaining ids in the block of `self.entry`, except for a margin of
+        # ENTRY_RANGES_MAX at its end.
         ids_end = (self.entry + 1) * LEASE_POSITIONS
         has_room = self._ranges < SOFT_RANGES_MAX and self._last_id + ENTRY_RANGES_MAX < ids_end
         has_own_entry = self.entry > 0
@@ -341,7 +342,10 @@ class SoftLeases:
 
 
 def worst_cost(costs: Costs, subscription: str, first: int, last: int) -> int:
-    """Like `costs`, but assume that acks in flight fragment the range, so that PIECE_RECORDS fill an entry."""
+    """Return the cost of a command on first..last, assuming that the acks in flight will fragment that range.
+
+    The cost grows with the number of records, and PIECE_RECORDS of them cost as much as one log entry may.
+    """
     return max(costs(subscription, first, last), (last - first + 1) * ENTRY_RANGES_MAX // PIECE_RECORDS)
 
 

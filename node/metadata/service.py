@@ -96,6 +96,7 @@ class Metadata:
         self.outages = Outages(host, peers, self.catalogue)
         self.leader_hints = LeaderHints(self.catalogue, self.outages.lost_majority)
         self.unreachable_nodes = self.outages.unreachable_nodes
+        # The lambda looks up `on_role_change` at each call, because that callback is set later.
         self.replica = CommandReplica(
             host, "metadata", self, self.leader_hints.refusal, lambda: self.on_role_change()
         )
@@ -331,8 +332,9 @@ class Metadata:
     def has_confirmed_changes(self) -> bool:
         """Return whether the local catalogue has every change that was confirmed to a client (visibility.py).
 
-        The node that confirms a change does not wait for nodes that seem down. So this node needs one read barrier
-        after each event that may have made it seem down, such as a broken link.
+        Before a node confirms a change, it waits until the other nodes have it, but it skips those that seem down.
+        So this node may have been skipped after any event that could make it seem down, such as a broken link. The
+        result is then False until a read barrier has succeeded.
         """
         group = self.replica.group
         if self.catalogue.features < LEVEL_9 or self.copier.is_copying:

@@ -430,7 +430,11 @@ class PartitionLeader:
         return has_waiting or self._replica.admission.limits_backlog
 
     def _configure(self, _: Any = None) -> None:
-        """Replicate the queue's settings, and check again afterwards in case they changed in the meantime."""
+        """Write the queue's settings to the log, if they differ from those in the replicated state.
+
+        The settings may change again meanwhile, so this method is also the last command's callback. It ignores the
+        result that it is then given.
+        """
         if not self._stopped:
             publishes = self._publishes
             publishes.has_new_sqs_groups = False
@@ -540,6 +544,7 @@ class PartitionLeader:
         )
         self.proposals.commands += leases
         if soft_leases:
+            # Set them aside until ReadIndex confirms the leadership. The callback gets the id to find them by.
             self._replica.read_index().then(
                 partial(self._on_leadership_confirmed, self._dispatcher.soft.add_unconfirmed(soft_leases))
             )
@@ -567,7 +572,7 @@ class PartitionLeader:
         if self._retention.is_release_due(now_ns):  # time to let storage reclaim the space of removed records
             self._dispatcher.clear_cache()
             self._retention.release(self._replica.group, now_ns)
-            self._expiry.retry()
+            self._expiry.retry()  # if dead nodes' leases could not all be released, try again at this interval
         may_delete_by_age = now_ns >= self._grace_until_ns() and self._replica.topic.restore is None
         # At time 0 no record is too old, so only the size counts.
         aging_time_ms = log_time_ms if may_delete_by_age else 0
@@ -607,6 +612,7 @@ class PartitionLeader:
         return max(due_ns, self._grace_until_ns()) if is_by_age else due_ns
 
     def _request_housekeeping(self) -> None:
+        """Ask for the step of `_on_alarm` that reclaims log space and calls `LeaseExpiry.retry`."""
         self._retention.release_pending = True
 
     def set_alarm(self, now_ns: int, only_proposing: bool = False) -> None:

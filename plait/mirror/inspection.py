@@ -70,7 +70,7 @@ def verify(job: Job, plait: PlaitCluster, notice: Callable[[str], None]) -> dict
         context = Context(replace(job, direction=direction), plait, notice)
         with open_link(context) as link:
             differences |= _compare_all(link)
-        unmatched &= context.unmatched
+        unmatched &= context.unmatched  # keep only those that matched nothing in this direction either
     if unmatched:
         raise NotFound(f"--only {min(unmatched)!r} matches nothing that was mirrored with {job.other.url}")
     if not differences:
@@ -86,7 +86,8 @@ def _compare_all(link: Link) -> dict[str, list[str]]:
         record = context.mirrored.get(local.name)
         is_on_this_route = record is not None and record.route == context.job.route
         if is_on_this_route and not local.is_queue and context.wants(name):
-            # The loop below replaces this for each topic that the source still lists.
+            # Assume for now that this mirrored topic is gone from the source. If the source still lists it, the
+            # loop below overwrites this entry.
             differences[name] = ["the source no longer has it"]
     compared = []
     for item in link.survey():

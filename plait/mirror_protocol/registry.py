@@ -41,7 +41,7 @@ class FinishRequest(Struct, frozen=True):
 
     id: Id
     names: Count
-    """How many names it covers, so that a mirror can tell when it has seen all."""
+    """How many names it covers. A large request arrives in parts, and a mirror waits for all of them."""
     quiet_ms: Count
     """For how long the source must not change."""
     force: bool

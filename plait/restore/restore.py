@@ -123,9 +123,9 @@ class Restore:
         self.has_written = True
 
         if self.target.markers:
-            # An earlier run has left queues and topics. Delete those that do not suit this backup, and only then
-            # write its marker. Version 0.3 does not record a partition's checkpoint, so a later run that finds
-            # the marker assumes that all remaining partitions belong to this backup.
+            # An earlier run has left queues and topics. Delete those that do not suit this backup, before its
+            # marker is written. The order matters because Plait 0.3 does not record which checkpoint a partition
+            # came from: a later run that finds the marker assumes that all partitions belong to this backup.
             loading = await self._mark_as_loading(misfits, marker)
             await loader.drop_others(loading, misfits)
         await put_marker(self.cluster, marker)

@@ -2,8 +2,8 @@
 
     write recovery.tmp/ ─> create the marker ─> move each old file to before-recovery-N/, and the new one in
 
-Until the marker exists, the old files are untouched. While it exists, the broker refuses to start, and another run
-finishes the exchange.
+The marker is a file that says that the exchange has begun. Until it exists, the old files are untouched. While it
+exists, the broker refuses to start, and another run finishes the exchange.
 
 A recovery builds a one-node cluster from the directories of surviving nodes. It deletes none of the old files:
 here, `archive` is the directory before-recovery-N/ that keeps them. With --shards, a host runs several nodes, and
@@ -102,7 +102,7 @@ def recover(
                 return Outcome(archive=data / archive)
             return trio.run(_recover, disk, hosts, shards, dry_run, confirm, progress, check_peers)
     except (OSError, PlaitError, StorageFailed, NewerVersion, BaseExceptionGroup) as error:
-        cause = next(exit_codes.leaf_exceptions(error))
+        cause = next(exit_codes.leaf_exceptions(error))  # trio wraps an error in a group, so unwrap it
         if isinstance(cause, OSError | PlaitError | StorageFailed | NewerVersion):
             raise RecoveryFailed(f"cannot recover {data}: {cause}") from None
         raise cause from None

@@ -60,7 +60,10 @@ _BOOLEANS = ("x-single-active-consumer", "x-strict-priorities")
 ARGUMENTS = (*_CHOICES, *_INTEGERS, *_TEXTS, *_BOOLEANS)
 """The arguments that are validated. Of the others, only delayed retry and the group size have an effect."""
 _EXTENSIONS = {"x-fair-by": "fair_by", "x-strict-priorities": "strict_priorities"}
-"""Plait's own arguments, with their settings. They are set only if given, because they need feature level 9."""
+"""Maps Plait's own arguments to their settings.
+
+Such a setting is left out unless its argument is given, because a cluster accepts it only from feature level 9 on.
+"""
 _GROUP_SIZE_OF = {"quorum": "x-quorum-initial-group-size", "stream": "x-initial-cluster-size"}
 """By queue type, the argument that gives the number of replicas."""
 _STREAM_ARGUMENTS = ("x-queue-type", "x-max-age", "x-max-length-bytes", "x-consumer-timeout")
@@ -258,8 +261,9 @@ def parse_declaration(
 
 def _encode_others(arguments: Mapping[str, Any], known: Mapping[str, Any]) -> str:
     """Return the value of the attribute OTHER_ARGUMENTS, or "" for none."""
-    # Besides the unknown arguments, keep a declared x-dead-letter-strategy=at-most-once. `Declaration.settings`
-    # records that value for a quorum queue by default, so `given_arguments` needs this copy to know it was given.
+    # Keep the unknown arguments, and one known one: x-dead-letter-strategy, if it was given as "at-most-once".
+    # `Declaration.settings` also fills in that value as a quorum queue's default. Only the copy here tells
+    # `given_arguments` that the client really gave it.
     others = {key: value for key, value in arguments.items() if key not in known or known[key] == "at-most-once"}
     if not others:
         return ""
@@ -315,7 +319,8 @@ def inexact_settings(settings: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _is_approximated(argument: str, declared: Any, stored: Any) -> bool:
-    # These two are exact, but could match the test for 0 below: False equals 0, and 0 redeliveries are 1 delivery.
+    # Booleans and delivery limits count as exact. Keep them from the test for 0 below: in Python False equals 0,
+    # and a limit of 0 redeliveries is correctly stored as 1 delivery.
     if type(declared) is bool or argument == "x-delivery-limit":
         return False
     if argument == "x-max-priority":

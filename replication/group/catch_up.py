@@ -105,7 +105,8 @@ class CatchUp:
 
     def _step_bytes(self, progress: Progress) -> int | None:
         """Return the size of the follower's next step, or None if the budget does not apply."""
-        # A follower "is needed" if commits or a leadership transfer wait for it.
+        # `is_paced` is false if no disk budget is in force. A follower "is needed" if commits or a leadership
+        # transfer wait for it.
         if not progress.is_far_behind or not self._reads.is_paced or is_needed(self._core, progress):
             return None
         if progress.mode is ReplicationMode.PROBE:
@@ -122,7 +123,7 @@ class CatchUp:
         now_ns = self._throttle.clock.monotonic_ns()
         lag = last_index - progress.match
         sample = _GainSample(now_ns, progress.match, last_index, least_lag=lag)
-        previous = self._gains.setdefault(progress.replica, sample)
+        previous = self._gains.setdefault(progress.replica, sample)  # on the first call, the new sample itself
         if now_ns - previous.at_ns < NS_PER_S:
             return previous
         # A sample from before the follower fell behind this time is ignored, so the boost starts again at 1.

@@ -65,7 +65,11 @@ class Progress:
         self.readers_until_ns = 0
         """Until then the follower serves readers, so it gets entries and the commit index at once."""
         self.confirmed_sequence = 0
-        """Value of `sequence` when `match` last advanced. Tells stale rejections from real data loss."""
+        """Value of `sequence` when `match` last advanced.
+
+        If the follower rejects a later append and lacks entries up to `match`, it has really lost them. A
+        rejection of an earlier append may only be stale.
+        """
         self.paused_sequence = 0
         """Sequence number of the last append sent before falling back to PROBE or SNAPSHOT.
 

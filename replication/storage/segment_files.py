@@ -72,7 +72,7 @@ class SegmentFiles:
         self.retired: dict[int, SegmentFile] = {}
         """Files that no log uses. They are deleted after their last read finishes."""
         self.fresh: dict[int, None] = {}
-        """Files written by a running flush. No log refers to them yet, but they must not be deleted."""
+        """An ordered set of the files of a running flush. No log refers to them yet, but they must stay."""
         self.changed = True
         """Whether data may have become reclaimable since the segment cleaner's last pass."""
         self.last_number = 0

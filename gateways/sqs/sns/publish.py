@@ -138,7 +138,7 @@ def _send(request: Request, topic: Topic, notification: Notification) -> Promise
     # AWS's SDKs send the same invocation id with every retry of a call.
     invocation = request.http.headers.get(b"amz-sdk-invocation-id", b"").hex()
     partial_publishes = request.context.state(PartialPublishes)
-    call = (request.principal.user, topic.name, invocation)
+    call = (request.principal.user, topic.name, invocation)  # identifies the call across its retries
     # A retry continues the earlier attempt, with its id, its time and the queues that have `stored` a copy.
     earlier_attempt = partial_publishes.take(call, notification)
     attempt = earlier_attempt or Attempt(request.context.new_id(), request.env.clock.wall_ms())
@@ -163,6 +163,7 @@ def _send(request: Request, topic: Topic, notification: Notification) -> Promise
         error = next((copy.error for copy in publishes if copy.error is not None), None)
         if error is None:
             return result
+        # A publish's `value` is nonzero only if it has stored its copy.
         queues_with_copy = attempt.stored | {
             subscriber.topic.topic_id for subscriber, copy in zip(receivers, publishes, strict=True) if copy.value
         }

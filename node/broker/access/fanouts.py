@@ -58,6 +58,8 @@ class SessionFanouts(MeteredService):
 
         With `create`, create the exchange or binding with the attributes, and leave an existing one unchanged.
         """
+        # As in AMQP, a binding needs read permission on the exchange and write permission on the queue.
+        # `Guard.key` checks a permission, and returns the queue's name qualified with its namespace.
         self._exchanges.require("read" if queue else "configure", name)
         key = self._guard.key("write", queue) if queue else ""
         dead_letter = attributes.get(DEAD_LETTER)

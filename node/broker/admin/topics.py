@@ -5,7 +5,8 @@ A `Topic` is a topic or a queue, and its `groups` are its partitions' Raft group
 messages are not being consumed. A field that is UNSET is left out of the response.
 
 A *shared* subscription consumes a topic like a queue, and a *stream* subscription is only committed offsets.
-`Pacer.admit` and `paced` let other tasks run during long work.
+`Pacer.admit` and `paced` let other tasks run during long work. The inherited `_unavailable` lists the partitions
+that a request may skip, because most of their voters are down.
 """
 
 from __future__ import annotations
@@ -237,6 +238,7 @@ class TopicAdmin(BrokerService):
                 if partitions >= PAGE_PARTITIONS:
                     if after_id >= 0:  # the caller wants one page
                         break
+                    # A complete list is also described one page at a time.
                     described += await self._describe_page(page)
                     page = []
                     partitions = 0
@@ -372,6 +374,8 @@ class TopicAdmin(BrokerService):
             assignment = catalogue.assignment(group)
             if assignment is None:
                 continue
+            # The change waits if too few nodes can take the replicas, if the plan depends on a node that is down,
+            # or if the group has no majority to commit it.
             lacks_nodes = plans.wanted_replicas(group) > len(plans.cluster.eligible.union(assignment.nodes))
             must_wait = lacks_nodes or plans.is_deferred(group, assignment)
             if must_wait or not plans.cluster.has_majority(assignment.placements):

@@ -65,6 +65,7 @@ class IssuerService(BrokerService):
         check_keeps_mappings(old, new, claim_is_user)
         if old is not None and not is_forced:
             check_no_fallthrough(old, new)
+        # Here and below, `submit_nowait` replaces the `log_time_ms` of 0 with the current time.
         await self._metadata.submit_nowait(PutIssuer(new.to_fields(), log_time_ms=0)).wait()
 
     def _expands_by_default(self, old: Issuer | None, new: Issuer) -> bool:
@@ -96,8 +97,8 @@ class IssuerService(BrokerService):
             failure = BadRequest(f"{error.message}; nothing was changed")
             if key_set or old is None:
                 raise failure from None
-            has_keys_from_provider = old.fetches_keys and old.issues(issuer.url)
-            if not has_keys_from_provider:
+            has_keys_from_same_url = old.fetches_keys and old.issues(issuer.url)
+            if not has_keys_from_same_url:
                 raise failure from None
             _logger.warning("issuer keys not refreshed", issuer=issuer.name, why=error.message)
             keys = old.keys

@@ -270,6 +270,7 @@ class ClusterOverview(BrokerService):
         reasons: defaultdict[str, dict[str, Stuck]] = defaultdict(dict)  # one reason per code
         listed = [topic for topic in catalogue.topics() if not topic.internal]
         async for topic in paced(self.clock, sorted(listed, key=lambda topic: topic.name)):
+            # One code for each partition without a report, saying why it has none.
             outages = [self._outage(group, silent) for group in topic.groups if group not in partitions]
             if "no_quorum" in outages and self._metadata.lacks_quorum():
                 outages.append(NO_MAJORITY)  # the whole cluster lacks a majority, not only this partition
@@ -341,7 +342,8 @@ class ClusterOverview(BrokerService):
         reports: dict[int, PartitionReport] = {}
         for response in responses.values():
             reports.update(response)
-        silent = survey.unresponsive_nodes.union(arguments).difference(responses)
+        asked = survey.unresponsive_nodes.union(arguments)  # includes the nodes that the group survey gave up on
+        silent = asked.difference(responses)
         return reports, silent
 
     def _outage(self, raft_group: int, silent: set[int]) -> str:
@@ -368,7 +370,7 @@ class ClusterOverview(BrokerService):
     async def _offsets_by_node(self, offsets: Offsets, peers: list[int]) -> dict[int, Offsets]:
         """Split the offsets by the nodes that hold their partitions. Peers without any partition are left out."""
         replicas_on = self._catalogue.assignments.replicas_on
-        # The count includes the replica of the catalogue, which every node has.
+        # Every node has a replica of the catalogue, so only a node with more than one replica holds a partition.
         holders = [node for node in peers if replicas_on(node) > 1]
         by_node: dict[int, Offsets] = {node: {} for node in (self._node_id, *holders)}
         async for raft_group, wanted in paced(self.clock, offsets.items()):

@@ -37,8 +37,10 @@ from node.structures.run_map import HIGHEST_OFFSET
 PASS_US = 5
 """What the overtaking budget is charged for passing over a tenant that has already got records by age."""
 BY_AGE_MS = 1_000
-"""How to interpret it when a tenant's oldest records are gone. For this long after the overtaking budget ran out,
-they count as delivered by age, which uses up the tenant's turn. At other times they count as expired or purged.
+"""For this long after the overtaking budget ran out, a tenant's stale records are taken to have been delivered.
+
+Delivery by age does not update the tenants' backlogs, so a tenant's oldest records just turn out to be gone.
+Within this time, that uses up its turn. At other times, they count as expired or purged, and it keeps its turn.
 """
 STEPS_MAX = 2_000
 """Maximum turns and stale ranges that one selection goes through."""
@@ -123,7 +125,7 @@ class FairOrder:
         self._is_next_record_fixed = False
         if rotation is None:  # all records go by age
             selection.oldest_records = wanted
-            self.in_order_end = HIGHEST_OFFSET
+            self.in_order_end = HIGHEST_OFFSET  # so the dispatcher may read ahead at any offset
             return
         self.in_order_end = selection.oldest + wanted
         # If the whole backlog fits into this selection, its order is irrelevant, unless a suspect or `admit` may
@@ -135,7 +137,8 @@ class FairOrder:
         if selection.is_out_of_time or turns_took_nothing:  # the rest is delivered by age
             selection.oldest_records += selection.records_left
             selection.records_left = 0
-        self.backlogs.listed -= wanted - selection.records_left
+        selected = wanted - selection.records_left
+        self.backlogs.listed -= selected
 
     def _take_turns(self, rotation: Rotation, selection: Selection) -> None:
         turn_records = max(1, selection.records_left // len(rotation.tenants))
@@ -150,7 +153,8 @@ class FairOrder:
             records = min(turn_records, selection.records_left)
             if tenant.was_served:  # it got records by age, which counts as its turn
                 has_had_turn = self._spend(PASS_US, tenant, selection)
-            elif (tenant.offsets.first or 0) >= selection.end:  # it may not overtake, so its turn goes by age
+            elif (tenant.offsets.first or 0) >= selection.end:
+                # Even its oldest record is too new to overtake. Fill its turn with the queue's oldest records.
                 selection.oldest_records += records
                 selection.records_left -= records
                 has_had_turn = True

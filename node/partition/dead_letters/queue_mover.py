@@ -126,8 +126,8 @@ class DeadLetterMover:
     def _current_target(self) -> str:
         """The queue for the next batch, or "" if this mover has nothing to do.
 
-        It is the first of these that is set: the former target, the target in the replicated state, the pinned
-        queue, and `self.target`.
+        A former target comes first, because the batch that may be in flight to it must be resolved. Next come the
+        target in the replicated state, the pinned queue, and last `self.target`.
         """
         outbox = self._state.outbox
         target = outbox.former or outbox.target
@@ -184,12 +184,12 @@ class DeadLetterMover:
                     )
                     if targets_before != (self._state.outbox.target, self._state.outbox.former):
                         continue  # the target changed while the batch was being built
+                    # The batch is empty if its records are in a cycle. They are then dropped instead of sent.
                     if term == self._term and batch:
                         is_stored = await self._store(target, batch, term)
                         if not is_stored:
                             continue
-                    # Unless the term has ended, the target has stored the batch, or the batch is empty because its
-                    # records are in a cycle.
+                    # Remove the records from the outbox, unless the leader's term ended during a wait above.
                     if term == self._term:
                         commit = self._commit_moved if batch else self._commit_dropped
                         await commit(offsets).wait()
@@ -201,4 +201,4 @@ class DeadLetterMover:
         finally:
             self._moving = False
             self.problem = ""
-            self._source.clear()
+            self._source.clear()  # frees the records that were cached for the move

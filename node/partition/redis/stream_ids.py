@@ -110,7 +110,7 @@ class IdAssigner:
         latest = 0
         for stamp in stamps:
             if stamp.request:  # empty for a batch from another protocol
-                sender, number = stamp.request[:2]
+                sender, number = stamp.request[:2]  # a pipelined request has its predecessor as a third item
                 if sender == incarnation:
                     latest = max(latest, number)
         return latest == pipelined.after

@@ -17,8 +17,9 @@ the needs of a few checkpoints, the *roots*, and relies on these invariants for 
    checkpoint repeats an offer for as long as the partition can accept it.
 4. A restore marks its topic as loading, then checks that its checkpoint exists, and only then uses tier packs.
 
-By 1 and 2, a pack up to the oldest kept checkpoint's number is needed only if that checkpoint or a later anchor
-needs it. By 3 and 4, the nodes need nothing more, provided that these happened in this order:
+Suppose that the oldest kept checkpoint is number 7. By invariants 1 and 2, a pack numbered 7 or lower is needed
+only if checkpoint 7 or a later anchor needs it. By invariants 3 and 4, the nodes need no packs beyond those that
+the roots need, provided that the following happened in this order:
 
 - The checkpoints before the oldest kept one were deleted.
 - A check found that no restore was running.
@@ -51,7 +52,7 @@ class Expiry(Struct, frozen=True):
     """The evidence that the checkpoints before `oldest` have expired."""
 
     oldest: Checkpoint
-    """The oldest checkpoint to keep. It is the one that a restore to the time `keep_ms` ago would use."""
+    """The oldest checkpoint to keep. A restore that goes back in time by `keep_ms` would use it."""
     successor: Checkpoint
     """The checkpoint right after `oldest`."""
     latest: Checkpoint

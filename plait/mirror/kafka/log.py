@@ -126,7 +126,7 @@ class KafkaLog:
                     f"a header's name at offset {offset} of partition {message.partition()} is not UTF-8"
                 )
                 continue
-            _, timestamp_ms = message.timestamp()
+            _, timestamp_ms = message.timestamp()  # any negative value becomes -1, Kafka's "no timestamp"
             chunk.records.append(Record(offset, message.key(), message.value(), headers, max(-1, timestamp_ms)))
             chunk.end = offset + 1
         # Size the next poll to about POLL_BYTES, going by the mean size of these messages.
@@ -157,7 +157,7 @@ class KafkaLog:
             self._produce(self._producer, records, on_delivery)
         except (KafkaException, SystemError) as error:
             raise AppendFailed(_refused(error)) from None
-        if errors:
+        if errors:  # any error fails the append, but AppendFailed lists only the permanent ones
             raise AppendFailed({partition: error.str() for partition, error in errors if is_lasting(error)})
         looked_up = self.bounds(records.keys() - ends.keys())
         return ends | {partition: bounds.end for partition, bounds in looked_up.items()}

@@ -24,7 +24,11 @@ class BeginTransaction(Request):
     timeout_ms: Annotated[int, U31]
     """Time after which the broker aborts the transaction."""
     attempt: Annotated[int, U63] = 0
-    """Orders one client's requests (see ATTEMPT_BITS), or 0. Other values require FEATURE_ATTEMPT."""
+    """Lets the broker refuse a late request, which would abort the same client's newer transaction.
+
+    The high bits identify the client, and the low 32 count its BEGIN_TRANSACTION requests. 0 skips the check. Any
+    other value requires FEATURE_ATTEMPT.
+    """
 
 
 @request(71, "JOIN_TRANSACTION")
