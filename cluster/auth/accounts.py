@@ -89,6 +89,7 @@ class OldPassword(NamedTuple):
     until_ms: int
 
     def matches(self, sha256: str, sha512: str) -> bool:
+        """Return whether either hash is this password's. One is enough, since the other may not have been kept."""
         return sha256 == self.hashes[MECHANISM] or (bool(sha512) and sha512 == self.hashes[SHA_512])
 
 
@@ -289,7 +290,7 @@ class Accounts:
             # Repeating a rotation with the same duration does not extend the old password's deadline.
             if valid_old is None or valid_old.kept_ms == command.keep_old_ms:
                 return gained_sha512
-            old_hashes = valid_old.hashes
+            old_hashes = valid_old.hashes  # the old password stays the same, and only gets a new deadline
         elif valid_old is not None and not valid_old.matches(sha256, sha512):  # it would be a third password
             remaining_s = (valid_old.until_ms - now_ms) // 1_000
             raise InUse(
@@ -314,7 +315,7 @@ class Accounts:
             SHA_512: "" if user.password_sha512 == sha512 else user.password_sha512,
         }
         is_paired = bool(sha512)  # an older client sends only the SHA-256 hash
-        if not is_paired and returns_to is not None:
+        if not is_paired and returns_to is not None:  # bring back the old password's SHA-512 hash too
             sha512 = returns_to.hashes[SHA_512]
         self._users.store(replace(user, password=sha256, password_sha512=sha512, is_paired=is_paired))
         return replaced
@@ -351,7 +352,8 @@ class Accounts:
             raise
 
     def _change_rights(self, command: ChangeRights, needs_user: bool = True) -> bool:
-        self._find_host(command.host)
+        """Add or remove rules. Without `needs_user`, the user may be EVERYONE, which has no account."""
+        self._find_host(command.host)  # raises NotFound
         host = command.host
         user = self._find(command.user).name if needs_user else command.user
         held = asdict(self._users.permissions(user, host) or NO_PERMISSIONS)

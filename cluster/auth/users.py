@@ -127,7 +127,8 @@ class Users:
                 reason="users",
             )
         user = replace(existing or User(command.name, password=""), password=password, tags=tags)
-        if existing is not None and password != existing.password:  # the old password must stop working
+        if existing is not None and password != existing.password:
+            # Drop the SHA-512 hash too, or the old password would still work with that mechanism.
             user = replace(user, password_sha512="", is_paired=False)
         return self.store(user)
 
@@ -214,7 +215,7 @@ class Users:
 
 def _user_row(user: User) -> list[Any]:
     row = [user.name, user.password, list(user.tags), user.namespace, user.password_sha512]
-    if user.is_paired:
+    if user.is_paired:  # stored only if true, because older nodes do not know this field
         return [*row, user.is_paired]
     return _trim_for_older_nodes(row, old_length=3)  # up to the tags
 

@@ -59,11 +59,14 @@ class AmqpGateway(Listener):
         return session
 
     def answers_after_eof(self, session: Session) -> bool:
-        """Stay open if a quota may still be holding back the client's publishes, which must not be lost."""
+        """Return whether the session stays open after the client's EOF.
+
+        It does if the client has exceeded a quota, because publishes that were deferred then must not be lost.
+        """
         return session.end_input()
 
     def reads_after_failed_write(self, session: Session) -> bool:
-        """Keep processing the input of a client that is gone, if a quota may still hold back its publishes."""
+        """Return whether to process the remaining input of a client that is gone, for the same reason as above."""
         return session.outlives_client()
 
     def lets_client_close(self, session: Session) -> bool:

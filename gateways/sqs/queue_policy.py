@@ -46,7 +46,8 @@ async def _add(request: Request, params: AddPermission) -> Result:
 
     def change(queue: SqsQueue) -> dict[str, Any]:
         policy, labelled, others = _split(queue, params.label)
-        if labelled == [statement]:  # a repeat changes nothing, but still needs the permission
+        if labelled == [statement]:
+            # A repeated request changes nothing. The update still runs, which checks the caller's rights.
             return queue.with_attributes({})
         if labelled:
             raise _invalid("Label", params.label, "Already exists.")
@@ -109,6 +110,7 @@ def split_statements(policy: dict[str, Any], label: str) -> tuple[list[Any], lis
 
 
 def _with_statements(queue: SqsQueue, policy: dict[str, Any], statements: list[Any]) -> dict[str, Any]:
+    """Return the queue's settings with these statements. If there are none, the Policy attribute is removed."""
     text = msgspec.json.encode(policy | {"Statement": statements}).decode() if statements else ""
     return queue.with_attributes({"Policy": normalize("Policy", text) or None})
 

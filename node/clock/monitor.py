@@ -4,7 +4,8 @@ During a *grace period*, data from before the jump is not deleted by age. An ope
 wrong clock without losing messages.
 
 A `Reading` has two times: `system_ms` from the operating system, and `cluster_ms`, the time that the node uses.
-A *shard* is one of the nodes that a host runs to use several cores.
+That time `is_agreed` if a majority of the nodes agrees on it, or did so earlier. `agree(a, b)` tests whether two
+times are nearly equal. A *shard* is one of the nodes that a host runs to use several cores.
 """
 
 from __future__ import annotations
@@ -171,7 +172,8 @@ class ClockMonitor:
             # Keep any running grace period, because a jump back may undo only one of several jumps forward.
             self._record_jump(jump_ms, to_ms, self.grace_ms)
             _logger.warning("the time has jumped back", jump_s=-jump_ms // 1_000)
-        elif not self.grace_ms:  # a small jump must not replace the one that began a grace period
+        elif not self.grace_ms:
+            # The jump is harmless, so only note its size. During a grace period, the jump that began it is kept.
             status.jump_ms = jump_ms
 
     def _adopt_jump(self, reading: Reading) -> None:
@@ -208,8 +210,8 @@ class ClockMonitor:
     def _ask(self, node: int) -> Promise[Reading | None]:
         """Resolve with a peer's reading, or with None if it gives none in time.
 
-        Readings arrive at different moments, so each is moved back to this node's monotonic time 0.
-        `reading.after(monotonic now)` then gives the peer's present time.
+        Readings are taken at different moments, so each is converted to what the peer would have read when this
+        node's monotonic clock was 0. `reading.after(monotonic now)` then gives the peer's present time.
         """
         answer: Promise[Reading | None] = Promise()
         sent_ms = self._clock.monotonic_ns() // NS_PER_MS

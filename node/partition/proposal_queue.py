@@ -60,8 +60,8 @@ class ProposalQueue:
         self._state = state
         self._publishes = publishes
         self._soft = soft
-        # During the import of a backup, the offset after its batches. Commands then take it as their base offset,
-        # which must never decrease from one entry to the next.
+        # Every log entry has a base offset, which must never decrease from one entry to the next. While a backup
+        # is imported, entries with commands therefore use this one: the offset after the imported batches.
         self._import_end = state.imported.end
         self.commands: list[QueuedCommand] = []
         """Commands for the next `flush`."""
@@ -114,7 +114,8 @@ class ProposalQueue:
         chunks = pack_entries(ordered, costs, self._split_item) if ordered else ()
         for chunk in chunks:
             commands = [command for command, _ in chunk]
-            # Assume at least LEVEL_5, even if this node's catalogue is stale and shows a lower level.
+            # The cluster's *feature level* says which commands all its nodes know. Every release supports LEVEL_5,
+            # so that much is safe even if this node's metadata is stale and shows a lower level.
             features = max(self._context.features(), LEVEL_5)
             # FEATURES is the highest level of this release, and allows every command.
             all_nodes_understand = features >= FEATURES or all(

@@ -47,7 +47,10 @@ class Fanout(Actor):
         self._round: _Round | None = None
 
     def put(self, message: WaitingMessage) -> None:
-        """Add a message to the next round. A message is a promise of the number of queues that store it."""
+        """Add a message to the next round.
+
+        A `WaitingMessage` is also a promise, which resolves to the number of queues that have stored it.
+        """
         self._waiting.append(message)
         self._collecting[message.client] = self
         self._size_bytes += message.size_bytes
@@ -83,7 +86,8 @@ class Fanout(Actor):
         if ended is self._round:
             now_ns = self.host.clock.monotonic_ns()
             self._round = None
-            # Expect one new message for each that is now confirmed, but wait only briefly for them.
+            # Publishers will probably send one new message for each of the round's, which are now confirmed. Start
+            # the next round once those have arrived too, but wait only briefly for them.
             self._send_at_count = len(self._waiting) + ended.header.count
             round_ns = min(now_ns - ended.sent_ns, ROUND_NS_MAX)
             self._due_ns = now_ns + round_ns // LINGER_DIVISOR

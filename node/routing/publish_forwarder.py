@@ -98,9 +98,9 @@ class PendingPublish(Struct, eq=False):
     entry_node: int = 0
     """If the client has connected here only to reach the leader, the node of its main connection. Otherwise 0."""
     on_stall: Callable[[PlaitError], None] | None = None
-    """If set, a `maybe_stored` publish does not fail when a search finds no leader.
+    """If set, a `maybe_stored` publish does not fail when the search for a leader times out.
 
-    The search's error is reported here, and the search goes on.
+    Instead, this is called with the error, and the search goes on.
     """
     stall_ms: int = STALL_MS_MAX
     """How long a publish with `on_stall` waits for a leader, counted from its arrival."""
@@ -229,7 +229,7 @@ class PublishQueue(Actor):
             pending.number = self._last_number
             self._pending[pending.number] = pending
             if len(self._pending) == 1 and self._target == self._forwarder.node_id and pending.after is None:
-                self._send(pending)  # nothing is in flight, so nothing can hold it back
+                self._send(pending)  # fast path: the leader is local, and there is no earlier publish to wait for
             else:
                 self._waiting[pending.number] = pending
                 self._pump()
@@ -468,8 +468,9 @@ class PublishQueue(Actor):
         self._draining = False
         self.host.cancel_alarm(self)
         known = self._forwarder.leaders.leader(self._group)
-        # A remote leader may have refused only because the publishes named an outdated term. It may then be tried
-        # again at once. That cannot be why the local leader refused, since it is not told a term.
+        # The search normally moves on to another node. But if the same remote node now leads in a newer term, it
+        # may have refused only because the publishes named the old term, so allow it to be tried again at once.
+        # Publishes to the local leader name no term.
         is_remote = self._target != self._forwarder.node_id
         has_newer_term = known is not None and known.node_id == self._target and known.term > self._term
         if is_remote and has_newer_term and self._search is not None:

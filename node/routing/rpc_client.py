@@ -1,7 +1,7 @@
 """RPC client that finds a Raft group's leader and retries across leader changes.
 
-The first attempt goes to the local replica if it leads, otherwise to the cached leader, and needs no task. After a
-transient error, a task tries the hinted leader and each replica, with backoff, for up to SEARCH_MS.
+The first attempt goes to the local replica if it leads, otherwise to the cached leader. Only after a transient
+error is a task spawned, which tries the hinted leader and each replica, with backoff, for up to SEARCH_MS.
 A long poll that is sent again waits only for the rest of its time.
 
 `error.unknown` says that a failed request may still have been carried out. Such a request is retried only if it
@@ -168,7 +168,7 @@ class RpcClient:
         self, group: int, request: Rpc[T], began_ns: int, promise: RetryingPromise[T], error: PlaitError
     ) -> None:
         if self.stopped or (error.unknown and not request.IDEMPOTENT):
-            promise.reject(error)
+            promise.reject(error)  # this time the promise fails, because it has used its one retry
         else:
             self._tasks.spawn(f"route/{group}", self._search, group, request, began_ns, promise, error)
 

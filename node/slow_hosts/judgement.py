@@ -20,7 +20,7 @@ from node.slow_hosts.delays import CAUSES, Cause, Delays, RecentDelays
 SLOW_SECONDS = 6
 """A host measures its delays once a second. It is slow if a delay was too high in 6 of the last 12 seconds."""
 PEER_SECONDS = 3
-"""A host reports to its peers the delay that it has reached in 3 of those seconds.
+"""A host reports to its peers the third highest delay of those 12 seconds.
 
 When all hosts slow down together, their reports thus rise after 3 s, and each judges itself only after 6 s. By
 then it sees that its peers are slow too, and does not set itself aside.
@@ -32,7 +32,7 @@ STILL_SLOW_FACTOR = 1.5
 WELL_MS = 60_000
 """How long a host must be well to lead again."""
 WELL_MS_MAX = 16 * WELL_MS
-"""That time doubles with each relapse, because a host may look well only while it leads nothing."""
+"""WELL_MS doubles with each relapse, up to this, because a host may look well only while it leads nothing."""
 RELAPSE_MS = 600_000
 """Becoming slow within this time after a recovery is a relapse."""
 
@@ -84,7 +84,7 @@ def find_slowness(
         if cause not in own or peers_ms is None:
             continue
         # A busy event loop notices late that a write or request has completed, which is no fault of the device.
-        # So the disk or network is never expected to be faster than this host's own "loop" delay.
+        # So the disk or network is never expected to be faster than this host's event loop delay, `own["loop"]`.
         expected_ms = peers_ms if cause == "cpu" else max(peers_ms, own.get("loop", 0))
         if own[cause] > factor * expected_ms + tolerance_ms:
             return Slowness(cause, own[cause], peers_ms)
@@ -125,7 +125,7 @@ class Recovery:
     def __init__(self) -> None:
         self.slowness: Slowness | None = None
         self._well_ms = WELL_MS
-        self._until_ms: int | None = None  # when the latest slowness ends or ended
+        self._until_ms: int | None = None  # when the host was last measured as slow, plus `_well_ms`
 
     def update(self, now_ms: int, measured: Slowness | None) -> None:
         if measured is not None:

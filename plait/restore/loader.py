@@ -116,7 +116,7 @@ class Loader:
         """
 
         def type_of(entry: Entry) -> str:
-            return "topic" if isinstance(entry, TopicEntry) else entry.type
+            return "topic" if isinstance(entry, TopicEntry) else entry.type  # queues and topics form one group
 
         async def put(entry: Entry) -> None:
             await self.put_entry(entry)
@@ -159,8 +159,9 @@ class Loader:
 
     async def put_messages(self, sections: Sequence[Section]) -> None:
         """Import partitions whose queues and topics are loading."""
-        # The archiver may delete an expired checkpoint's tiered records. So keep this order: create the loading
-        # topics, check that the checkpoint has not expired, and only then refer to those records.
+        # *Tiered* records stay in the archive, and the restored partitions only refer to them. The archiver
+        # deletes them only if it finds no topic loading after their checkpoint has expired. The topics are loading
+        # by now, so if the checkpoint has not expired yet, its records are safe.
         if await self._backup.has_lost_tiers(sections):
             raise Damaged("the checkpoint has expired")
         with Progress("messages", sum(section.size_bytes for section in sections), "bytes") as progress:
@@ -197,7 +198,7 @@ class Loader:
 
     async def _put_partition(self, section: Section, progress: Progress) -> None:
         """Begin or continue a partition's import, and send the pages that it lacks."""
-        plan = self._backup.plan(section)
+        plan = self._backup.plan(section)  # a request that describes the import
         plan.name = self._names[section.name]
         if self._scope == "standby":
             plan.snapshot_bytes = 0  # no snapshot will follow the batches
@@ -218,7 +219,8 @@ class Loader:
 async def advance(cluster: Cluster, step: Literal["loaded", "resumed", "unmarked"], names: Iterable[str]) -> None:
     """Run `AdvanceRestore` for any number of names.
 
-    "loaded" ends their loading, "resumed" resumes their expiry, and "unmarked" deletes a restore's marker topics.
+    "loaded" ends their loading, and "resumed" resumes their expiry. "unmarked" deletes marker topics, which exist
+    only to show that a restore is in progress.
     """
     names = list(names)
     for start in range(0, len(names), RANGES_MAX):

@@ -54,7 +54,7 @@ def serve(settings: Settings) -> int:
             exit_codes.print_error(f"warning: unknown variable {name} is ignored; {hint}")
         exit_codes.print_error(str(error))
         return exit_codes.USAGE
-    gc.disable()  # imports create many objects but no garbage
+    gc.disable()  # until startup is done (garbage_collection.py): imports create many objects but no garbage
     reuse_large_buffers()
     _start_logging(settings, plan)
     # A *shard* is one of several nodes on a host. Shards that joined in an earlier run need the supervisor too.
@@ -168,6 +168,7 @@ def _format_error(error: BaseException, settings: Settings) -> str:
     if error.errno in (errno.EADDRNOTAVAIL, errno.EACCES) and not is_about_file:
         return f"cannot listen on {endpoint}: {error.strerror}; choose another address with {flag}"
     if error.errno in (errno.EACCES, errno.EPERM, errno.EROFS, errno.ENOTDIR, errno.EEXIST, errno.ENOENT):
+        # The ready file is first written under a temporary name, READY_FILE.PID.tmp.
         if settings.ready_file and str(error.filename).startswith(f"{settings.ready_file}."):
             return f"cannot write {settings.ready_file}: {error.strerror}; choose another path with --ready-file"
         return f"cannot use {error.filename or settings.data}: {error.strerror}; choose a folder with --data"

@@ -77,7 +77,10 @@ class Controls:
         return self._processes[0]
 
     def _serving(self) -> list[BrokerProcess]:
-        """Return the nodes that serve clients, for a request that needs no majority, or else `_control_node`."""
+        """Return the nodes that serve clients. If none does, fall back to `_control_node`.
+
+        This is for requests that work without a majority. In a cluster, `_control_node` raises if there is none.
+        """
         return [process for process in self._processes if process.is_serving] or [self._control_node()]
 
     def _call(self, method: str, *path: str, **body: object) -> Any:

@@ -4,6 +4,8 @@ A frame is a list of items. A request is a REQUEST item followed by MORE_REQUEST
 followed by MORE_RESPONSE, or FAILED. CANCEL cancels it. Payloads are sent in interleaved chunks. Single-chunk
 payloads go first, but every frame carries at least one chunk of a waiting larger payload. All pending requests
 fail when the connection ends.
+
+A request or response consists of a small header (`head`) and a payload of raw bytes.
 """
 
 from __future__ import annotations
@@ -121,7 +123,7 @@ class _Incoming:
     __slots__ = ("channel", "chunks", "head", "received_bytes", "total_bytes")
 
     def __init__(self, channel: str, head: list[Any], total_bytes: int) -> None:
-        self.channel = channel
+        self.channel = channel  # "" for a response
         self.head = head
         self.total_bytes = total_bytes
         self.received_bytes = 0
@@ -160,6 +162,7 @@ class Channels:
     def __init__(
         self, node: int, settings: PeerSettings, serve: Serve, on_large_input: Callable[[], None] = lambda: None
     ) -> None:
+        """`on_large_input` is called while a huge payload arrives, so that the node can tell peers it is busy."""
         self._on_large_input = on_large_input
         self._node = node
         self._settings = settings
@@ -375,7 +378,8 @@ class Channels:
 
     def _receive_chunk(self, kind: int, request_id: int, item: list[Any], chunk: memoryview) -> None:
         """Add a chunk to its payload, which a REQUEST or RESPONSE item begins. Pass on a complete payload."""
-        table = self._partial_requests if kind in (REQUEST, MORE_REQUEST) else self._partial_responses
+        is_request = kind in (REQUEST, MORE_REQUEST)
+        table = self._partial_requests if is_request else self._partial_responses
         if kind == REQUEST:
             self._start_request(request_id, item)
         elif kind == RESPONSE and request_id in self._pending:
@@ -388,10 +392,10 @@ class Channels:
         if incoming is None or not incoming.add(chunk):  # rejected, cancelled or still incomplete
             return
         del table[request_id]
-        if table is self._partial_responses:
-            self._end(request_id).resolve((incoming.head, incoming.payload()))
-        else:
+        if is_request:
             self._dispatch(request_id, incoming)
+        else:
+            self._end(request_id).resolve((incoming.head, incoming.payload()))
 
     def _start_request(self, request_id: int, item: list[Any]) -> None:
         _, _, channel, encoded_head, declared_bytes, _ = item

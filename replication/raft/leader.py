@@ -17,6 +17,9 @@ further one until that is set to None.
 A follower in the mode LOST has lost entries that it had acknowledged. One that is `asleep` has agreed to go
 without heartbeats while the group is idle. The *driver* does the I/O that `core.output` asks for, and
 `core.output.checkpoint` asks it for a new snapshot.
+
+Linearizable reads wait in numbered *rounds* (`core.reads`). Heartbeats carry the round's number, and the reads are
+released once a quorum has echoed it. `progress.read` is the last round that a follower has echoed.
 """
 
 from __future__ import annotations
@@ -182,7 +185,7 @@ def pause(core: RaftCore, progress: Progress) -> None:
     if progress.mode is ReplicationMode.REPLICATE or progress.mode is ReplicationMode.PROBE:
         progress.probe()
         progress.needs_probe = True
-    progress.probed_ns = core.now_ns
+    progress.probed_ns = core.now_ns  # acts as an unanswered probe, which blocks sending until it is overdue
 
 
 def transfer(core: RaftCore, now_ns: int, target: int) -> None:
@@ -302,7 +305,7 @@ def _on_accepted(core: RaftCore, now_ns: int, progress: Progress, response: Appe
         return  # no append of this term ends there
     advanced = progress.acknowledged(response.index, now_ns)
     if progress.mode is ReplicationMode.PROBE:
-        stale = 0 < response.sequence <= progress.paused_sequence
+        stale = 0 < response.sequence <= progress.paused_sequence  # 0 is an unprompted report, and never stale
         if not stale or progress.match == core.log.last_index:  # a follower with the whole log needs no probe
             progress.replicate()
     elif progress.mode is ReplicationMode.SNAPSHOT and progress.match >= core.log.snapshot_index:
@@ -327,7 +330,7 @@ def _on_rejected(core: RaftCore, progress: Progress, response: AppendResponse) -
             return
         progress.probe()
     elif progress.mode is not ReplicationMode.PROBE or response.index != progress.next - 1:
-        return  # it does not answer the current probe
+        return  # a snapshot is awaited, or this rejects an earlier probe than the current one
     may_match = last_possible_match(core.log, min(response.hint_index, core.log.last_index), response.hint_term)
     if not response.damaged:  # always step back, even if the conflict is at our snapshot's last entry
         may_match = min(may_match, response.index - 1)
@@ -423,8 +426,10 @@ def _update_lag(core: RaftCore, progress: Progress, batch: Sequence[Entry] | Non
     """Note whether a follower is far behind. `batch` has its next entries, if they are in memory."""
     if not progress.is_far_behind:
         progress.behind_since_ns = core.now_ns  # stops advancing once the follower is far behind
+    # It is far behind if it lacks committed entries, and its next entries are large or no longer in memory.
     is_large = batch is None or payload_bytes_of(batch) >= FAR_BEHIND_BYTES
     progress.is_far_behind = is_large and progress.next <= core.commit
+    # While probing, its true position is not known yet, so its lag must be checked again.
     progress.is_catching_up = progress.is_far_behind or progress.mode is ReplicationMode.PROBE
 
 

@@ -28,7 +28,8 @@ def put_topic(state: State, place: Place, body: Any) -> Iterator[Command]:
     kind = place.kind.removesuffix("s")
     key = state.names.key_at(place)
     topic = state.catalogue.topic(key)
-    # An exclusive queue belongs to its connection. A restore owns its marker, and what it is still loading.
+    # An exclusive queue belongs to its connection. A restore of a backup owns the topics that it is still loading,
+    # and the marker topic that shows it to be in progress.
     if is_restore_marker(key) or (topic and (is_exclusive(topic) or topic.is_loading)):
         raise InUse("it belongs to a connection or to a restore; wait for that to end, or choose another name")
     old = settings_to_mapping(topic.declared) if topic and topic.kind == kind else {}

@@ -153,6 +153,7 @@ class BrokerSession:
 
     def note_earlier_declaration(self, name: str, subscription: str, settings: list[str]) -> None:
         """Note what an SDK client declared before it reconnected. Raises PermissionDenied."""
+        # `key` checks the right, and adds the namespace. `subscription` is "" for a queue or topic itself.
         key = self._guard.key("read" if subscription else "any", name)
         self._declarations.note_earlier(self, Declared(key, self.names.qualify(subscription), tuple(settings)))
 

@@ -78,6 +78,7 @@ class SessionTopology(GuardedService):
 
     @property
     def is_monitor(self) -> bool:
+        """Whether the user may see nodes and all connections."""
         return self._guard.monitors
 
     def namespaces(self) -> list[str]:
@@ -124,6 +125,7 @@ class SessionTopology(GuardedService):
             return None
         view = self._if_visible(topic, right or "describe")
         if view is None and right:
+            # An internal topic, or one of another namespace, is reported as missing instead of refused.
             is_in_namespace = not topic.internal and self._guard.names.has(topic.name)
             if is_in_namespace:
                 self._guard.refuse(f"{right} permission on the topic with id {topic_id}", resource="topic")
@@ -173,7 +175,10 @@ class SessionTopology(GuardedService):
         return [right for right in among if self._guard.may(key, right)]
 
     def acl(self, resource: str, operation: str, name: str = "") -> bool | None:
-        """Return whether an operation is allowed or denied, or None if no ACL decides it."""
+        """Return True if an ACL allows an operation, False if one denies it, and None if none decides it.
+
+        An unrestricted user always gets True.
+        """
         return self._guard.unrestricted or self._guard.acl(resource, operation, self._guard.names.qualify(name))
 
     def check_visible(self, name: str) -> None:

@@ -5,6 +5,8 @@ Permissions are stored per virtual host in the *catalogue*, the cluster's replic
 
 A grant also registers its namespace. It fails if that would *adopt* queues: registering "shop" would take the
 queue "shop.orders" away from the default namespace.
+
+Commands are built with `log_time_ms=0`. The real time is set when they are submitted.
 """
 
 from __future__ import annotations
@@ -12,8 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from msgspec import Struct
-from msgspec.structs import replace
+from msgspec import Struct, structs
 
 from cluster.auth.acls import DENY, fits_level_7, rules_from_acls
 from cluster.auth.patterns import join_rules, split_rules
@@ -64,7 +65,7 @@ class UserPermissions(Struct, frozen=True, omit_defaults=True):
     permissions: list[Grant]
     tags: list[str]
     login: str
-    """See `UserInfo`."""
+    """How the password is stored: "scram", "imported" or "none"."""
     default_namespace: str = ""
 
 
@@ -132,7 +133,7 @@ class PermissionAdmin(BrokerService):
         everyone_has_rights = held_by_everyone is not None and bool(_allow_rules(held_by_everyone.acls))
         if held and everyone_has_rights and any(acl.startswith(DENY) for acl in held.acls):
             # Remove everything but the user's deny rules. Without them, it would gain what `User:*` may do.
-            to_remove = replace(held, acls=_allow_rules(held.acls))
+            to_remove = structs.replace(held, acls=_allow_rules(held.acls))
             return await self._change(user, to_remove, remove=True)
         await self._metadata.submit_nowait(ClearPermissions(host, user, log_time_ms=0)).wait()
         return self.grants_of(user)
@@ -150,7 +151,8 @@ class PermissionAdmin(BrokerService):
         host = self._hosts.find(namespace).name
         rule = join_rules([acl])
         command: ChangeAcls | ChangeRights = ChangeAcls(host, user, remove, rule, log_time_ms=0)
-        if fits_level_7([acl]) and self._catalogue.accounts.exists(user):  # use a command that older nodes know
+        # Where possible, use ChangeRights, which nodes of feature level 7 know too. It cannot create a user.
+        if fits_level_7([acl]) and self._catalogue.accounts.exists(user):
             command = ChangeRights(host, user, remove, {"acls": rule}, log_time_ms=0)
         await self._metadata.submit_nowait(command).wait()
 
@@ -163,7 +165,7 @@ class PermissionAdmin(BrokerService):
         await self._metadata.submit_nowait(SetDefaultNamespace(user, namespace, log_time_ms=0)).wait()
 
     async def _find_user(self, user: str) -> None:
-        await self._metadata.read_barrier()
+        await self._metadata.read_barrier()  # waits until this node's copy of the catalogue is current
         if self._catalogue.definitions.users.get(user) is None:
             raise NotFound(f"there is no user {user!r:.300}; nothing was changed: create the user first")
 

@@ -48,7 +48,7 @@ def settle_command(
     match action:
         case "ack":
             return leases.ack(subscription, encoded)
-        case "delete":
+        case "delete":  # SQS's DeleteMessage: an ack that works even after the lease has ended
             return leases.ack_delivered(subscription, encoded)
         case "release":
             return leases.release(subscription, encoded)
@@ -252,8 +252,8 @@ class Attachment:
                 search_ms = 0
             else:
                 search_ms = PARTITION_SEARCH_MS
-            # All partitions use the first one's attach time, so that they agree on the order of the consumers.
-            # Until one has attached, each proxy uses its own.
+            # All partitions use the attach time of the first that succeeded, so that they agree on the order of
+            # the consumers. Until one has succeeded, the proxy copies from itself, and so keeps its own time.
             proxy.copy_attach_time(first_attached or proxy)
             try:
                 await proxy.attach(search_ms)
@@ -374,12 +374,14 @@ class Attachment:
         - The position, (lease id, offset), is the last delivery that may have reached the application. Later
           deliveries are undone.
         """
-        blame = Blame.NONE if excused else Blame.SOLE
+        blame = Blame.NONE if excused else Blame.SOLE  # SOLE, because the consumer may have crashed
         if self._has_uncounted_claims:  # give no position, so that no delivery is undone
             return Loss(blame)
         delivered = self._proxies[partition].delivered
         if seen is None:  # the client has not said what it saw, so assume that it saw all that was delivered
             return Loss(blame, *delivered)
+        # The client has said what it saw, so exactly those deliveries count. It cannot have seen more than was
+        # delivered.
         blame = Blame.KEEP if keep else Blame.ALL
         lease_id, offset = min(delivered, seen.get(partition, NOTHING_DELIVERED))
         return Loss(blame, seen_lease_id=lease_id, seen_offset=offset)

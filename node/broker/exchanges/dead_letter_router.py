@@ -104,7 +104,7 @@ def reachable_exchanges(catalogue: Catalogue, namespace: str, start: str) -> Ite
         if exchange is None:
             continue
         yield exchange
-        onward = {exchange.alternate}
+        onward = {exchange.alternate}  # "" if it has none; that is DEFAULT_EXCHANGE, which is skipped above
         for binding in catalogue.definitions.exchanges.bindings.from_exchange(exchange.host, name):
             if binding.to != "queue":
                 onward.add(binding.destination)

@@ -69,9 +69,9 @@ class TenantIndex:
         A record that was settled, swept and then reopened by a redrive gets NO_TENANT.
         """
         runs = self.runs.within(first, last)
-        # `changes` counts the boundaries inside the range. If n runs cover it without gaps, there are n - 1
-        # boundaries. So n or more mean that there is a gap.
-        has_gaps = len(runs) <= self.runs.changes(first, last)
+        # The boundaries inside the range cut it into pieces, and each piece is either a run or a gap.
+        pieces = self.runs.changes(first, last) + 1
+        has_gaps = len(runs) < pieces
         if has_gaps:
             unknown = subtract([(first, last)], [(low, high) for low, high, _ in runs])
             runs += [(low, high, NO_TENANT) for low, high in unknown]
@@ -97,6 +97,7 @@ class TenantIndex:
     def sweep(self) -> None:
         """Forget some settled records, continuing where the last call stopped."""
         offset = self._swept_until
+        # `chunk_end(offset, n)` is the offset about n runs further on.
         stop = min(self.end, self.runs.chunk_end(offset, SWEEP_RUNS_MAX))
         for _ in range(SWEEP_GAPS_MAX):
             if offset >= stop:
@@ -104,6 +105,7 @@ class TenantIndex:
             unsettled_first, unsettled_last = self.next_unsettled(offset)
             if offset < unsettled_first:  # the offsets before the unsettled range are settled, so forget them
                 self.runs.assign(offset, min(unsettled_first, stop) - 1, None)
+            # Skip the unsettled range, unless it lies beyond this sweep's part of the index.
             offset = unsettled_last + 1 if unsettled_first < stop else stop
         self._swept_until = offset if offset < self.end else 0  # at the end, start over
 

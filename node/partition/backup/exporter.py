@@ -45,6 +45,7 @@ class _Export(Struct, eq=False):
     """The `PartitionLeader` of the term in which the export began. The export is valid only in that term."""
     saved: SavedState
     records: int = 0
+    """The number of records in the whole export."""
     expires_ns: int = 0
     snapshot: bytes = b""
 
@@ -110,7 +111,7 @@ class Exporter:
                 reason="backup",
                 retry_after_ms=EXPORTS_RETRY_MS,
             )
-        saved = save_partition(state, self._log, self._context, committed=())
+        saved = save_partition(state, self._log, self._context, committed=())  # open transactions stay open
         export = _Export(partition.leader, saved)
         self._exports[export_id] = export
         self._keep_alive(export)

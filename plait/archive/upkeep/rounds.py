@@ -7,7 +7,8 @@ the cluster still reads.
 
 A *checkpoint* is one numbered, incremental backup. *Tiered* records are those that the nodes have offloaded, so
 that only the archive has them. A partition refers to them through *spans*. Each span has a stored list of the
-blobs with its records, and `SpanLists` caches those lists.
+blobs with its records, and `SpanLists` caches those lists. Checkpoints expire after `settings.keep_ms`, or never
+if that is None.
 """
 
 from __future__ import annotations
@@ -49,17 +50,18 @@ READ_ATTEMPTS = 3
 An outage is an unlikely cause, because each read comes right after a checkpoint was stored.
 """
 FRESH_HOLD_CHECKPOINTS = 2
-"""A hold that is at most this many checkpoints old comes from a cluster that is still running."""
+"""A hold that has not been renewed for more than this many checkpoints no longer causes a warning."""
 
 
 class _Round(Struct):
     expiry: Expiry | None
     """Which checkpoints are kept. None if this round deletes no packs, and only looks for damage."""
     no_restore_after: int | None
-    """The number of the latest checkpoint at the moment when the round saw that no restore was running.
+    """Tiered records may be deleted only once there is a checkpoint above this number.
 
-    A restore can bring old tiered records back into use, which only a later checkpoint shows. So deleting tiered
-    records requires a checkpoint above this number. None if a restore was running, or `expiry` is None.
+    The round begins by checking that no restore is running, and notes here which checkpoint is the latest. That
+    checkpoint may lack a restore that had just finished, and that brought old tiered records back into use.
+    None if a restore was running, or `expiry` is None.
     """
     references: References | None = None
     sweep: Sweep | None = None
@@ -93,7 +95,7 @@ class Upkeep:
         """Why the last step or round failed."""
 
     async def advance(self, latest: Checkpoint, index: Index) -> None:
-        """Do the next step. Call this only after a confirmed checkpoint, which entitles this process to delete."""
+        """Do the next step. Call this only after a confirmed checkpoint: only the archive's writer may delete."""
         self._scrub.add_checkpoint(latest)
         self.is_merge_due = False
         if trio.current_time() >= self._next_period_s:
@@ -132,7 +134,7 @@ class Upkeep:
         finding = self._archive.damaged(name, self._findings.damage[name]).finding
         if is_checkpoint_name(name):
             return f"{finding}, so that checkpoint cannot be restored"
-        if self._references is None and is_tier_pack(name):
+        if self._references is None and is_tier_pack(name):  # it is not yet known which records the pack has
             return f"{finding}; put it back, because it may have the only copy of tiered records"
         records = self._references.tiered_records_in(name) if self._references else []
         if records:
@@ -171,7 +173,7 @@ class Upkeep:
         if expiry is not None:
             self._findings.oldest_kept = expiry.oldest.number
         elif self._findings.oldest_kept == 0:  # not known yet
-            # Only the first round trusts the listing. If it later starts higher, checkpoints were lost.
+            # Later rounds keep this value, so that checkpoints that vanish from the listing count as missing.
             self._findings.oldest_kept = oldest_listed
         try:
             if expiry is not None:
@@ -193,7 +195,8 @@ class Upkeep:
     async def _read_holds(self, expiry: Expiry) -> None:
         """Load the holds that are in force, delete the others, and warn if another cluster still renews one."""
         self._holds = await prune_holds(self._archive, expiry.oldest.number)
-        # A hold is fresh if it is recent, and no older than the latest checkpoint that was a full copy.
+        # A second cluster that still runs renews its hold at each attempt to write. So only a fresh hold causes a
+        # warning: one from the last few checkpoints of the current *series*, which began at the latest full copy.
         latest_full_copy = expiry.latest.series
         fresh_from = max(expiry.latest.number - FRESH_HOLD_CHECKPOINTS, latest_full_copy)
         self._hold_warning = ""

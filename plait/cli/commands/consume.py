@@ -72,7 +72,7 @@ def consume(
 
     async def work(client: Client) -> None:
         printer = Printer(max_, options.json)
-        to_end = not follow and max_ is None
+        to_end = not follow and max_ is None  # stop when none are left; --max waits for more, as --follow does
         kind = (await client._look_up(target)).kind
         unsupported = (
             flags_given(consumer_flags) if kind == "topic" else [*flags_given(reading), *flags_given(filters)]
@@ -203,7 +203,7 @@ async def _has_ready(target: Browsable) -> bool:
     page = await target.peek(1, order="delivery")
     while not page.items and page.after is not None:
         page = await target.peek(1, order="delivery", after=page.after)
-    return bool(page.items or page.unavailable)
+    return bool(page.items or page.unavailable)  # a partition without a leader may have ready messages
 
 
 async def _from_consumer(
@@ -252,17 +252,22 @@ async def _from_subscription(
 ) -> None:
     every_s = AUTO_COMMIT_S if ack else None
     async with topic.subscribe(name, auto_commit_s=every_s, group=group, **read_options) as reader:
-        if to_end and not group:
+        if to_end and not group:  # --group implies --follow
             await _print_until_caught_up(reader, printer)
         else:
             await printer.print_all(reader)
 
 
 async def _print_until_caught_up(reader: Subscription, printer: Printer) -> None:
+    """Print messages until the subscription's lag is 0.
+
+    The lag includes messages that the filter will skip, so the countdown may never reach 0 by itself. The lag is
+    therefore fetched again whenever nothing arrives for a moment.
+    """
     remaining = sum((await reader.lag()).values())
     while remaining > 0:
         message = None
-        with trio.move_on_after(IDLE_CHECK_S):  # the lag includes messages that the filter will skip
+        with trio.move_on_after(IDLE_CHECK_S):
             message = await anext(reader)
         if message is not None:
             printer.write(message)

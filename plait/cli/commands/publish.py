@@ -198,7 +198,8 @@ class FilePublisher:
             try:
                 await self._stream()
             except LineInvalid:
-                await self._flush()  # raises if an earlier line failed
+                # First store the earlier lines. If that fails, its error is reported instead of the invalid line.
+                await self._flush()
                 raise
             await self._flush()
         except LineInvalid as error:

@@ -212,7 +212,8 @@ class SqsLink(Link):
                 # A running mover may have deleted a batch at the source that `task.copied` does not include yet.
                 uncounted = running * RECEIVE_MESSAGES if counts.visible else 0
                 cause = "that are delayed or in flight" if waiting and not counts.visible else ""
-                # `ends` and `positions` have an item for each partition. An SQS queue counts as one partition.
+                # For each partition, `ends` estimates how many messages the source has got, and `positions` says
+                # how many were copied. An SQS queue counts as one partition.
                 levels[task] = Level(
                     lag=waiting,
                     ends=(task.copied + uncounted + waiting,),
