@@ -39,6 +39,7 @@ class ArchiveHistory(Struct, array_like=True):
     node_url: str
     """The URL at which the nodes have used this archive as their `--archive`, or ""."""
     damaged_objects: int
+    """How many damaged objects the archiver reported in the archive when it confirmed the last checkpoint."""
 
 
 class ArchiveHistories(Struct, array_like=True):
@@ -51,7 +52,7 @@ class ArchiveHistories(Struct, array_like=True):
     nodes_archive_id: str = ""
 
     def claim(self, claim: Claim) -> None:
-        if self._is_last(claim.archive_id, claim.checkpoint_id):
+        if self._is_last(claim.archive_id, claim.checkpoint_id):  # a retry; it is already confirmed
             return
         if claim.parent_id in self.claims:  # the archiver stored the parent, but stopped before confirming it
             self.confirm(claim.archive_id, claim.parent_id, self.damaged_objects(claim.url))
@@ -89,6 +90,7 @@ class ArchiveHistories(Struct, array_like=True):
             del self.histories[oldest]
 
     def damaged_objects(self, url: str) -> int:
+        """Return how many objects are damaged in the archive last written at this URL, or 0 if it is unknown."""
         for history in reversed(self.histories.values()):
             if url in (history.url, history.node_url):
                 return history.damaged_objects

@@ -75,6 +75,7 @@ def _setting(
     overridden_by: str = "",
     since: int = LEVEL_3,
 ) -> Any:
+    """Declare a field of ClusterSettings. `since` is the feature level that all nodes need before it is set."""
     metadata = {"check": check, "unit": unit, "description": description, "over": overridden_by, "since": since}
     return field(default=default, metadata=metadata)
 
@@ -285,7 +286,7 @@ class SharedSettings:
 
     def _set_overrides(self, overrides: Mapping[str, Value]) -> None:
         self._overrides = {name: overrides[name] for name in NAMES if name in overrides}
-        given: dict[str, Any] = dict(self._overrides)
+        given: dict[str, Any] = dict(self._overrides)  # `Any`, because only some fields accept None
         self.values = ClusterSettings(**given)
 
     def to_snapshot(self) -> dict[str, Value]:

@@ -86,6 +86,7 @@ class Subscription(Struct, frozen=True):
 
 def subscription_from(row: Sequence[Any]) -> Subscription:
     subscription_id, topic_id, name, settings, partitions, created_ms, consumers, *later_fields = row
+    # `later_fields` has `registrations` and, if it was stored, `settings_version`.
     given = subscription_settings_from(settings)
     return Subscription(
         subscription_id, topic_id, name, given, partitions, created_ms, tuple(consumers), *later_fields

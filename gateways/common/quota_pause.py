@@ -48,7 +48,7 @@ class QuotaPause(Generic[T]):
     def is_full(self) -> bool:
         if not self.deferred:
             return False
-        budget = self._node.pressure.input
+        budget = self._node.pressure.input  # counts the input that all of the node's connections have read ahead
         return (
             self._size_bytes >= DEFERRED_BYTES_MAX
             or len(self.deferred) >= DEFERRED_REQUESTS_MAX

@@ -46,7 +46,7 @@ class Exchange:
     async def advance(self, token: bytes) -> bytes:
         """Run the next step of the login. Raises KafkaError or PlaitError."""
         step = self._step
-        self._step = None
+        self._step = None  # each step runs once, and sets the next one if there is any
         if step is None:
             raise KafkaError(Code.ILLEGAL_SASL_STATE, "no login is in progress; send SaslHandshake first")
         try:

@@ -150,7 +150,15 @@ async def answer_paced(handler: Handler, request: Request) -> Response | None:
 
 
 class Session(PipelinedSession[memoryview, Request]):
-    """Implements `gateways.common.session.Session`."""
+    """Implements `gateways.common.session.Session`.
+
+    These members come from `PipelinedSession`:
+
+    - `_waiting` has the frames that have not started, and `_running` the requests whose responses are not sent.
+      `_held_bytes` is the size of both.
+    - `_publish_pause` and `_read_pause` hold back produces and fetches while the client is over a quota.
+    - `_adjust` pauses or resumes reading from the socket.
+    """
 
     PROTOCOL = "kafka"
     TASK_NAME = "kafka request"

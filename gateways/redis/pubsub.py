@@ -68,7 +68,7 @@ class Subscriber:
             reason = f"the subscriber is more than {UNSENT_BYTES_MAX} bytes behind"
             session.node.access.limits_reached.reached("pubsub_unsent_bytes", reason)
             session.disconnect(reason)
-        pattern = [name] if kind is PATTERN else []
+        pattern = [name] if kind is PATTERN else []  # a `pmessage` also names the pattern that matched
         session.push(Push([_PREFIXES[kind] + b"message", *pattern, channel, message]))
         return not session.closing
 
@@ -76,6 +76,7 @@ class Subscriber:
 def subscribe(kind: SubscriptionKind, request: Request) -> Reply:
     if request.session.closing:  # EXEC continues after a disconnect, and nothing would end the subscription
         return None
+    # `state` returns the connection's Subscriber, which it creates on first use.
     return request.session.state(Subscriber).subscribe(kind, request.args[1:])
 
 

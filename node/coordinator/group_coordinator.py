@@ -9,7 +9,8 @@ consumer protocol (KIP-848). In `classic`, a Kafka client does. *Positions* are 
 
 A *subscription* is the name under which offsets are committed, such as a group's. A *seek* moves its offsets, and
 its readers then resume from there. Each seek has a new *epoch*. *Staged* offsets are those that an open
-transaction has sent. `replica.ready` means that this node leads the coordinator partition.
+transaction has sent. `replica.ready` means that this node leads the coordinator partition. The cluster reaches a
+*feature level*, such as level 7, once all its nodes are new enough for it.
 
 Rule: a group is deleted only while it has no members, and a topic's state only after the topic was deleted.
 """
@@ -196,7 +197,7 @@ class CoordinatorState:
             group = self.groups.group(decoded.group)
             member = group.members.get(decoded.member) if group is not None else None
             self._wake_members([*self.groups.leave(decoded), (decoded.group, decoded.member)])
-            if member is not None and member.kafka is not None:
+            if member is not None and member.kafka is not None:  # it was a Kafka client, not the SDK
                 self._report_if_empty(decoded.group)
         elif isinstance(decoded, AcknowledgeAssignment):
             self._wake_members(self.groups.acknowledge(decoded))
@@ -320,7 +321,7 @@ class Coordinator(Actor):
         self.classic = ClassicCoordinator(host, self.replica, self.state.classic, wall_ms)
         self.state.on_classic_change = self.classic.on_change
         self.state.on_emptied = self._note_empty
-        self.shares = ShareMembers(host.clock)
+        self.shares = ShareMembers(host.clock)  # the members of Kafka's share groups, kept only in memory
         self.has_level_7 = has_level_7
         self.has_level_9 = has_level_9
         self._find_topic = find_topic
@@ -503,8 +504,8 @@ class Coordinator(Actor):
                 {
                     "partition": number,
                     "member": group.owners.get((topic_id, number), ""),
-                    "meant_for": group.targets.get((topic_id, number), ""),
-                    "position": stored.get(number, -1),
+                    "meant_for": group.targets.get((topic_id, number), ""),  # its owner after the rebalance
+                    "position": stored.get(number, -1),  # -1 if no offset is committed
                 }
                 for number in range(count)
             ]
@@ -581,7 +582,7 @@ class Coordinator(Actor):
         member = group.members.get(member_id) if group is not None else None
         if member is None:
             return 0
-        if member.kafka is None:
+        if member.kafka is None:  # an SDK member; for a Kafka member, the group's config may override the timeout
             return member.session_ms
         return int(self._configs_of(name).overrides.get("consumer.session.timeout.ms", member.session_ms))
 

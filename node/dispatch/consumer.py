@@ -88,6 +88,7 @@ class Consumer(Struct):
     detached: bool = False
     """Whether it has left, or a reattached consumer with the same id has replaced it."""
     isolation: Isolation = field(default_factory=Isolation)
+    """Limits its deliveries, so that it processes each suspected poison message alone."""
 
     @property
     def has_untimed_leases(self) -> bool:
@@ -96,7 +97,10 @@ class Consumer(Struct):
 
     @property
     def rank(self) -> tuple[int, int, tuple[int, ...]]:
-        """Sort key for choosing the single active consumer: highest priority first, then oldest."""
+        """Sort key for choosing the single active consumer: highest priority first, then oldest.
+
+        The numbers that identify the consumer's connection break ties.
+        """
         return -self.options.priority, self.options.since_ms, connection_of(self.consumer_id)
 
 

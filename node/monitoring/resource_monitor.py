@@ -71,7 +71,9 @@ class ResourceMonitor:
 
         - `memory_bytes_max`: the host's memory limit, or None to take it from the cluster settings.
         - `shares_space`: whether the free-space threshold comes from the cluster settings, and not the node's own.
-        - `on_storage` receives each disk sample before admission control does.
+        - `on_storage` receives each disk sample before admission control does. Its two flags say whether the disk
+          hangs, and whether so much unwritten data is in memory that the node must accept no more.
+        - `on_delays` receives each sample's event loop lag, and the time that disk writes took, if there were any.
         """
         self._cluster_settings = cluster_settings
         self._shares_space = shares_space

@@ -211,6 +211,7 @@ class Accumulator(Actor):
         # the batch at once, and `_on_refused` splits it.
         wait_ms = 0 if header.count > 1 and self._blocks else PUBLISH_WAIT_MS
         pending = PendingPublish(batch, len(batch), header, f"accumulator/{self._group}", self._sent_ns, wait_ms)
+        # DIVISIBLE tells the leader that this node splits the batch if it is refused.
         pending.kind = BatchKind.DIVISIBLE if self._dead_letter_error is None else BatchKind.REJECTED
         if self._sent:
             pending.after = self._sent[-1].pending

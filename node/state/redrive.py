@@ -240,6 +240,9 @@ class Redrive(Struct):
         state = "running"
         if self.is_finished:
             state = "stopped" if self.stopped else "done"
+        left = 0  # the most messages that the scan may still pick
+        if self.is_scanning:
+            left = max(0, min(self.remaining, self.end_offset - self.scan_offset))
         status: dict[str, Any] = {
             "token": self.spec.token,
             "state": state,
@@ -248,7 +251,7 @@ class Redrive(Struct):
             "moved": self.moved,
             "waiting": {target: records for target, records in waiting.items() if records},
             "stayed": dict(sorted(self.stayed.items())),
-            "left": max(0, min(self.remaining, self.end_offset - self.scan_offset)) if self.is_scanning else 0,
+            "left": left,
         }
         if tasks := self.tasks():
             status["tasks"] = [list(task) for task in tasks]

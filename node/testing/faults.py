@@ -84,6 +84,7 @@ class Faults:
         return self._notes.get(repr(key))
 
     def _submit(self, *event: object) -> Fault | None:
+        """Append an event to the log. Apply it after those of other nodes that this node has not read yet."""
         return self._apply(self._log.append(*event))
 
     def _apply(self, events: list[list[Any]]) -> Fault | None:

@@ -95,7 +95,7 @@ def translate_properties(encoded: bytes) -> Incoming:
     if priority:
         headers[delivery.PRIORITY] = b"%d" % min(priority, delivery.PRIORITY_MAX)
         headers[AMQP_PRIORITY] = b"%d" % priority  # the original value, up to 255
-    if cc or bcc:
+    if cc or bcc:  # each list of routing keys that is not empty gets one of Plait's own headers
         headers.update(keys_header(name, keys) for name, keys in ((CC, cc), (BCC, bcc)) if keys)
     headers[AMQP_PROPERTIES] = encoded
     user_id = properties.get("user_id")

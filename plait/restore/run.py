@@ -115,7 +115,7 @@ async def _choose(restore: Restore, archive: Archive, when: When) -> Checkpoint:
     "Now" is by the cluster's clock, which is likelier than this machine's to match the archive's times.
     """
     local_ms = local_time_ms()
-    now_ms = restore.target.time_ms or local_ms
+    now_ms = restore.target.time_ms or local_ms  # a cluster of version 0.3 reports no time
     checkpoint = await choose_checkpoint(archive, when, now_ms, restore.warnings)
     if when == LATEST:
         is_own_archive = checkpoint.cluster_id == restore.target.cluster_id
@@ -124,7 +124,7 @@ async def _choose(restore: Restore, archive: Archive, when: When) -> Checkpoint:
             restore.warnings.append(
                 f"archiving has stopped: the last checkpoint is of {format_time(checkpoint.time_ms)}"
             )
-    elif when.number is None and abs(now_ms - local_ms) > CLOCK_ERROR_MS_MAX:
+    elif when.number is None and abs(now_ms - local_ms) > CLOCK_ERROR_MS_MAX:  # chosen by time or age
         restore.warnings.append(
             f"this machine's clock shows {format_time(local_ms)}, "
             f"and the cluster's, which was used, {format_time(now_ms)}"
@@ -250,6 +250,7 @@ async def _continue_cluster(restore: Restore, archive: Archive, backup: Archived
     survey = await take_survey(restore.cluster, restore.target, archive, backup, restore.existing_topics)
     if when.number is None:  # only an explicit number may replace what came from another archive
         survey.check_history(archive, backup.checkpoint.number)
+    # Records in tiered storage stay in the archive, and are not loaded, if the nodes can read them there.
     await backup.share_tiers(restore.cluster)
     await restore.check_settings(backup)
     # Skip verification only if an earlier run has verified this same checkpoint, and nothing is loaded again.
@@ -270,8 +271,9 @@ def _incomplete(error: PlaitError) -> PlaitError:
     if isinstance(error, TimedOut | OutcomeUnknown):
         return Unavailable("the restore is incomplete, because the cluster did not answer; run it again to resume")
     if isinstance(error, NotFound):  # for example, an early consumer left an auto-delete queue
+        cause, _, _ = error.message.partition(";")  # drops the error's own advice
         return NotFound(
-            f"the restore is incomplete: {error.message.partition(';')[0]}; a client may have deleted it: "
+            f"the restore is incomplete: {cause}; a client may have deleted it: "
             "stop the clients, and run the restore again"
         )
     message = f"the restore is incomplete: {error.message}"

@@ -42,7 +42,8 @@ class TlsCodec:
         """Whether the other side has announced the end of its data."""
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()
-        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_host is None, server_host)
+        is_server = server_host is None
+        self._tls = context.wrap_bio(self._incoming, self._outgoing, is_server, server_host)
 
     def peer_certificate(self) -> dict[str, Any]:
         """Return the fields of the other side's verified certificate, or none."""
@@ -65,7 +66,7 @@ class TlsCodec:
                 self.established = True
             while self._incoming.pending and not self.ended:
                 parts.append(self._tls.read(RECORD_BYTES))
-                self.ended = not parts[-1]
+                self.ended = not parts[-1]  # an empty read means that the other side has ended its data
         except ssl.SSLWantReadError:
             pass  # the rest of the record has not arrived
         except ssl.SSLZeroReturnError:

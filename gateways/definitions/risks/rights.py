@@ -140,6 +140,7 @@ class RuleChange:
             is_reserved = is_expression_text or reserved_state.access.is_reserved(namespace, name)
             if not is_reserved or open_state.access.is_reserved(namespace, name):
                 continue
+            # Report only the other users who have a rule to read something in this namespace.
             readers = [
                 user
                 for user in excluded_readers(reserved_state.catalogue, namespace, name)
@@ -170,6 +171,7 @@ class RuleChange:
         if self._before.access.is_member(user, namespace) and not self._after.access.is_member(user, namespace):
             return "the right to connect"
         # A rule without a sample cannot be tried, so assume a loss unless another rule covers it.
+        # NO_NAME is an exception: it gives a right on no name, only the membership that was checked above.
         has_no_sample = sample_name(rule.glob) is None and rule.glob != NO_NAME
         if has_no_sample and not any(_covers(other, rule) for other in self._new_rules if other != rule):
             return f"{rule.operation} on {rule.glob!r}"
@@ -252,7 +254,9 @@ def _denied_routes(before: State, after: State) -> Iterator[Note]:
     """
     for host in before.tables.hosts.all():
         namespace = host.namespace
-        if not any("deny " in granted.acls for granted in after.tables.users.permissions_in(host.name)):
+        # `acls` is one text with all of a user's ACLs, in which a deny rule begins with "deny ".
+        has_deny_rules = any("deny " in granted.acls for granted in after.tables.users.permissions_in(host.name))
+        if not has_deny_rules:
             continue
         for exchange in before.tables.exchanges.all(host.name):
             added = queues_with_new_routes(before, after, namespace, exchange.name)

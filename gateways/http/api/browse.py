@@ -82,16 +82,15 @@ async def pending(call: Call, name: str, subscription: str = "") -> Json:
             after = str(partition)
             break
         if partition in left_out:
-            offset = 0
             continue
-        request = PendingQuery(subscription, offset or 0, query.limit - len(ranges), consumer="", idle_ms=0)
+        start_offset = (offset or 0) if partition == first else 0
+        request = PendingQuery(subscription, start_offset, query.limit - len(ranges), consumer="", idle_ms=0)
         page = await call.broker.reader.pending(name, partition, request).wait()
         ranges += ({"partition": partition} | fields_of(leased) for leased in page.ranges)
         if page.after is not None:
             _, next_offset = page.after
             after = f"{partition}:{next_offset}"
             break
-        offset = 0
     await add_holders(call, name, subscription, ranges)
     return {"ranges": ranges, "after": after, "unavailable": left_out}
 

@@ -181,6 +181,7 @@ class SessionUsers(GuardedService):
             return audited.follow(self._broker.users.disconnect(name))
 
     def set_credential(self, name: str, mechanism: str, password_hash: str) -> Promise[None]:
+        """Set a user's SCRAM credential, or delete it if `password_hash` is empty."""
         with self._guard.administer(
             "change a SCRAM credential", name, mechanism=mechanism, deletes=not password_hash
         ) as audited:
@@ -208,6 +209,7 @@ class SessionUsers(GuardedService):
 
     def create_key(self, user: str, key_id: str, secret: str) -> Promise[None]:
         self._require_self_or_administrator(user, "create another user's access key")
+        # This call raises for a malformed key, so the audit log gets only an id that has passed that check.
         promise = self._broker.users.create_key(user, key_id, secret)
         return self._guard.log("create an access key", user, key_id=key_id).follow(promise)
 
@@ -260,6 +262,7 @@ class SessionPermissions(GuardedService):
         return self._broker.permissions.effects_on_others(user, grant, remove, everything)
 
     def _grant_for_audit(self, user: str, grant: Grant) -> object:
+        """Return the user's present permissions in the namespace of `grant`, for the audit entry's `was`."""
         host = self._guard.catalogue.definitions.hosts.name_of(grant.namespace)
         return to_builtins(self._broker.permissions.grant_in(user, host))
 

@@ -4,7 +4,8 @@ Declaring or deleting an exchange needs configure permission on it, and publishi
 read on its source and write on its destination.
 
 A *plan* has the destinations of a publish. It is authorized once, and cached until the *catalogue* (the cluster's
-replicated metadata) changes. A queue's *key* is its name with the namespace's prefix.
+replicated metadata) changes. A queue's *key* is its name with the namespace's prefix. With `local`, a method reads
+this node's copy of the catalogue without first letting it catch up.
 """
 
 from __future__ import annotations
@@ -261,6 +262,7 @@ class SessionExchanges(MeteredService):
         # The message records its routing key in a header, unless that key is just its queue's name.
         recorded_key = routing_key if exchange or more_keys else None
         plan = self._broker.exchange_publisher.plan(destinations, exchange, recorded_key)
+        # Cache the plan only if it holds for every message with this exchange and routing key.
         depends_on_message = more_keys or destinations.reads_headers
         lacks_queue = exchange == DEFAULT_EXCHANGE and not destinations.topics
         if not depends_on_message and not lacks_queue:

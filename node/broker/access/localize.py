@@ -27,8 +27,8 @@ from node.broker.results import (
 
 
 def localize(result: object, namespace: Namespace) -> Any:
-    short = namespace.unqualify
-    text = namespace.text  # removes the prefix from the names in a message
+    short = namespace.unqualify  # turns a key into the client's name
+    text = namespace.text  # removes the prefix from the names in a text, such as an error message
 
     def nested(items: list[Any]) -> list[Any]:
         return [localize(item, namespace) for item in items]

@@ -94,7 +94,11 @@ class _Share(Struct, eq=False):
 
 
 class LocalCuts(BrokerService):
-    """While a cut is open, the node's `ApplyGate` calls this before any Raft group's state changes."""
+    """While a cut is open, this is the observer of the node's `ApplyGate`.
+
+    Every Raft group passes that gate before its state changes. While the gate is closed, the groups replicate and
+    commit, but apply nothing.
+    """
 
     def __init__(self, context: BrokerContext, key_of_string: Callable[[str], str]) -> None:
         super().__init__(context)
@@ -235,11 +239,11 @@ class LocalCuts(BrokerService):
         states = []
         for share in self._shares.values():
             led = share.led.get(group.group)
-            if led is None or led.group is not group:
+            if led is None or led.group is not group:  # not led at the cut, or replaced by a new replica since
                 continue
             if isinstance(led.state, SavedState) and led.state.live:
                 states.append(led.state)
-        return with_pinned(states, live)
+        return with_pinned(states, live)  # the imported function, not this method
 
     # Helpers
 

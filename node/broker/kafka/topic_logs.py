@@ -304,9 +304,9 @@ class _Budget:
         fetch.result = fitted
         if fitted.batches:
             self._awaits_first_batch = False
-        # `within` returns the same object if it has cut nothing. A cut is due to the budget unless the
-        # partition's own limit was lower.
-        was_cut_by_budget = fitted is not fetched and limit >= self.left_bytes
+        was_cut = fitted is not fetched  # `within` returns the same object if it has cut nothing
+        # `limit` is below the remaining budget only if the partition's own `max_bytes` has lowered it.
+        was_cut_by_budget = was_cut and limit >= self.left_bytes
         if was_cut_by_budget:
             self.left_bytes = 0  # reading the other partitions would most likely be wasted
-        self.left_bytes -= sum(map(len, fitted.batches))
+        self.left_bytes -= sum(map(len, fitted.batches))  # may go below 0, which also means that nothing is left

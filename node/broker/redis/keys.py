@@ -55,7 +55,7 @@ class KeyService(BrokerService):
 
     def __init__(self, context: BrokerContext, admin: TopicAdmin, visibility: CatalogueVisibility) -> None:
         super().__init__(context)
-        self._table = self._catalogue.keys
+        self._table = self._catalogue.keys  # has `strings`, and the `deadlines` of both strings and topics
         self._clock_status = context.replicas.clock_status
         self._admin = admin
         self._visibility = visibility
@@ -165,6 +165,7 @@ class KeyService(BrokerService):
         changes_topic = command.topic_id != 0
         if not changes_topic:
             await self._delete_if_expired(command.names)
+        # The table stores the outcome under this id, so a retry after a failover is not applied a second time.
         request_id = [metadata.node_id, metadata.incarnation, next(self._numbers)]
         await through_failover(
             self._clock,

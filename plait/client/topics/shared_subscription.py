@@ -224,7 +224,7 @@ async def _subscribe(connection: Connection, request: Subscribe | ChangeSubscrip
     description = (await connection.request(lambda: request, Described)).description
     if isinstance(request, Subscribe):
         connection.declarations.add(request.name, request.subscription, request.settings)
-    warn_if_missing(description, request.subscription, request.settings)
+    warn_if_missing(description, request.subscription, request.settings)  # about a missing dead-letter queue
     return description
 
 

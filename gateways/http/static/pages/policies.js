@@ -17,7 +17,7 @@ const COLUMNS = [
     style: "wrap",
     cell: (row) => Object.entries(row.definition).map(([key, value]) => html`<div><code>${key}: ${value}</code></div>`),
   },
-  numberColumn("Priority", "priority", String),
+  numberColumn("Priority", "priority", String), // `String` is the formatter, so the number is shown as it is.
 ];
 
 /** Creates a policy or, if `target` has a name, edits that one. Its name and kind then cannot be changed. */
