@@ -28,7 +28,8 @@ class State:
         self.names = Names(catalogue)
         self.record_limit_bytes = record_limit_bytes
         self.clock = clock
-        self.access = AccessControl(catalogue, clock, lambda: True, LimitLog(LimitCounts(), clock.monotonic_ns))
+        limit_log = LimitLog(LimitCounts(), clock.monotonic_ns)
+        self.access = AccessControl(catalogue, clock, enforced=lambda: True, limits_reached=limit_log)
         """The permission checks, as if logins were on."""
 
     def copy(self) -> State:
@@ -52,6 +53,7 @@ class State:
         """Return the translator between a file's queue or topic and its settings."""
         kind = place.kind.removesuffix("s")  # "queues" becomes "queue"
         namespace = place.namespace
+        # A namespace that is not registered as a virtual host gets a virtual host's default settings.
         host = self.tables.hosts.of_namespace(namespace) or VirtualHost(namespace, namespace)
         return Declarations(kind, place.name, host, self.record_limit_bytes)
 

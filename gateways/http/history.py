@@ -94,7 +94,7 @@ class History:
         for sample in self._samples:
             if sample.rows is not previous_rows:  # a shared index counts once
                 size_bytes += len(sample.rows) * KEY_BYTES
-            size_bytes += len(sample.rows) * len(FIGURES) * 8
+            size_bytes += len(sample.rows) * len(FIGURES) * 8  # each figure is a 64-bit integer
             previous_rows = sample.rows
         return size_bytes
 

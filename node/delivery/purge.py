@@ -25,8 +25,8 @@ SWEEP_RUNS_MAX = 400
 def purge(shared: SharedSubscription, log_time_ms: int, first: int, before: int, leased: bool) -> tuple[int, int]:
     """Run one step of dropping the records from `first` up to, but excluding, `before`.
 
-    Returns the number dropped and the offset to resume at, which is `before` once the purge is complete. One step
-    is enough for any backlog if few records are kept. Leased records are kept unless `leased` is set.
+    Returns the number dropped and the offset to resume at, which is `before` once the purge is complete. Leased
+    records are kept unless `leased` is set.
     """
     window = shared.window
     first = max(first, window.floor)
@@ -44,7 +44,8 @@ def purge(shared: SharedSubscription, log_time_ms: int, first: int, before: int,
         resume_at = min(before, shared.chunk_end(first, PURGE_RUNS_MAX))
     assert first < resume_at <= before, "a step must make progress, and stop at the purge's bound"
     last = resume_at - 1
-    window.ready.remove(first, last)  # cheaper than removing run by run
+    # `drop` would take the records out of the queue of ready records one range at a time. One call is cheaper.
+    window.ready.remove(first, last)
     dropped_count = shared.drop(log_time_ms, first=first, last=last, leased=leased)
     return dropped_count, resume_at
 

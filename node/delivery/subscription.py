@@ -14,7 +14,9 @@ with a delay, TTL, priority or message group enter the window as soon as they ar
 
 A record below `end` that has no state is done. So before `end` jumps ahead, `window.fill_to(offset)` marks the
 records from `end` to below `offset` as undelivered. To change a record's state, call `window.leave` with the old
-state, and then `window.enter` with the new one, or `window.finish` if the record is done.
+state, and then `window.enter` with the new one, or `window.finish` if the record is done. `window.lower_end` moves
+`end` back over any undelivered records at the window's end. Such records have the kind RETURNED, like requeued
+ones, and scheduled records have the kind DELAYED.
 
 The state changes only through commands, each carrying the log time (milliseconds, never decreasing). Equal states
 have equal snapshots. The design follows rabbit_fifo's checkout and the share-partition state of KIP-932 (SPSO,
@@ -259,7 +261,7 @@ class SharedSubscription:
         lease_ms: int,
         large: bool = False,
     ) -> list[Leased]:
-        """Like `lease`, which takes only a message group's oldest record, but also lease those that follow it."""
+        """Like `lease`, but lease several consecutive records of a message group, and not only its oldest."""
         window = self.window
         granted = self.lease(log_time_ms, lease_id, consumer, ranges, lease_ms, large=large)
         wanted = {offset for first, last in ranges for offset in range(first, last + 1)}
@@ -339,7 +341,7 @@ class SharedSubscription:
             else:
                 continue  # delayed, HELD and dead-letter-pending records keep their state
             if is_open:
-                window.enter(low, high, PUBLISHING)
+                window.enter(low, high, PUBLISHING)  # HELD until the publisher's transaction ends
             else:
                 self.history.record(ABORTED, low, high)
                 window.finish(low, high)
@@ -416,7 +418,8 @@ class SharedSubscription:
                 wait_ms = delay_ms or self._retry_delay_ms(state, has_failed)
             self.history.record(REQUEUED, first, last, state, log_time_ms + wait_ms if wait_ms else 0)
             if state.suspicion and count_delivery:  # the record did not crash its consumer
-                # `requeue` gets the changed state, so its `window.leave` will not subtract these suspects.
+                # `window.leave` lowers the count of suspects only for a state with a suspicion. `requeue` will
+                # pass it the cleared state, so lower the count here.
                 self.window.suspects -= last - first + 1
                 state = state._replace(suspicion=0)
             self.requeue(first, last, state, log_time_ms, wait_ms, count_delivery)
@@ -642,8 +645,8 @@ class SharedSubscription:
     def _requeue_lost(self, first: int, last: int, state: RecordState, log_time_ms: int, loss: Loss) -> None:
         """Requeue records after a timeout or disconnect. `loss` decides if this counts toward `max_deliveries`."""
         window = self.window
-        # Records that the application never saw are requeued as if they had not been delivered. `loss` has
-        # the lease id and offset of the last record that it saw.
+        # Records that the application never saw are requeued as if they had not been delivered. Records arrive in
+        # the order of (lease id, offset), and `loss` has that pair for the last one that the application saw.
         if (state.lease_id, last) > (loss.seen_lease_id, loss.seen_offset):
             first_unseen = max(first, loss.seen_offset + 1) if state.lease_id == loss.seen_lease_id else first
             self.requeue(first_unseen, last, state, log_time_ms, count_delivery=False)
@@ -664,16 +667,18 @@ class SharedSubscription:
 
         # Any of the consumer's records may have crashed it, so all become suspects. The delivery counts only for
         # a record that was held alone, or has been a suspect too often.
-        # Records are requeued one run at a time. Without `lost_several`, the last would seem to be held alone.
+        # Runs are requeued one by one, so the consumer's last record would seem to have been held alone.
+        # `lost_several` is the set of consumers that held more than one.
         if self.leased_by(state.consumer) > 1:
             window.lost_several[state.consumer] = None
-        # The consumer must also have held no records of other partitions. Blame.SOLE says so, and a record that
-        # was already a suspect was delivered alone.
+        # "Alone" also requires that the consumer held no records of other partitions. That is known if the blame
+        # is SOLE, or if the record was already a suspect, because suspects are delivered one at a time.
         held_none_elsewhere = loss.blame == Blame.SOLE or state.suspicion > 0
         alone = held_none_elsewhere and state.consumer not in window.lost_several
         is_at_fault = consumer_failed and (alone or state.suspicion >= SUSPICION_MAX)
         if consumer_failed and not state.suspicion:
-            # `requeue` gets the changed state, so its `window.leave` will subtract these new suspects.
+            # `requeue` will pass the new state to `window.leave`, which then subtracts these records from the
+            # count of suspects although they were never in it. Make up for that in advance.
             window.suspects += last - first + 1
         excused = state.excused if is_at_fault else state.excused + 1
         suspicion = state.suspicion + 1 if consumer_failed else state.suspicion
@@ -885,7 +890,7 @@ class SharedSubscription:
             high = min(high, last)
             while offset <= high:
                 offset = self.chunk_end(offset, budget)
-                if offset <= high:
+                if offset <= high:  # the budget ends within this range of the lease, so cut here
                     chunks.append((lease_id, chunk_first, offset - 1))
                     chunk_first = offset
         return [*chunks, (lease_id, chunk_first, last)]

@@ -45,8 +45,8 @@ _TEMP_SUFFIX = ".tmp"
 class PeerContact(msgspec.Struct, frozen=True):
     """The incarnations of a peer and of this node when they last connected.
 
-    A node presents its recent incarnations when it connects. If the peer later lacks this one, its disk was rolled
-    back, for example to a backup.
+    On connecting, a peer lists its recent incarnations. If that list lacks the one recorded here, the peer's disk
+    was rolled back, for example to a backup.
     """
 
     incarnation: Incarnation

@@ -70,7 +70,9 @@ Reports = dict[int, NodeReport]
 class LoadSurvey:
     def __init__(self, peers: Peers, catalogue: Catalogue, store: Store) -> None:
         self.activity: Callable[[], Activity] = Activity
-        """Set once this node serves partitions."""
+        """Returns this node's traffic and CPU use. The default, an empty `Activity`, is replaced once the node
+        serves partitions.
+        """
         self._peers = peers
         self._node_id = peers.identity.node_id
         self._clock = peers.environment.clock
@@ -99,7 +101,8 @@ class LoadSurvey:
     async def _disks(self, reports: Reports, active: set[int], margin: Margin) -> Usage:
         """Sum the partitions' sizes by host.
 
-        A replica counts where it is assigned, so that a move in progress does not cause another.
+        A replica counts on the host to which the catalogue assigns it, even if its data has not moved there yet.
+        Otherwise the old host would still look full, and the controller would start another move.
         """
         sizes: dict[int, int] = {}  # by Raft group: the size of its largest replica
         pacer = Pacer(self._clock)
@@ -170,6 +173,8 @@ class LoadSurvey:
                 if size_bytes > NEGLIGIBLE_BYTES:
                     stored_bytes[group] = size_bytes
         free_bytes = self._store.metrics(self._clock.monotonic_ns()).free_bytes - self._store.low_space_bytes
+        # Each figure omits something: the segment files lack the logs' newest entries (their tails), and
+        # `stored_bytes` lacks deleted data. Take the larger.
         file_bytes = max(self._store.segment_bytes, sum(stored_bytes.values()))
         reports[self._node_id] = NodeReport(max(0, free_bytes), file_bytes, stored_bytes, self.activity())
         return reports

@@ -5,6 +5,8 @@ its node has that version. Otherwise it could deliver from a paused queue, or tr
 
 The *catalogue* is the cluster's metadata, of which each node has a copy. A new leader whose copy stays behind
 tries to hand its leadership to another voter, preferably one that has caught up with the log.
+
+`context.features()` is the cluster's feature level. A rule is used only from the level at which all nodes know it.
 """
 
 from __future__ import annotations
@@ -114,9 +116,13 @@ def configure_commands(
     commands: list[list[Any]] = []
     if rules != state.shared[QUEUE_SUBSCRIPTION].rules:
         commands.append(queues.configure(QUEUE_SUBSCRIPTION, rules.encoded()))
+    # Dead letters wait in the outbox until they move to the target: a named queue, or wherever an exchange routes
+    # them (VIA_EXCHANGE). An empty name means that there is no target.
     target = settings.dead_letter or (VIA_EXCHANGE if has_dead_letter_queue else "")
-    # `set_target` is needed for a new target, and in two more cases. After new rules, it records which catalogue
-    # version they come from. And if dead letters are left without a target, it clears out some of them.
+    # `set_target` is needed in three cases:
+    # - The rules have changed. It records the catalogue version that they come from.
+    # - The target has changed.
+    # - Dead letters are waiting without a target. Each such command discards or requeues a chunk of them.
     has_stranded_dead_letters = outbox.has_head and not target
     if commands or target != outbox.target.queue or has_stranded_dead_letters:
         if keeps_unmoved:
@@ -127,10 +133,11 @@ def configure_commands(
 
 
 def _default_fair_by(topic: Topic, state: PartitionState, has_sqs_groups: bool) -> str:
-    """Return `fair_by` for a queue whose settings have none.
+    """Return `fair_by` for a queue whose settings have none, or "" if the queue is not fair.
 
-    An SQS standard queue becomes fair with its first MessageGroupId, and stays so. Until then, leaders are spared
-    reading its backlog for tenants.
+    In a *fair* queue, tenants take turns, and `fair_by` says where a message names its tenant. An SQS standard
+    queue becomes fair only with its first MessageGroupId, and stays so. That is because the leader of a fair queue
+    must read the backlog to find the tenants.
     """
     if topic.name.endswith(SQS_FIFO_SUFFIX):
         return ""

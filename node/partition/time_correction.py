@@ -54,7 +54,8 @@ def correct_time(replica: LeadingReplica, context: PartitionContext, now_ns: int
     state = replica.state
     log_time_ms = replica.log_time_ms(now_ns)
     wall_ms = context.clock.wall_ms()
-    if not status.is_agreed and log_time_ms > wall_ms + STEP_MS and now_ns >= status.grace_until_ns:
+    is_log_time_ahead = log_time_ms > wall_ms + STEP_MS
+    if not status.is_agreed and is_log_time_ahead and now_ns >= status.grace_until_ns:
         # An earlier leader's clock jumped forward, and the nodes do not agree which time is right. Start a grace
         # period, since none is running.
         status.jumped_to_ms = log_time_ms
@@ -68,7 +69,7 @@ def correct_time(replica: LeadingReplica, context: PartitionContext, now_ns: int
         # The test is lenient: a needless undo only delays deadlines, while a missing one deletes records.
         rewound_ms = -state.rewound.by_ms  # a shift into the past is negative
         least_jump_ms = rewound_ms - STEP_MS
-        clock_ahead_ms = wall_ms - state.log_time_ms
+        clock_ahead_ms = wall_ms - state.log_time_ms  # the last applied log time, not the leader's running one
         if status.jump_ms > least_jump_ms and clock_ahead_ms > least_jump_ms:
             # The entry carries log time 0, so that only the undo itself moves the time forward.
             return _propose(replica, context, 0, time_shift.undo_rewind())

@@ -240,7 +240,7 @@ class RunMap(Generic[V]):
         ends_with_value = False  # whether the previous block's last boundary has a value
         for keys, values, gaps in zip(self._keys, self._values, self._gaps, strict=True):
             cached_keys, inner_edges = cached.get(keys[0], (None, None))
-            if inner_edges is None or cached_keys is not keys:
+            if inner_edges is None or cached_keys is not keys:  # the block is new, or has changed
                 inner_edges = _inner_edges(keys, values) if gaps else array("q")
                 yield
             self._edges[keys[0]] = keys, inner_edges
@@ -285,6 +285,7 @@ class RunMap(Generic[V]):
         """Count how often the value changes within first..last."""
         block = bisect_right(self._starts, first) - 1
         end_block = bisect_right(self._starts, last) - 1
+        # Count the boundaries from the start of `block` up to `last`, and subtract those up to `first`.
         keys_up_to_first = bisect_right(self._keys[block], first)
         keys_before_end_block = sum(map(len, self._keys[block:end_block])) if block < end_block else 0
         return keys_before_end_block + bisect_right(self._keys[end_block], last) - keys_up_to_first

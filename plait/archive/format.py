@@ -133,7 +133,10 @@ class Checkpoint(Struct, frozen=True):
     series: int
     """The number of the latest full copy. Offsets and ids are comparable only within one series."""
     reported: int
-    """How many checkpoints had been reported to the cluster. A lower count later reveals rolled-back disks."""
+    """The cluster's own count of checkpoints when this one was made.
+
+    If the cluster later gives a lower count, its disks were rolled back.
+    """
     interval_ms: int
     """The archiver's time between checkpoints, or 0 for a one-off backup."""
     pause_ms: float
@@ -159,14 +162,15 @@ class Checkpoint(Struct, frozen=True):
     unproven_ms: int = 0
     """The total time that does not count toward expiry, because it may come from a wrong wall clock.
 
-    It sums the changes of `time_ms` between checkpoints that no monotonic clock confirmed: jumps and downtime.
+    When `time_ms` goes back, or advances more than a monotonic clock can confirm (after a clock jump or downtime),
+    the difference is added here.
     """
     rewinds: list[int] = []
     """The numbers of the checkpoints whose time is earlier than their own predecessor's."""
     anchors: list[int] = []
-    """The numbers of the checkpoints that may use old tier packs which their own predecessor did not use.
+    """The numbers of the checkpoints that began to use old tier packs again, as when a deleted topic is restored.
 
-    That happens when a deleted topic is restored. Deletion must read their indexes too (upkeep/deletion.py).
+    The deletion of unused packs must read these checkpoints' indexes too (upkeep/deletion.py).
     """
     packs: list[UploadedPack] = []
     """The packs that were uploaded for this checkpoint."""

@@ -71,7 +71,8 @@ async def choose_archive(archives: list[Archive], target: Target | None, *, pref
         if any(is_of_cluster(marker, cluster_id) for marker in target.markers):
             begun.append(archive)
         is_own = cluster_id == target.cluster_id
-        if is_own == prefers_own:
+        is_likely = is_own if prefers_own else not is_own
+        if is_likely:
             likely.append(archive)
     if begun:
         return only_one(begun)
@@ -144,7 +145,8 @@ async def newest_first(archive: Archive, after: int = 0, *, sparse: bool = False
 
 async def _last_between(archive: Archive, known: int, limit: int) -> int:
     """Bisect for the highest checkpoint number up to `limit`. Checkpoint `known` exists, and is the fallback."""
-    # Each step asks for the first number after `probe`. Gaps are rare, so the first step looks for `limit` itself.
+    # The archive can only give the first number after `probe`. If that is at most `limit`, it raises the lower
+    # bound `known`. Otherwise the answer is at most `probe`. Gaps are rare, so first look for `limit` itself.
     probe = limit - 1
     while known < limit:
         next_number = await archive.first_number(after=probe)  # 0 if there is none

@@ -176,7 +176,10 @@ class ArchivedBackup:
         return warnings
 
     def unreadable_tiers(self, tiered: set[str]) -> list[str]:
-        """Warn if an earlier run left records of these topics in the archive, and the nodes cannot read it now."""
+        """Return a warning if the nodes can no longer read the archive.
+
+        `tiered` names the topics whose old records an earlier run of this restore has left in the archive.
+        """
         if self._tiers_stay_in_archive or not tiered:
             return []
         return [
@@ -346,7 +349,7 @@ def _gaps(sent: list[tuple[int, int]], end: int) -> list[tuple[int, int]]:
 
 def _manifest(checkpoint: Checkpoint, parts: list[SavedPart], definitions: list[Entry]) -> Manifest:
     """Describe a checkpoint like a backup directory."""
-    counts = Counter({"message": 0})
+    counts = Counter({"message": 0})  # this count is listed even if there are no messages
     counts.update(entry.type for entry in definitions)
     sections = []
     for saved in parts:
@@ -354,6 +357,8 @@ def _manifest(checkpoint: Checkpoint, parts: list[SavedPart], definitions: list[
             counts[COUNTED_AS[saved.part.kind]] += saved.count
         if saved.part.kind == "messages":
             size_bytes = sum(blob.size_bytes for blob in saved.blobs())
+            # A span's uncompressed size is not recorded. Estimate it by its compressed size, or by the
+            # uncompressed size of its largest extent if that is more.
             size_bytes += sum(max(span.stored_bytes, span.largest_bytes) for span in saved.spans)
             sections.append(
                 Section(

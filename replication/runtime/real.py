@@ -54,7 +54,8 @@ class RealClock(Clock):
         return time.time_ns() // 1_000_000
 
     async def sleep_until(self, deadline_ns: int) -> None:
-        while (remaining_ns := deadline_ns - self.monotonic_ns()) > 0:  # noqa: ASYNC110 - the clock decides
+        # Trio sleeps by its own clock, and a sleep's length is capped, so check this clock after each one.
+        while (remaining_ns := deadline_ns - self.monotonic_ns()) > 0:  # noqa: ASYNC110 - no event to wait for
             await trio.sleep(min(TIMER_S_MAX, remaining_ns / 1e9))
 
 
@@ -280,7 +281,8 @@ class RealTasks:
         if limiter is None:
             limiter = trio.CapacityLimiter(1)
             self._limiters[thread_queue] = limiter
-        self._poller.trio_waits += 1  # tells the poller that blocking would delay this task
+        # The poller may block the event loop while it waits for sockets. Tell it that this would delay a task.
+        self._poller.trio_waits += 1
         try:
             return await trio.to_thread.run_sync(work, limiter=limiter)
         finally:

@@ -4,6 +4,9 @@ An entry is a header (its *row*) and a payload. In a segment that began as a wri
 can be a POINTER instead, which has the position of its payload in the old WAL blocks.
 
 A *part* is one Raft group's section of the file. The *points* of its sparse index locate some of its entries.
+
+Several methods take `previous_index`, the log index of the entry before the one being read. If the read fails,
+the error names the entries after that index as corrupt.
 """
 
 from __future__ import annotations
@@ -91,8 +94,8 @@ class PartReader:
                     break  # in a read by offset, only the first entry may exceed the limit
                 body = self._bytes(row_position + RECORD_BYTES, body_bytes, index - 1)
                 if record_type == POINTER:
-                    # A pointer has no checksum of its own. A valid one points before this part, so `min` changes
-                    # only a corrupt one. That keeps the read within the file, and the payload's checksum fails.
+                    # A pointer has no checksum, so a corrupt one could point beyond the file. `min` prevents that,
+                    # and the payload's checksum then fails. A valid pointer is always below this part's position.
                     (pointer,) = UINT64.unpack(body)
                     payload_position = min(pointer, self._part.position)
                     cached = self._cached_payload(payload_position, length)
@@ -158,10 +161,7 @@ class PartReader:
             raise CorruptEntries(position, f"the disk refuses to read ({error})", index, index)
 
     def _bytes(self, position: int, size_bytes: int, previous_index: int) -> memoryview:
-        """Return bytes of the file through the read-ahead buffer.
-
-        If they are unreadable, raises CorruptEntries for the entries after `previous_index`.
-        """
+        """Return bytes of the file through the read-ahead buffer. Raises CorruptEntries."""
         at = position - self._window_start
         if not 0 <= at <= len(self._window) - size_bytes:  # the buffer does not have all of these bytes
             self._fill(position, size_bytes, previous_index)
@@ -187,7 +187,7 @@ class PartReader:
             raise self._corruption(position, "the file is cut short", previous_index)
 
     def _corruption(self, position: int, reason: str, previous_index: int) -> CorruptEntries:
-        """Build the error for the entries after `previous_index`, up to the next sparse index point."""
+        """Build the error for the entries after `previous_index`, up to the next point or the part's end."""
         first = previous_index + 1
         last = self._points.last_index_around(position) or self._part.last_index
         return CorruptEntries(position, reason, first, max(first, last))

@@ -145,7 +145,9 @@ class Wal:
         self._save_manifest = save_manifest
         self._pending: deque[Append] = deque()
         self._deferred: list[Append] = []  # these follow the pending appends
-        self._deferred_bytes = 0  # since the last write began, so on a hung disk `defer` soon reaches its limit
+        # The bytes passed to `defer` since the last write began. Only a new write resets this, so on a hung disk
+        # `defer` soon reaches its limit.
+        self._deferred_bytes = 0
         self._wake = trio.Event()
         self._ended = trio.Event()
         self._closing = False
@@ -166,7 +168,7 @@ class Wal:
         self._position = 0
         self._size_bytes = 0  # of the current file
         self._entries = 0  # records in the current file
-        self._seq = next_header.previous_seq
+        self._seq = next_header.previous_seq  # the sequence number of the last block
         self._spare: tuple[File, str] | None = None
         self._spares = 0  # counts the spare files, to give each a new name
         self._spare_taken = trio.Event()
@@ -414,7 +416,7 @@ class Wal:
     def _echo_bytes(self) -> int:
         size_bytes = 0
         for groups in self._echo:
-            if groups is not None:
+            if groups is not None:  # None stands for a block whose groups are unknown
                 size_bytes += 8 * (len(groups) + 1)  # a 64-bit word for each group id, and one for the block
         return size_bytes
 
@@ -601,6 +603,7 @@ class Wal:
         self._sealed = True
 
     def _first_parts(self, first: FirstBlock) -> list[Buffer]:
+        """Encode the recovered block that begins a new file, and advance past it."""
         count, echo = encode_echo(self._echo)
         header = BlockHeader(
             0, self._seq + 1, self._seq, FIRST_BLOCK, first.records, count, first.payload_bytes, table_crc=0

@@ -1,6 +1,7 @@
 """The overview and the nodes. A host that runs several shards (processes) appears as one node.
 
-`call.cluster` is the caller's broker session for cluster-wide operations. `call.around` describes this node.
+`call.cluster` is the caller's broker session across all virtual hosts. Its own `cluster` attribute has the
+operations on nodes. `call.around` describes this node.
 """
 
 from __future__ import annotations
@@ -34,6 +35,7 @@ async def feature_flags(call: Call) -> list[Json]:
 
 
 async def enable_feature_flag(call: Call, name: str) -> None:
+    """Only check the request, because every supported flag is always enabled."""
     call.require_administrator()
     if name not in FEATURE_FLAGS:
         raise BadRequest(f"unsupported feature flag {name!r:.100}")

@@ -25,6 +25,7 @@ class ResetOffsets(Params, frozen=True):
     ] = None
     topic: Annotated[str, Meta(description="By default, all of the group's topics.")] = ""
     partitions: Annotated[list[Annotated[int, Meta(ge=0)]], Meta(description="By default, all.")] = []  # noqa: RUF012
+    # With `to="offsets"`, the caller gives each partition's new offset, typically as a dry run returned it.
     offsets: Annotated[list[NewOffset], Meta(description="For `offsets`: those of a preview.")] = []  # noqa: RUF012
     dry_run: Annotated[bool, Meta(description="Only preview the new offsets.")] = False
 

@@ -140,6 +140,7 @@ class RedriveMover:
 
     @property
     def _progress(self) -> tuple[int, int, int, bool]:
+        """A value that changes whenever the redrive advances, or another one replaces it."""
         redrive = self._state.redrive
         return redrive.number, redrive.scan_offset, redrive.moved, redrive.passed_on
 
@@ -275,8 +276,8 @@ class RedriveMover:
         return partition_for_key(letter.key, len(target.groups))
 
     def _keeps_schedule(self, spec: RedriveSpec, headers: Headers, producer_id: int) -> bool:
-        """Return whether a message keeps its delay, TTL and partition. A real dead letter never does."""
-        is_restored = bool(self._state.imported.export_id)
+        """Return whether a message keeps its delay, TTL and partition. A dead-lettered message never does."""
+        is_restored = bool(self._state.imported.export_id)  # whether this queue was restored from a backup
         return spec.keeps_schedule and not is_dead_letter(headers, producer_id, is_restored=is_restored)
 
     def _source_subscription(self, letter: _DeadLetter) -> tuple[str, str]:

@@ -40,6 +40,7 @@ class StreamReplica(Protocol):
     state: PartitionState
     fetches: FetchHandler
     failure: PlaitError | None
+    """None while this replica leads and serves."""
 
     @property
     def leader(self) -> object: ...
@@ -57,9 +58,9 @@ class StreamReader:
         self._tasks = tasks
         self._state = replica.state
         self._log = log
-        self._positions = Positions()
+        self._positions = Positions()  # known (ID, offset) pairs, which shorten later searches
         self._cache = cache
-        self._blocks: list[Block] = []
+        self._blocks: list[Block] = []  # this stream's entries in `cache`
 
     async def seek(self, target: int) -> int:
         """Return the offset to read from for the ID `target`: the entries before it are those with lower IDs."""

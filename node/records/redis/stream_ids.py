@@ -1,8 +1,8 @@
 """Redis stream IDs of a topic's records, and their encoding in batch entries.
 
 An ID is one integer: milliseconds in the high 64 bits and a sequence number in the low 64. Once a Redis client has
-written to a topic, the leader stores a `Stamp` with every batch. A batch without one has implicit IDs: its
-log time and each record's offset, so other topics pay nothing.
+written to a topic, the leader stores a `Stamp` with every batch. Other topics store no IDs. Their records have
+implicit ones, made of the batch's log time and the record's offset.
 
 An "append" is one XADD. A node sends its clients' appends to the leader in numbered requests. An "incarnation"
 identifies one run of a node's process, and rises with each restart.

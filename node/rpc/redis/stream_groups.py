@@ -2,6 +2,8 @@
 
 Those that change a group carry an id in `request`, which makes a retry safe. Most results are [Status, value].
 A stream ID is one integer here, and an *offset* is an entry's position in the partition's log.
+
+`@rpc` gives a request's wire number and encoding, and in `since` the cluster feature level that it needs.
 """
 
 from __future__ import annotations

@@ -237,7 +237,7 @@ async def _rows(archive: Archive, damage: list[str]) -> list[dict[str, Any]]:
             errors[number] = error.finding
 
     numbers = await archive.numbers()
-    # Checkpoints are numbered consecutively. Reading each one's successor too reports where one is missing.
+    # Checkpoints are numbered consecutively. If the listing is 1, 2, 5, also try 3, so that the gap is reported.
     successors = [number + 1 for number in numbers[:-1]]
     await for_each({*numbers, *successors}, read, READS_IN_FLIGHT)
     # A checkpoint that has expired since the listing is missing, but not damaged.

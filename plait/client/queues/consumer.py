@@ -107,7 +107,7 @@ class Attachment:
         self.failed = False
         """Whether the application left the consumer's `async with` block with an exception."""
         self._awake_s = anyio.current_time()
-        """When the event loop was last known to run. Deliveries that are still in the socket came later."""
+        """When the event loop was last known to run. Any delivery that is still unread arrived after this time."""
         self.has_claimed = False
         """Whether the application has taken over other consumers' messages with `claim`."""
         self._verifying = False  # whether `_verify` awaits a response, or the delay before its retry
@@ -452,17 +452,17 @@ class Attachment:
             # This also runs while the connection is down, when nothing can be released.
             may_release = self.connection.up and self.connection.supports(FEATURE_SEEN)
             if may_release and not self._auto_extend and not self.has_claimed:
-                half_lease_s = self.lease_ms / 2000
+                half_lease_s = self.lease_ms / 1000 / 2
                 self._release_unseen(awake_s + half_lease_s)
             interval_s = max(TICK_MIN_S, self.lease_ms / 1000 / EXTENSIONS_PER_LEASE)
             late_s = awake_s + 2 * interval_s  # a whole interval after the check is due
             self.connection.timers.call_later(interval_s, partial(self._check_awake, late_s))
 
     def _release_unseen(self, before_s: float) -> None:
-        """Requeue a partition's only prefetched message if its lease may expire before `before_s`.
+        """Requeue each message that is its partition's only prefetched one and may expire before `before_s`.
 
-        The broker would count the expiry as a failed delivery, although the application never saw the message.
-        If the consumer holds several messages of the partition, their expiry is not counted, so they can stay.
+        When a lease expires, the broker counts a failed delivery only if the consumer held no other message of the
+        partition. So it would blame such a lone message, although the application never saw it.
         """
         runs_by_partition = Counter(lease.partition for lease, _ in self._runs)
         expiring = [
