@@ -85,7 +85,7 @@ RENAMED = {
     "plait.client.outside": {"Outside": "ClientEnvironment"},
     "plait.client.sharing": {"HasSubscriptions": "SubscriptionAdmin"},
 }
-"""Former names in the moved modules."""
+"""For each former module, maps the old names of its renamed classes and constants to their current names."""
 
 
 class MovedModuleFinder:

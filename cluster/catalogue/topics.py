@@ -128,7 +128,10 @@ class Topics:
         self.hosts = VirtualHosts()
         self.policies = Policies(self.hosts)
         self.planned: list[list[Topic]] | None = None
-        """The topics that the command now being applied changes, if they were planned ahead."""
+        """The result of `plan_policies` or `plan_inherit`, if that ran ahead for the command now being applied.
+
+        The catalogue sets it for the duration of that command, so that `apply_policies` need not plan again.
+        """
 
     def get(self, name: str) -> Topic | None:
         return self._by_name.get(name)
@@ -362,6 +365,7 @@ class Topics:
         if new.settings.dead_letter != self._topics[new.topic_id].settings.dead_letter:
             self._dead_letters.move([topic.topic_id for topic in topics], new.settings.dead_letter)
         connection = _exclusive_connection(new)
+        # Unlike `_store`, this leaves the snapshot rows alone: they have only the declared settings.
         for topic in topics:
             self._topics[topic.topic_id] = topic
             self._by_name[topic.name] = topic

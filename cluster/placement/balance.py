@@ -82,9 +82,9 @@ class Balance(Struct, frozen=True):
         donor_host = self.nodes[donor.node].host_id
         recipient_host = self.nodes[recipient.node].host_id
         if disks.relieves(self.group, donor_host, recipient_host):
-            return Gain(
-                _LOAD_GOAL, disks.level_with(self.group, recipient_host) - disks.level(donor_host), Reason.DISK
-            )
+            # A disk's level is the share of it that is in use. The recipient's includes the moved replica.
+            recipient_level = disks.level_with(self.group, recipient_host)
+            return Gain(_LOAD_GOAL, recipient_level - disks.level(donor_host), Reason.DISK)
         gain = self._gain_in_totals(donor.replicas, recipient.replicas)
         if self.topic is not None:
             gain = self._judge_spread(gain, self.topic.replicas, donor.node, recipient.node, TOPIC_REPLICAS_GAP)

@@ -68,7 +68,8 @@ class Hosts:
         for host, staying in self._staying.items():
             shards = staying[0].shards  # the host's number of shards
             wanted_shard = shard_number(first_group, partition, shards)
-            # Usually there is one choice. The partitions of an unusable shard are spread over its substitutes.
+            # Usually the only choice is the wanted shard. If that is unusable, its partitions are spread over the
+            # substitutes, by using `shard_number` once more as an index into them.
             choices = self._choices(host, wanted_shard, current)
             chosen = choices[shard_number(first_group, partition, len(choices))]
             yield host, chosen.node_id

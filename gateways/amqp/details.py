@@ -75,6 +75,7 @@ def _consumer(consumer: Consumer) -> dict[str, Any]:
         "ack_required": not consumer.no_ack,
         "exclusive": consumer.method.exclusive,
         "prefetch_count": consumer.prefetch,
+        # `refresh_timeout` returns the current timeout, which a policy may have changed.
         "consumer_timeout": consumer.consumers.unacked.refresh_timeout(consumer),
         "arguments": json_value(consumer.method.arguments),
     }

@@ -104,7 +104,7 @@ class PipelinedSession(ABC, Generic[W, R]):
 
     @property
     def has_requests(self) -> bool:
-        """Never true, because the session starts a waiting request as soon as it can."""
+        """Whether the driver must call `proceed` for leftover input. Never, as this session calls it itself."""
         return False
 
     @property
@@ -242,7 +242,10 @@ class PipelinedSession(ABC, Generic[W, R]):
         return is_full or requests > requests_max
 
     def _adjust(self) -> None:
-        """Pause or resume reading. It continues during a long poll, so that a disconnect is noticed."""
+        """Pause or resume reading.
+
+        A request that merely takes long, such as a long poll, does not pause it, so that a disconnect is noticed.
+        """
         if self.closing:
             return
         was_paused = self.reading_paused

@@ -78,7 +78,8 @@ class AdminRequest:
                 try:
                     if counts[tuple(result.values())] > 1:
                         raise KafkaError(Code.INVALID_REQUEST, "the request names this more than once")
-                    result |= await run(item) or {}
+                    more_fields = await run(item)
+                    result |= more_fields or {}
                 except (KafkaError, PlaitError) as error:
                     fail(result, error)
 

@@ -225,14 +225,14 @@ def with_deadline(state: RecordState, until_ms: int) -> RecordState:
 def returned(state: RecordState, log_time_ms: int, delay_ms: int = 0, count_delivery: bool = True) -> RecordState:
     """Return the state of a record after it is requeued. Without `count_delivery`, its delivery is undone."""
     deliveries = state.deliveries if count_delivery else state.deliveries - 1
-    since_ms = state.first_delivery_ms if deliveries else 0
+    first_ms = state.first_delivery_ms if deliveries else 0  # undoing the only delivery also clears its time
     if delay_ms > 0:
         kind = DELAYED
         until_ms = min(log_time_ms + delay_ms, NEVER_MS)
     else:
         kind = RETURNED
         until_ms = NEVER_MS
-    return RecordState(kind, deliveries, since_ms, until_ms, excused=state.excused, suspicion=state.suspicion)
+    return RecordState(kind, deliveries, first_ms, until_ms, excused=state.excused, suspicion=state.suspicion)
 
 
 def moving_state(state: RecordState, until_ms: int = NEVER_MS) -> RecordState:

@@ -157,6 +157,7 @@ class Controller(Actor):
             self._unreachable.pop(node.node_id, None)
             return False
         since_ns = self._unreachable.setdefault(node.node_id, now_ns)
+        # A node that was declared dead stays so until it is up, even if this controller has only just taken over.
         return node.dead or now_ns - since_ns >= self._dead_after_ms() * 1_000_000
 
     def _dead_after_ms(self) -> int:
@@ -166,7 +167,7 @@ class Controller(Actor):
     # Load
 
     def _survey_if_due(self, now_ns: int) -> None:
-        percent = self._catalogue.settings.load_imbalance_percent
+        percent = self._catalogue.settings.load_imbalance_percent  # None turns off balancing by load
         if percent is None or self._catalogue.features < LEVEL_9:
             self._survey = no_survey()
             self._surveyed_ns = None
@@ -241,7 +242,7 @@ class Controller(Actor):
         plans = self._plans()
         groups_per_chunk = min(SCAN_GROUPS, SCAN_CHOICES // plans.cluster.size)
         for _ in range(groups_per_chunk):
-            if moves_left <= 0:
+            if moves_left <= 0:  # continue from this group later, and then scan all groups once more
                 self._rescan = True
                 return
             group = next(self._unscanned, None)

@@ -166,6 +166,7 @@ class ArchiveCache:
         return unread_bytes < CACHE_BYTES // 2 and self.room_bytes > self._limit_bytes // 2
 
     def _is_due_for_retry(self, slot: _Slot) -> bool:
+        # `items` has the decoded contents, and is None until the download has succeeded.
         has_failed = slot.download.items is None and slot.pool is not self._running
         return has_failed and self._clock.monotonic_ns() >= slot.download.ended_ns + RETRY_MS * NS_PER_MS
 

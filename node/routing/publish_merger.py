@@ -115,7 +115,7 @@ class PublishMerger(Actor):
         if group in self._paused_groups or self.forwarder.features() < LEVEL_7:
             return False
         batch = bytes(pending.batch)
-        pending.batch = batch
+        pending.batch = batch  # keep the copy, so that `_merged` need not make another
         _, after_length = read_varint(batch, HEADER_BYTES)
         # `_merged` replaces the record's deltas, and relies on their being these three zero bytes.
         return batch.startswith(FIRST_RECORD_DELTAS, after_length)
@@ -128,6 +128,7 @@ class PublishMerger(Actor):
         """Send the next merged batch. If fewer than two publishes can be merged, send them all singly."""
         parts: list[PendingPublish] = []
         collected = partition.collected
+        # While merging is paused, no publish fits, so all of them are sent singly below.
         room_bytes = 0 if partition.group in self._paused_groups else self._bytes_max
         while collected and len(parts) < MERGED_RECORDS_MAX and collected[0].size_bytes <= room_bytes:
             part = collected.popleft()
@@ -167,6 +168,7 @@ class PublishMerger(Actor):
                 self._send_singly(partition, part)
             return
         for index, part in enumerate(parts):
+            # The part has its result, so its client's later publishes can no longer overtake it.
             for later in partition.held_back.pop(part.client):
                 self._forward(partition, later)
             if sent.value is not None:

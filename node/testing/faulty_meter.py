@@ -73,7 +73,7 @@ class FaultyMeter(Meter):
 
     def _pace(self, keys: Sequence[str], size_bytes: int, store: Callable[[], Promise[T]]) -> Promise[T]:
         """Run the publish `store`, unless a fault drops the connection first."""
-        paced = partial(super()._pace, keys, size_bytes, store)
+        paced = partial(super()._pace, keys, size_bytes, store)  # the ordinary publish, with the keys as given
         keys = [unpinned(key) for key in keys]  # without the topic id that a client may add to the name
         if self._is_dropped or self._faults.strike("disconnect", *keys):
             self._drop()

@@ -113,7 +113,8 @@ class Store:
             return True
 
         is_complete = await self._call_if_exists("delete", names[0], delete_all)
-        if not is_complete:  # Google and Azure stop at a missing object
+        # It is None if an object was missing. Google and Azure stop there, so delete each object on its own.
+        if not is_complete:
             for name in names:
                 await self.delete(name)
 

@@ -72,7 +72,8 @@ def _check_previous(context: Context, task: Task) -> None:
                 f"an earlier mirror stopped: {previous.problem}. Fix that, and start it with --force"
             )
     elif previous.identity != task.item.identity:
-        # The other broker's topic was recreated. That is harmless only when the copy back to it is just starting.
+        # The other broker's topic was recreated since the earlier mirror. That is an error, unless the earlier
+        # mirror copied into Plait and this one is the first to copy back.
         starts_copy_back = not context.is_inbound and route.direction == "from"
         if not starts_copy_back:
             raise recreated_error(context, task)

@@ -116,7 +116,7 @@ class Authenticator(BrokerService):
         due_ms = self._clock.wall_ms() - EXPIRY_GRACE_MS
         expired = [login for login, ends_ms in self.expiring.items() if ends_ms <= due_ms]
         for login in expired:
-            login.revalidate()
+            login.revalidate()  # finds that it has expired, and closes its connection
 
     async def find_access_key(self, key_id: str) -> AccessKey | None:
         """Look for a key that may be newer than this node's copy. Raises Unavailable if it cannot tell."""
@@ -339,8 +339,10 @@ class Login:
             return
         why_refused = await self._try_token(password)
         if why_refused:
-            with suppress(LimitReached):  # if passwords are throttled, report why the token was refused
-                if await self._try_password(user, password, why=why_refused):  # a password can look like a token
+            # It may be a password that only looks like a token, so try it as one. If that fails too, or is
+            # throttled, report why the token was refused.
+            with suppress(LimitReached):
+                if await self._try_password(user, password, why=why_refused):
                     return
             raise self._refusal(why_refused)
 
@@ -409,7 +411,8 @@ class Login:
     def survives(self, accounts: Accounts) -> bool:
         """Return whether this login's credential would still log in as its user if the users became `accounts`.
 
-        This can be False even for today's accounts: a connection may outlast its password or its token's key.
+        The result can be False even for the current accounts, because a connection may stay open after its
+        password was replaced or its token's signing key was withdrawn.
         """
         user = self.principal.user
         if not user:

@@ -42,7 +42,7 @@ def due_step(state: State, _: int, log_time_ms: int, *step: Any) -> bool:
 def expire_early(state: State, _: int, log_time_ms: int, subscription: str, ranges: Ranges, /) -> None:
     """Expire the ready records in the ranges that are in the last millisecond of their TTL.
 
-    AMQP's TTL of 0 is stored as 1 ms, and this ends it without waiting for that millisecond.
+    AMQP's TTL of 0 is stored as 1 ms. This command ends such a TTL at once, by acting as if it were 1 ms later.
     """
     for first, last in ranges:
         state.shared[subscription].expire_early(log_time_ms + 1, first, last)

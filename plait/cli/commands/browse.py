@@ -1,6 +1,7 @@
 """`plait queue peek`, `pending` and `trace`: inspect messages without consuming them.
 
 The `plait subscription` and `plait topic` commands of the same names share the `show_*` functions.
+`@connected` opens a client and passes it as the first argument, so callers leave that argument out.
 """
 
 from __future__ import annotations
@@ -114,6 +115,7 @@ def pending(
 @connected
 async def show_pending(client: Client, open_target: OpenTarget, flags: PendingOptions, options: Options) -> None:
     """Run `pending` on a queue or shared subscription."""
+    # `flags.idle` is in milliseconds. It is NOT_GIVEN without --idle, and None for `--idle none`.
     idle_s = 0.0 if flags.idle is None or flags.idle == NOT_GIVEN else flags.idle / 1_000
     target = await open_target(client)
 

@@ -44,7 +44,7 @@ class Failover:
 
     def __init__(self, addresses: Sequence[Address], random: Random) -> None:
         self.addresses = list(addresses)
-        self._index = -1
+        self._index = -1  # of the address tried last; `next` raises it to 0 for the first attempt
         self._target: Address | None = None
         """The address to try next, if it is not simply the next in the list."""
         self._current: Address = self.addresses[0]
@@ -147,6 +147,7 @@ class Failover:
         target = self._leader_of(error)
         if error.offline or target == self._current:  # a broker that names itself is about to lead
             return False
+        # `error.leader` is a node id. It can be set although the leader's address, `target`, is unknown.
         is_leaderless = target is None and not error.leader
         broker_waited_for_election = bool(error.searched_ms)
         if is_leaderless and not broker_waited_for_election:

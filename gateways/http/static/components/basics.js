@@ -18,6 +18,7 @@ export const Notice = ({ tone, title, children }) => html`
 
 export const Empty = ({ children }) => html`<p class="empty">${children}</p>`;
 
+/** `to` lists the segments of a path, as in ["queues", "orders"]. Without children, the last one is the text. */
 export const Link = ({ to, query, children }) => html`<a href=${href(to, query)}>${children ?? to.at(-1)}</a>`;
 
 export const Card = ({ title, tools, children }) => html`

@@ -98,6 +98,7 @@ export function Archive({ path }) {
   const { button, column, outlet } = useActions(); // `outlet` shows the open dialog and the last result.
   // The Restore button acts on `target`. Without an archive, a stand-in disables the button and says why.
   const target = resource.data && (resource.data.source ?? { denied: { restore: NO_ARCHIVE } });
+  // A table column with a "Resume expiry" button in each row. The field "name" identifies a row.
   const resume = column([{ name: "Resume expiry", Form: Resume }], path, ["name"]);
   return html`
     <${PageHeader} title="Archive">

@@ -45,7 +45,7 @@ export const Exchanges = () => html`
 `;
 
 function Details({ exchange }) {
-  const { bindings } = exchange;
+  const { bindings } = exchange; // Absent if the user may not list them.
   const stats = [
     ["Type", exchange.type],
     ["Bindings", count(bindings?.length)],

@@ -1,6 +1,7 @@
 """A session's Kafka offsets and KIP-848 groups. `KafkaGroups` documents the operations.
 
-Committing needs read permission on the topic. To see offsets, view permission is enough.
+Committing needs read permission on the topic. To see offsets, the weaker "view" permission is enough, which shows
+the progress of a topic's consumers.
 
 The session's `Guard` checks its rights, and turns a client's name into a *key*, which includes the namespace.
 """
@@ -82,6 +83,7 @@ class SessionKafkaGroups(GuardedService):
     def heartbeat(self, heartbeat: Heartbeat) -> Promise[MemberStatus]:
         """Rejects with PermissionDenied and the reason "topic" if the user may not read a subscribed name."""
         key = self._key(heartbeat.group)
+        # A member needs "read" on the topics that it subscribes to, or only "describe" if an ACL allows the group.
         match = partial(self._match, self._guard.subscribing_right(key))
         return self._broker.kafka_groups.heartbeat(replace(heartbeat, group=key), match)
 
@@ -132,6 +134,7 @@ class SessionKafkaGroups(GuardedService):
         matches = _compile(regex)
         all_topics = list(guard.catalogue.topics("topic"))
         matching = []
+        # `paced` lets other tasks run in between. With this `cost`, it checks the time after every topic.
         async for topic in paced(self._broker.overview.clock, all_topics, cost=ITEMS_PER_CHECK):
             if not guard.names.has(topic.name):  # it is in another namespace
                 continue

@@ -39,7 +39,8 @@ class SessionStreams(MeteredService):
     could leave none for later entries.
 
     The guard's `key` and `changed_stream_key` both check a right and return the key. The latter also refuses a
-    stream that `plait mirror` is copying into.
+    stream that `plait mirror` is copying into. `visible_key` accepts any right on the stream, and `viewed_key`
+    needs the right to see its consumers' progress.
     """
 
     def append(self, name: str, append: Append) -> Promise[int]:
