@@ -57,8 +57,8 @@ class ReplicaPlans:
             return None
         topic, partition = topic_partition
         # An exclusive queue with one replica stays on its owner's node, as long as that node is healthy.
-        # For all others, `pinned_node` returns 0, which is no node.
-        is_pinned = self.cluster.is_healthy(pinned_node(topic.settings))
+        owner_node = pinned_node(topic.settings)  # 0, which is never healthy, for any other queue or topic
+        is_pinned = self.cluster.is_healthy(owner_node)
         if is_pinned or self._keeps_manual_placement(assignment):
             return None
         # Balance by topic and by load only from level 9 on, because an older controller would undo such moves.
@@ -92,8 +92,9 @@ class ReplicaPlans:
         with_replica = [load for load in others if load.node in assignment.nodes]
         reachable = [load for load in others if load.node in cluster.up]
         missing = self._requested_factor(len(nodes)) - len(nodes)
-        added = pick(missing, with_replica or reachable, [cluster.loads[node] for node in nodes])
-        return [Placement(node, votes=True) for node in (*nodes, *(load.node for load in added))]
+        added = pick(missing, with_replica or reachable, existing=[cluster.loads[node] for node in nodes])
+        added_nodes = [load.node for load in added]
+        return [Placement(node, votes=True) for node in (*nodes, *added_nodes)]
 
     def wanted_replicas(self, group: int) -> int:
         """Return how many replicas of a group should be in sync."""

@@ -20,7 +20,8 @@ BINDINGS_MAX = 50_000
 class Bindings:
     """All bindings of the cluster, in creation order.
 
-    A binding's key is its CBOR encoding (`Binding.key`), and its source is (virtual host, exchange).
+    A binding's key is its CBOR encoding (`Binding.key`), and its source is (virtual host, exchange). Its
+    destination is either such a pair, or the name of a queue or topic.
     """
 
     def __init__(self) -> None:
@@ -53,7 +54,7 @@ class Bindings:
             bindings = self._by_source.get(source, {})
             for key, binding in bindings.items():
                 matcher.add(key, binding)
-            if bindings:  # nothing would ever remove the matcher of an exchange without bindings
+            if bindings:  # a cached matcher is dropped with its last binding, so an empty one would stay forever
                 self._matchers[source] = matcher
         return matcher
 

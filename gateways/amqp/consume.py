@@ -42,8 +42,9 @@ async def _new_consumer(channel: Channel, method: methods.BasicConsume) -> Consu
 
 async def _consume(channel: Channel, method: methods.BasicConsume) -> None:
     name = channel.queue_name(method.queue)
-    # A temporary queue may so far exist only in this connection, with its creation deferred. A no-ack consumer can
-    # then receive its messages directly, and exclusive_queues.py starts the consumer if the queue is ever created.
+    # A *deferred* queue is a temporary queue that this connection has declared, but that the cluster has not yet
+    # created. `unused` returns it if it has no consumer. A no-ack consumer can receive its messages directly, and
+    # is started by exclusive_queues.py if the queue is ever created.
     deferred = channel.session.state(ExclusiveOwner).unused(name) if method.no_ack else None
     consumer: Consumer
     if deferred:
@@ -52,7 +53,8 @@ async def _consume(channel: Channel, method: methods.BasicConsume) -> None:
         consumer = await _new_consumer(channel, method)
     if channel.closed:
         return
-    consumer.consumers.add(consumer)
+    channel_consumers = consumer.consumers
+    channel_consumers.add(consumer)
     if method.no_ack and isinstance(consumer, QueueConsumer):
         consumer.receive_directly()
     if deferred:
@@ -69,7 +71,7 @@ async def _cancel(channel: Channel, method: methods.BasicCancel) -> None:
     consumers = channel.state(Consumers)
     consumer = consumers.by_tag.get(method.consumer_tag)
     if consumer is not None:
-        await all_of([consumers.remove(consumer)]).wait()
+        await all_of([consumers.remove(consumer)]).wait()  # `all_of` waits without raising
     if not method.no_wait:
         channel.send(methods.BasicCancelOk(method.consumer_tag))
 

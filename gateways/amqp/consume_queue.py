@@ -61,7 +61,7 @@ class QueueConsumer(Consumer):
         if self.room <= 0:
             return False
         envelope = envelope_from(headers, key, self.queue)
-        self.write([(envelope.route, envelope.properties, value or b"", 0)])
+        self.write([(envelope.route, envelope.properties, value or b"", 0)])  # not stored, so its offset is 0
         return True
 
     async def start(self) -> None:
@@ -92,7 +92,8 @@ class QueueConsumer(Consumer):
             self._write_some(attachment, room)
         # RabbitMQ has no default prefetch limit for a classic queue. Plait has one, so that a client that reads
         # slowly does not lease the whole queue, but doubles it whenever over half of it is unacknowledged.
-        if self.default_prefetch < min(2 * self.unacked, PREFETCH_GROWN_MAX) and not self._is_quorum:
+        should_grow = self.default_prefetch < 2 * self.unacked and self.default_prefetch < PREFETCH_GROWN_MAX
+        if should_grow and not self._is_quorum:
             self.default_prefetch = min(2 * self.default_prefetch, PREFETCH_GROWN_MAX)
             self.on_prefetch_changed()
         paused = not (self.active and self.channel.session.delivering)
@@ -131,7 +132,10 @@ class QueueConsumer(Consumer):
         return all_of([self._attachment.detach(cancelled=True, seen=self._written, keep=keep), *self._auto_acks])
 
     def _limit(self) -> int:
-        """Return the lower of the consumer's and the channel's limit, or the default if both are 0 (not set)."""
+        """Return the prefetch limit: the lower of the consumer's and the channel's, where 0 means not set.
+
+        The default applies if neither is set, and to a no-ack consumer.
+        """
         limits = () if self.no_ack else (self.prefetch, self.consumers.shared_prefetch)
         return min(filter(None, limits), default=self.default_prefetch)
 
@@ -187,7 +191,7 @@ class QueueConsumer(Consumer):
 
 
 class _Fetched:
-    """The messages that a channel holds from one queue through basic.get."""
+    """Stands in for a consumer as the *source* of basic.get's deliveries: it counts and settles them."""
 
     def __init__(
         self, settle: Callable[[int, str, Sequence[Item]], Promise[None]], queue: str, timeout_ms: int
@@ -199,7 +203,7 @@ class _Fetched:
         self.has_own_timeout = False
 
     def settle(self, partition: int, action: str, items: Sequence[Item]) -> Promise[None] | None:
-        # A call without items means "do not delay the earlier acks". Those of basic.get are never delayed.
+        # A call without items asks a source to send any acks that it is holding back. This source holds none back.
         return self._settle(partition, action, items) if items else None
 
 

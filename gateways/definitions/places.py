@@ -82,6 +82,7 @@ class Names:
         self._views: dict[str, Namespace] = {}
 
     def view(self, namespace: str) -> Namespace:
+        """Return the object that adds and removes a namespace's prefix. "" is the default namespace."""
         if namespace not in self._views:
             self._views[namespace] = Namespace(namespace, self._is_registered, qualified_names=False)
         return self._views[namespace]
@@ -93,7 +94,7 @@ class Names:
         return self._hosts.name_of(place.namespace)
 
     def place_of(self, kind: str, key: str) -> Place:
-        namespace, name = self.view("").owner(key)
+        namespace, name = self.view("").owner(key)  # "shop.orders" gives ("shop", "orders"), in any view
         return Place.of(kind, name, namespace=namespace)
 
     def place_of_topic(self, topic: Topic) -> Place:
@@ -110,6 +111,7 @@ class Names:
         """Return how an item in `namespace` refers to `key`: by its short name if it can, or else as "::key"."""
         view = self.view(namespace)
         name = view.unqualify(key)
+        # A short name that itself starts with "::" would be misread as an absolute one.
         if view.has(key) and not name.startswith(ABSOLUTE):
             return name
         return ABSOLUTE + key

@@ -64,7 +64,7 @@ class Ownership:
         These are the items that its file lists, and the existing ones that only it owns, for a later prune to
         delete.
         """
-        places = [place for bodies in self._document.items.values() for place in bodies]
+        places = [place for body_by_place in self._document.items.values() for place in body_by_place]
         places += [place for place in existing if self._owners_of(place) == [self._document.owner]]
         return SetOwnedItems(self._document.owner, join_ids(map(item_id, places)), log_time_ms=0)
 
@@ -80,7 +80,8 @@ def find_unlisted(state: State, items: Items, document: Document, ownership: Own
     def belongs_to_clients(entry: Entry) -> bool:
         """Return whether an item comes and goes with its clients.
 
-        Frameworks such as Celery declare exchanges for their temporary queues, and stop without them.
+        That includes an exchange to which a temporary queue is bound. Frameworks such as Celery declare such
+        exchanges themselves, and stop working if they are deleted.
         """
         if isinstance(entry, ExchangeEntry):
             return not entry.durable or (entry.host, entry.name) in used_exchanges
@@ -97,8 +98,9 @@ def find_unlisted(state: State, items: Items, document: Document, ownership: Own
 
     unlisted = []
     for place, item in items.items():
-        is_listed = document.lists(place) or ownership.other_owners(place)
-        if not is_listed and is_within_reach(place) and not belongs_to_clients(item.entry):
+        if document.lists(place) or ownership.other_owners(place):
+            continue
+        if is_within_reach(place) and not belongs_to_clients(item.entry):
             unlisted.append(place)
     return unlisted
 

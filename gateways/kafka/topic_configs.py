@@ -190,7 +190,7 @@ CONFIGS = {
     "segment.index.bytes": Config(Type.INT, "10485760", integer(4)),
     "segment.jitter.ms": Config(Type.LONG, "0", integer(0)),
     "unclean.leader.election.enable": Config(Type.BOOLEAN, "false", _one_of("true", "false")),
-    # See `_local_limits`
+    # Tiered storage; see `_local_limits`. As in Kafka, -2 means the same limit as for the whole topic
     "local.retention.bytes": Config(Type.LONG, "-2", integer(-2)),
     "local.retention.ms": Config(Type.LONG, "-2", integer(-2)),
     "remote.log.copy.disable": Config(Type.BOOLEAN, "false", _one_of("true", "false")),
@@ -206,6 +206,7 @@ class TopicConfigs:
         self._settings = _DEFAULTS if topic is None else topic.settings
         self._record_limit_bytes = record_limit_bytes
         policy = (self._settings.attributes or {}).get(ATTRIBUTE_PREFIX + "cleanup.policy")
+        # An empty cleanup policy is in effect only while no other protocol has changed the settings behind it.
         self._has_no_cleanup = policy == "" and all(
             getattr(self._settings, setting, "") == value for setting, value in _NO_CLEANUP.items()
         )
@@ -293,7 +294,9 @@ class TopicConfigs:
         limit_bytes = self._record_limit_bytes
         try:
             value = config.parse(text.strip())
-            return max(1, min(value, limit_bytes)) if config.setting == "max_record_bytes" else value
+            if config.setting == "max_record_bytes":
+                return max(1, min(value, limit_bytes))  # clamped to the broker's range instead of refused
+            return value
         except ValueError as error:
             raise KafkaError(Code.INVALID_CONFIG, f"config {name} must be {error}, not {text!r:.100}") from None
 

@@ -137,8 +137,8 @@ class MirrorOperations(BrokerService):
         return ops.Claimed(epoch, await self._call_all([(group, request) for group in topic.groups]))
 
     async def _finish(self, epochs: dict[str, int]) -> None:
-        """Unlock the mirrored queues and topics for clients. `epochs` has each claim's epoch, by name."""
-        # The claims are in the state "opening" while the partitions are being unlocked, and then "finished".
+        """End the claims on queues and topics, and unlock the topics. `epochs` has each claim's epoch, by name."""
+        # The claims are in the stage "opening" while the partitions are being unlocked, and then "finished".
         await self._submit(Advance(epochs, "opening"))
         calls: list[tuple[int, Rpc[None]]] = []
         for name, epoch in epochs.items():

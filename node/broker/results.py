@@ -45,11 +45,11 @@ class PartitionInfo(Struct, frozen=True):
     failure: str
     """Why the partition or the reporting replica is out of service, or ""."""
     subscriptions: dict[str, list[int]] | UnsetType = UNSET
-    """By shared subscription: [lowest unsettled offset, records lost to retention]."""
+    """Maps each shared subscription to [lowest unsettled offset, records lost to retention]."""
     subscription_dead_letters: dict[str, int] | UnsetType = UNSET
-    """By subscription, the dead letters that have not been moved yet."""
+    """Maps each subscription to the number of dead letters that have yet to reach its dead-letter queue."""
     dead_letters: int | UnsetType = UNSET
-    """A queue's dead letters that have not been moved yet."""
+    """The number of a queue's dead letters that have yet to reach its dead-letter queue."""
     dead_letters_problem: str | UnsetType = UNSET
     """The error that keeps them from being moved, or ""."""
     discarded: dict[str, int] | UnsetType = UNSET
@@ -122,7 +122,7 @@ class SubscriptionInfo(Struct, frozen=True):
 
 
 class SettingInfo(Struct, frozen=True):
-    """A cluster-wide setting. `over` says what overrides it."""
+    """A cluster-wide setting. `over` is short for "overridden by": it names what takes precedence, if anything."""
 
     name: str
     value: Any
@@ -174,7 +174,7 @@ class NodeStatus(Struct, frozen=True):
     slow: dict[str, str] | UnsetType = UNSET
     """While the cluster avoids the host as slow: the cause ("cpu", "disk" or "network") and an explanation."""
     limits_reached: dict[str, str] | UnsetType = UNSET
-    """The latest refusal of each limit that belongs to no partition and was reached in the last minute."""
+    """Maps each limit reached in the last minute to its latest cause. The limits of partitions are left out."""
     uptime_s: int | UnsetType = UNSET
     hears: list[int] | UnsetType = UNSET
     """The nodes that it can reach."""
@@ -332,9 +332,9 @@ class RedriveProgress(Struct, frozen=True):
     """If set, only messages that were dead-lettered from this source are moved."""
     moved: int
     waiting: dict[str, int]
-    """By destination, the messages that are on their way there."""
+    """Maps each destination to the number of messages that are on their way there."""
     stayed: dict[str, int]
-    """By reason, the messages that could not be moved."""
+    """The number of messages that could not be moved, for each reason."""
     left: int
     """An upper bound on the messages that the redrive has yet to pick up."""
     problem: str

@@ -153,8 +153,8 @@ class JoinHandler:
         Without this check, a node that starts with an empty directory each time would be added anew each time.
         """
         for node in self._metadata.catalogue.nodes():
-            is_replaced = node.node_id == join.node or node.peer == join.peer
-            if is_replaced and node.state == "active" and node.disk != join.disk:
+            has_same_id_or_address = node.node_id == join.node or node.peer == join.peer
+            if has_same_id_or_address and node.state == "active" and node.disk != join.disk:
                 raise Refusal(
                     "refused",
                     f"node {node.node_id} is a member with another data directory; restore that directory or, "
@@ -164,7 +164,8 @@ class JoinHandler:
     def _joined(self, node: int) -> Joined:
         catalogue = self._metadata.catalogue
         voters = self._metadata.leader_hints.nodes_of(METADATA_GROUP)
-        # Not all addresses may fit, so the catalogue's voters come first, and then each host's first shard.
+        # The response may lack room for all addresses. So sort the catalogue's voters first (False < True), and
+        # the other nodes by shard number, which puts one node of every host before any host's second.
         nodes = sorted(catalogue.nodes(), key=lambda member: (member.node_id not in voters, member.shard))
         addresses = {member.node_id: member.peer for member in nodes}
         own_id, own_address = self._own

@@ -84,7 +84,7 @@ class History:
         self.claim: Claim | None = None
         """The accepted claim for the next checkpoint. A cluster below feature level 9 has none."""
         self.serves_nodes = settings.is_node
-        """Whether the nodes read tiered records from this very place. Known after `admit`."""
+        """Whether this archive is the one that the cluster's nodes use as tiered storage. Known after `admit`."""
         self.take_over_warning = ""
 
     @property
@@ -143,7 +143,8 @@ class History:
             claim = self._new_claim(cut)
             await self._ask(ClaimCheckpoint(claim))
             self.claim = claim
-        # A node's archiver tests the store last, so that a refused one writes nothing into an empty mount point.
+        # The probe writes an object. A node's archiver probes only now that it is admitted, so that it writes
+        # nothing if its URL leads to the wrong place, such as an empty mount point.
         if is_first_admission and self._settings.is_node:
             await self._probe(ask_node=False)
         self._is_admitted = True
@@ -183,6 +184,7 @@ class History:
         self.take_over_warning = ""
 
     def _new_claim(self, cut: Cut) -> Claim:
+        # The ids stay empty for an empty archive and in a take-over. The claim then begins a new history.
         archive_id = ""
         parent_id = ""
         if self.last is not None and not self._takes_over:

@@ -62,7 +62,8 @@ async def copy_archive(source: Archive, destination: Archive) -> Copied:
     copied = Copied(source.cluster_id, await source.last_number())
     # `first` and `last` are the names of the oldest and the newest checkpoint to copy. Names sort by number.
     last = numbered(copied.checkpoint)
-    # Once the destination has caught up, an archiver may have deleted its old checkpoints. Do not bring them back.
+    # If the destination has already caught up, an archiver may have deleted expired checkpoints there. Start at
+    # the oldest one that the destination still has, so as not to bring those back.
     first = numbered(await destination.first_number())
     if await destination.last_number() < copied.checkpoint:
         first = ""  # the destination is still behind, so copy all checkpoints
@@ -92,9 +93,10 @@ async def copy_archive(source: Archive, destination: Archive) -> Copied:
     ):
         await for_each(names, copy, COPIES_IN_FLIGHT)
     # The newest checkpoint is copied last, because it lets an archiver continue in the destination.
-    # `has_expired` only tests whether the destination lacks it.
-    if first <= last and await destination.has_expired(copied.checkpoint):
-        await copy(last)
+    if first <= last:  # otherwise the destination has moved on, and keeps only later checkpoints
+        is_missing = await destination.has_expired(copied.checkpoint)  # true for any absent checkpoint
+        if is_missing:
+            await copy(last)
     return copied
 
 

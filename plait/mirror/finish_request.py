@@ -10,7 +10,6 @@ from __future__ import annotations
 import secrets
 import time
 from collections.abc import Callable
-from functools import partial
 
 from plait.mirror.cluster import PlaitCluster, in_parts
 from plait.mirror.context import matches
@@ -55,20 +54,20 @@ def finish(
     if not chosen:
         raise NotFound("nothing is mirrored; start with `plait mirror from URL`")
     # Complete any finish that was decided earlier, and then interrupted.
-    _open(plait, [mirrored for mirrored in chosen if mirrored.stage == "opening"])
+    _finish_directly(plait, [mirrored for mirrored in chosen if mirrored.stage == "opening"])
     names = [mirrored.name for mirrored in chosen if mirrored.stage == "following"]
     # A pattern that is not an exact name goes into the request, to cover names that the mirrors find later.
     wildcards = tuple(pattern for pattern in _qualified(plait, patterns) if pattern not in before)
     if len(wildcards) > PATTERNS_MAX:
         raise BadRequest(f"give at most {PATTERNS_MAX} patterns at a time")
     request = FinishRequest(secrets.token_hex(8), len(names), quiet_ms, force, wildcards)
-    # Ctrl-C withdraws the request. The hook is called with a new connection, which becomes `plait` in `_ask`.
-    plait.on_interrupt = partial(_ask, names=names, request=None)
+    # Ctrl-C withdraws the request. It cancels this connection, so the hook is given a new one.
+    plait.on_interrupt = lambda reconnected: _ask(reconnected, names, request=None)
     _ask(plait, names, request)
     unanswered, reason = _wait(plait, patterns, request)
     if unanswered and force:
         warn(f"{reason}, so the last messages and consumers' positions may be missing")
-        _open(plait, unanswered)
+        _finish_directly(plait, unanswered)
     elif unanswered:
         _ask(plait, names, request=None)  # withdraw it
         if finished := _finished_since(plait, patterns, before):
@@ -90,8 +89,8 @@ def _ask(plait: PlaitCluster, names: list[str], request: FinishRequest | None) -
         plait.run(Update(RequestFinish(part, request)))
 
 
-def _open(plait: PlaitCluster, names: list[Mirrored]) -> None:
-    """Finish the names directly, without asking their mirrors."""
+def _finish_directly(plait: PlaitCluster, names: list[Mirrored]) -> None:
+    """Finish the names without asking their mirrors."""
     for part in in_parts(names):
         plait.run(Finish({mirrored.name: mirrored.epoch for mirrored in part}))
 

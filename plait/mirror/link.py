@@ -68,7 +68,8 @@ class Level:
 
     @classmethod
     def of_queue(cls, moved: int, waiting: int, readers: str = "") -> Level:
-        return cls(waiting, (moved + waiting,), (moved,), readers)
+        """Describe a queue as a single partition, which ends at the total of moved and waiting messages."""
+        return cls(lag=waiting, ends=(moved + waiting,), positions=(moved,), readers=readers)
 
 
 @dataclass(eq=False)
@@ -105,10 +106,10 @@ class Task:
 
     @property
     def has_begun(self) -> bool:
-        """Whether this mirror or an earlier one has already measured the name.
+        """Whether the copy has begun, which it has once this mirror or an earlier one has measured its lag.
 
-        A first copy begins at the source's oldest message, wherever that is. Once it has begun, messages that the
-        source deletes before they are copied count as lost, even if the copy is still empty.
+        Messages that the source deleted before then are no loss: the copy starts at the oldest remaining one.
+        Those that it deletes later, before they are copied, count as lost, even if nothing has been copied yet.
         """
         previous = self.previous
         return self.lag is not None or (previous is not None and previous.lag is not None)

@@ -55,14 +55,15 @@ async def needed_limits(backup: Backup, names: Container[str] | None = None) -> 
         if may_have_large_batch and section.name in names:
             size_bytes = backup.largest_page_bytes(section)
             cause = f"{section.name!r} holds a message or batch of {size_bytes / (1 << 20):.1f} MiB"
-            needed.append(RecordLimit(size_bytes - PAGE_OVERHEAD_BYTES, "max_batch_bytes", cause))
+            batch_limit_bytes = size_bytes - PAGE_OVERHEAD_BYTES  # the lowest limit under which this page fits
+            needed.append(RecordLimit(batch_limit_bytes, "max_batch_bytes", cause))
     return sorted(needed, key=lambda limit: -limit.size_bytes)
 
 
 def first_unmet(needed: list[RecordLimit], limits: Mapping[str, Any] | None = None) -> RecordLimit | None:
     """Return the first of `needed` that exceeds a broker's `limits`.
 
-    The default is the limits of a broker that serves only Plait's own protocol.
+    Without `limits`, compare with the default limits of a broker that serves only Plait's own protocol.
     """
     limits = limits or {"max_record_bytes": MAX_RECORD_BYTES, "max_batch_bytes": MAX_BATCH_BYTES}
     return next((limit for limit in needed if not limit.is_met(limits)), None)

@@ -94,7 +94,7 @@ class GroupTransport:
         self._nodes: dict[int, int] = {}  # node id by replica id
         self._quiesced = False  # as last reported to the links
         self._campaigning = False  # holds or awaits a campaign slot
-        self._due_ns: int | None = None  # the election deadline at which it asked for that slot
+        self._due_ns: int | None = None  # the core's election deadline when the campaign slot was requested
         self._holds_wake_slot = False
         self._wake_reasons: tuple[int, ...] = ()  # the node ids that were passed to `request_wake`
 
@@ -140,7 +140,9 @@ class GroupTransport:
         self._quiesced = core.asleep
         if not core.asleep:
             links.on_woken(self._group)
-            if self._wake_reasons:  # it was waiting for a wake slot, but is awake now and so needs none
+            if self._wake_reasons:
+                # The replica woke while it waited for a wake slot. The callback makes the driver call `due_wakes`,
+                # which gives an awake replica its reasons without a slot.
                 self._on_slot()
             return
 
@@ -183,7 +185,7 @@ class GroupTransport:
 
     def backoff_ns(self, core: RaftCore) -> int:
         """Return the time to add to the election timeout after repeated failures, unless a client waits."""
-        if self.urgent or core.leader:
+        if self.attempts <= 1 or self.urgent or core.leader:
             return 0
         doublings = min(self.attempts - 1, BACKOFF_DOUBLINGS_MAX)
         timeout_ns = core.settings.election_ms * NS_PER_MS

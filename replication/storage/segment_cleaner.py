@@ -151,7 +151,7 @@ class SegmentCleaner:
         It also updates `_used_bytes`, plans the splits of former WAL files, and sets the time of the next pass.
         """
         live_bytes: dict[int, int] = {}
-        # A part is *dense* if so much of it is live that it is not worth rewriting.
+        # A part is *dense* if so much of it is live that it is not worth rewriting, and otherwise *sparse*.
         dense_bytes: dict[int, int] = {}  # by file: the `wal_bytes` of its dense parts
         self._used_bytes = {}
         dense_percent = self._settings.compact_below_percent
@@ -175,7 +175,7 @@ class SegmentCleaner:
             if number in self._files.files and number not in live_bytes:
                 self._files.retire(number)
         self._plan_splits(surveyed_files, dense_bytes)
-        # The store already waits `janitor_interval_ms` between two passes.
+        # Pause in proportion to the work, less the `janitor_interval_ms` that the store waits between passes.
         pause_ms = work_in_parts * SURVEY_PAUSE_US // 1_000 - self._settings.janitor_interval_ms
         self._next_pass_ns = self._environment.clock.monotonic_ns() + pause_ms * 1_000_000
         self.compaction.live_bytes = sum(live_bytes.values())
@@ -230,7 +230,10 @@ class SegmentCleaner:
         return self._within_limits(candidates, live_bytes, budget_bytes)
 
     def _within_limits(self, candidates: list[int], live_bytes: Mapping[int, int], budget_bytes: int) -> list[int]:
-        """Return the first candidates that fit into one compaction, and into `budget_bytes` of disk space."""
+        """Return the first candidates that fit into one compaction, and into `budget_bytes` of disk space.
+
+        A file that exceeds the budget is skipped. The first chosen file may exceed the limits of one compaction.
+        """
         chosen: list[int] = []
         writable_bytes = COMPACT_BYTES_MAX
         readable_bytes = COMPACT_READ_BYTES_MAX
@@ -355,7 +358,9 @@ class SegmentCleaner:
         by_key = {part.key: part for part in parts}
         time_slice = TimeSlice(self._environment.clock)
         for log, copied in replaced.items():
-            current = {part.place for part in log.parts}  # some may have been dropped during the rewrite
+            # Leave out the parts that the log has dropped during the rewrite. A part's `place` is its file and
+            # position, while its `key` is the same in the original and the copy.
+            current = {part.place for part in log.parts}
             old = [part for part in copied if part.place in current]
             # A part has no copy if none of its entries was still needed.
             log.replace_parts(old, [by_key[part.key] for part in old if part.key in by_key])

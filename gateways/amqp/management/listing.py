@@ -71,7 +71,9 @@ def selector(call: Call) -> Callable[[Json], Json]:
     paths = [column.split(".") for column in call.query.get("columns", "").split(",") if column]
     if len(paths) > COLUMNS_MAX:
         raise BadRequest(f"at most {COLUMNS_MAX} columns can be chosen, got {len(paths):,}")
-    return lambda row: _select(row, paths) if paths else row
+    if not paths:  # the query chooses no columns, so keep them all
+        return lambda row: row
+    return lambda row: _select(row, paths)
 
 
 def _select(value: Any, paths: list[list[str]]) -> Any:
@@ -80,10 +82,11 @@ def _select(value: Any, paths: list[list[str]]) -> Any:
         return [_select(item, paths) for item in value]
     if [] in paths or not isinstance(value, dict):
         return value
-    below: dict[str, list[list[str]]] = {}
+    # Group the paths by their first name: [["a", "b"], ["a", "c"]] gives {"a": [["b"], ["c"]]}.
+    subpaths_by_name: dict[str, list[list[str]]] = {}
     for first, *rest in paths:
-        below.setdefault(first, []).append(rest)
-    return {name: _select(value[name], rest) for name, rest in below.items() if name in value}
+        subpaths_by_name.setdefault(first, []).append(rest)
+    return {name: _select(value[name], subpaths) for name, subpaths in subpaths_by_name.items() if name in value}
 
 
 def _page(call: Call) -> tuple[int, int] | None:

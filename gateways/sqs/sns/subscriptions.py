@@ -39,7 +39,10 @@ from plait.wire.errors import LimitReached, NotFound
 from replication.runtime.pacing import ITEMS_PER_CHECK
 
 RAW = "RawMessageDelivery"
-"""Always stored by Subscribe. A binding that another protocol made lacks it, and gets raw messages."""
+"""Subscribe always stores this attribute, by default as "false".
+
+A binding that was made over another protocol lacks it, and behaves as if it were "true".
+"""
 FILTER = "FilterPolicy"
 SCOPE = "FilterPolicyScope"
 REDRIVE = "RedrivePolicy"
@@ -92,7 +95,7 @@ async def subscribe(request: Request, params: Subscribe) -> Result:
         )
     attributes = {
         RAW: "false",  # SNS's default for a new subscription
-        ENDPOINT: None if params.endpoint == request.arn(SQS, queue) else params.endpoint,
+        ENDPOINT: None if params.endpoint == request.arn(SQS, queue) else params.endpoint,  # None stores nothing
         "SubscriptionPrincipal": f"arn:aws:iam::{ACCOUNT}:user/{request.principal.user or 'anonymous'}",
         **given,
         **_dead_letter(request, topic, queue, given),
@@ -121,7 +124,8 @@ async def list_subscriptions(request: Request, params: ListSubscriptions) -> Res
     await request.broker.topology.refresh().wait()
     pacer = request.broker.topology.pacer()
     subscriptions: list[_Subscription] = []
-    for topic in request.local_names(await request.broker.fanouts.names(["read"])):
+    readable_topics = await request.broker.fanouts.names(rights=["read"])
+    for topic in request.local_names(readable_topics):
         with suppress(NotFound):  # it may have been deleted meanwhile
             of_topic = _subscriptions_of(request, topic)
             subscriptions += of_topic

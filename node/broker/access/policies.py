@@ -1,7 +1,10 @@
-"""A session's policies, as in RabbitMQ. `PolicyAdmin` documents the changes. Reads use this node's metadata.
+"""Lets a session read and change RabbitMQ-style policies, and checks its user's rights to do so.
+
+Reads use this node's *catalogue*, its copy of the cluster's metadata. Changes are carried out by `PolicyAdmin`.
 
 Any user with a right in the namespace may list policies. A policymaker may change ordinary ones, and only an
-administrator may change operator policies. `changes` and `_require_routing` check the rights on what is affected.
+administrator may change operator policies. A change can also need rights on the queues that it affects (see
+`changes`), and on the targets to which it routes messages (see `_require_routing`).
 """
 
 from __future__ import annotations
@@ -108,7 +111,8 @@ class SessionPolicies(GuardedService):
         changes = await broker.previews.of_policies(policies_after)
         is_native = any(native_settings(policy.definition) for policy in put)
         async for topic, old, new in paced(broker.overview.clock, changes):
-            # `old` and `new` are the queue's settings. Only a deletion has no `new`, and policies delete nothing.
+            # `old` and `new` are the queue's settings. `new` is None only if the queue is deleted, which a policy
+            # never does, so `new or old` merely satisfies the type checker.
             needs_right = is_native or (not old.rules.by_amqp and may_discard(old, new or old))
             if needs_right and not guard.may(topic.name, "configure"):
                 name = repr(topic.name) if guard.may_list(topic.name) else f"a {topic.kind} that it cannot list"
@@ -157,6 +161,7 @@ class SessionPolicies(GuardedService):
             guard.refuse(f"permission in namespace {guard.names.name!r}")
 
     def require_manager(self, operator: bool) -> None:
+        """Raise unless the user may change ordinary policies or, with `operator`, operator policies."""
         user = self._definitions.users.get(self._guard.user)
         if operator or user is None or POLICYMAKER not in user.tags:
             self._guard.require_administrator("change operator policies" if operator else "change policies")

@@ -40,7 +40,7 @@ class QueueAdmin(BrokerService):
         queue = await self._queue(name)
         if topic_id not in (0, queue.topic_id):
             raise NotFound(f"{name} was deleted and recreated; the new queue was not purged")
-        left_out: list[int] = []
+        left_out: list[int] = []  # the partitions without a leader
         if before is None:
             stats = await self._ask_available(queue, DescribeRpc())
             before = {number: described.partition["end"] for number, described in stats.items()}
@@ -70,9 +70,9 @@ class QueueAdmin(BrokerService):
                     done = True
                 if done:
                     del cursors[number]
-        if error is None and left_out:
-            raise partial_purge_error(name, left_out, purged)
         if error is None:
+            if left_out:
+                raise partial_purge_error(name, left_out, purged)
             return purged
         if purged:
             raise type(error)(
@@ -111,10 +111,12 @@ class QueueAdmin(BrokerService):
         is_limited = spec.limit < NO_LIMIT or spec.rate_per_s > 0
         spec = spec._replace(shared_limit=is_limited and len(queue.groups) > 1)
         if spec.id_header and spec.target:
-            # This is an SQS message move task. It stops moving if this Raft group of its target is deleted.
+            # Only SQS's message move tasks set `id_header`. Such a task must stop if its target is deleted, which
+            # it detects by the deletion of one of the target's Raft groups.
             spec = spec._replace(target_group=target.groups[0])
         elif spec.target and isinstance(target.settings, QueueSettings) and self._catalogue.features >= LEVEL_9:
-            # The messages that are not dead letters keep their schedule (their delay and TTL).
+            # The queue may also hold ordinary messages, which were not dead-lettered. They keep their schedule
+            # (their delay and TTL) in the target.
             spec = spec._replace(keeps_schedule=True, target_has_delay=bool(target.settings.delay_ms))
         if spec.shared_limit:
             await self._check_no_redrive(queue, spec.token)
@@ -158,7 +160,7 @@ class QueueAdmin(BrokerService):
                 with suppress(InUse):
                     await self._rpc.call(group, IdempotentCommandRpc(empty_redrive)).wait()
             done = False
-            while not done:
+            while not done:  # one command may do only a part of the work
                 stop_step = IdempotentCommandRpc(redrive.redrive_stop(QUEUE_SUBSCRIPTION))
                 done = await self._rpc.call(group, stop_step).wait()
 

@@ -39,7 +39,8 @@ class PlainPasswords(BrokerService):
     async def verify(self, user: str, password: str) -> tuple[str, ...]:
         """Return the user's stored hash of `password` and its completed hash, or () if the password is wrong."""
         accounts = self._accounts
-        # Any secret would do as the key. `decoy_key` is one that the cluster has anyway, for unknown users' salts.
+        # The cache holds a keyed digest instead of the password. Any secret would do as its key, so this borrows
+        # `decoy_key`, from which the cluster derives fake salts for unknown users.
         digest = hmac.digest(accounts.decoy_key, password.encode(errors="surrogatepass"), "sha256")
         hashes = accounts.valid_hashes(user, self._clock.wall_ms())
         for stored in hashes:

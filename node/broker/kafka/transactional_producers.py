@@ -1,4 +1,4 @@
-"""Transactions of Kafka producers.
+"""Transactions of Kafka producers, in versions 1 and 2 of Kafka's transaction protocol.
 
 In protocol 1 a producer runs many transactions in one epoch, so a delayed request could be taken for part of the
 next one. These requests are therefore never forwarded or retried: the coordinator's leader puts them in its log,
@@ -144,8 +144,8 @@ class TransactionalProducers(BrokerService):
     ) -> Promise[_ResendIfRefused] | None:
         """Prepare a partition for a write, or return None if the transaction is certainly open there.
 
-        `is_added` means protocol 1, in which the producer has registered the partition itself. `owner` is the user
-        to whom the transactional id must belong, or None for any.
+        `is_added` says that the producer has already sent AddPartitionsToTxn, and so uses protocol 1. `owner` is
+        the user to whom the transactional id must belong, or None for any.
         """
         group = self._resolver.raft_group(name, number, kind="")
         is_protocol_1 = is_added
@@ -160,7 +160,7 @@ class TransactionalProducers(BrokerService):
             # A leader's `openings` are the transactions that it may open when their first batch arrives.
             openings = partition.publishes.openings if partition.failure is None else None
             if openings and openings.is_allowed(partition.publishes.log_time_ms, key.producer_id, key.epoch):
-                return resolved(_RESEND)
+                return resolved(_RESEND)  # already prepared, but only in the leader's memory
         check_transaction_name(key.name)
         if is_protocol_1:
             joined = self._spawn("verify", self._verify(key, group))
@@ -296,8 +296,10 @@ class TransactionalProducers(BrokerService):
         coordinator = self._coordinator(key.name)
         held = ProducerEpoch(key.producer_id, key.epoch)
         is_exhausted = key.epoch == EPOCH_MAX
-        # The producer keeps its id until its epochs run out. `max` only replaces a client's invalid, negative id.
-        next_id = await self._transactions.new_producer_id(user) if is_exhausted else max(0, key.producer_id)
+        if is_exhausted:  # the producer keeps its id until its epochs run out
+            next_id = await self._transactions.new_producer_id(user)
+        else:
+            next_id = max(0, key.producer_id)  # a client may have sent an invalid, negative id
         command = CompleteTransaction(key.name, *held, committed, coordinator.wall_ms(), next_id)
         await coordinator.transactions.decide(command).wait()
         transaction = coordinator.state.transactions.table.get(key.name)

@@ -48,7 +48,7 @@ class ClientDeclarations:
     def note(
         self, session: Hashable, topic: str, subscription: str, settings: Mapping[str, Any], outcome: Promise[Any]
     ) -> None:
-        """Remember a declaration if it succeeds."""
+        """Remember a declaration if it succeeds. Exclusive queues are left out, as they are from definitions."""
         if not settings or settings.get("exclusive"):
             return
         self._by_session.setdefault(session, set())  # so that `on_done` can tell whether `forget` has run since
@@ -92,5 +92,7 @@ class ClientDeclarations:
             self._shared = {key: kept for key, kept in self._shared.items() if kept.settings_in(self._catalogue)}
             self._prune_at_size = max(PER_SESSION_MAX, 2 * len(self._shared))
         key = (declared.topic, declared.subscription)
-        earlier = self._shared.get(key, declared)
-        self._shared[key] = declared._replace(settings=tuple(sorted({*earlier.settings, *declared.settings})))
+        setting_names = set(declared.settings)
+        if key in self._shared:
+            setting_names.update(self._shared[key].settings)
+        self._shared[key] = declared._replace(settings=tuple(sorted(setting_names)))

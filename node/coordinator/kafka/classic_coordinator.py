@@ -179,6 +179,7 @@ class ClassicCoordinator(Actor):
             (other_id, member.profile.instance_id, dict(member.profile.protocols)[group.protocol])
             for other_id, member in group.members.items()
         ]
+        # A join that finds the group STABLE has caused no rebalance, so the existing assignment stays.
         replaced_leader = previous_id if group.state == STABLE else ""
         return Joined(group.generation, group.protocol, member_id, members, replaced_leader)
 
@@ -272,7 +273,7 @@ class ClassicCoordinator(Actor):
             if waiter is not None and not waiter.promise.abandoned:  # a waiting member cannot send heartbeats
                 self._renew_session(name, member_id)
             elif group is not None and member_id in group.members:
-                leaving = self.submit(Leave(name, [(member_id, None)], self._wall_ms()))
+                leaving = self.submit(Leave(name, [(member_id, None)], self._wall_ms()))  # None: no instance id
                 leaving.then(partial(self._retry_expiry, (name, member_id)))
         for name in self._rebalances.due(now_ns):
             generation, state = self._timed_phases[name]
@@ -297,7 +298,10 @@ class ClassicCoordinator(Actor):
 
 
 def _after(first: Promise[Any], step: Callable[[Promise[T], Any], None]) -> Promise[T]:
-    """Pass the result of `first` to `step`, which completes the returned promise or raises PlaitError."""
+    """Return a new promise, and call `step(promise, result)` once `first` has succeeded.
+
+    `step` completes the promise, now or later. If `first` fails or `step` raises PlaitError, it is rejected.
+    """
     promise: Promise[T] = Promise()
 
     def run(_: Promise[Any]) -> None:

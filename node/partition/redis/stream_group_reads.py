@@ -36,7 +36,7 @@ _LIMIT_MESSAGES = {
 
 
 def limit_error(status: int, **details: Any) -> LimitReached:
-    name = Status(status).name.lower().replace("too_many", "redis")
+    name = Status(status).name.lower().replace("too_many", "redis")  # TOO_MANY_GROUPS gives "redis_groups"
     return LimitReached(_LIMIT_MESSAGES[Status(status)], reason=name, **details)
 
 
@@ -166,7 +166,7 @@ class StreamGroupReads:
                 proposed = None
                 if group is not None:
                     after_id, entries = await self._choose(pipeline, group, read.limit)
-                    if replica.leader is not leader_at_start:
+                    if replica.leader is not leader_at_start:  # this node has lost its leadership meanwhile
                         raise replica.refusal()
                     if read.min_idle_ms is not None:
                         wakeup = wakeup._replace(after_ms=self._claimable_in_ms(group, read.min_idle_ms))
@@ -204,7 +204,8 @@ class StreamGroupReads:
         if pipeline.busy:
             if entries := await self._entries_after(pipeline.last_id, limit):
                 return pipeline.last_id, entries
-            # Nothing follows the read in flight. But it may take fewer entries than it chose, and leave some over.
+            # The read in flight has chosen all remaining entries. It may still deliver fewer, because the idle
+            # entries that it claims count toward its limit. So wait to see where it leaves the cursor.
             await pipeline.drain()
         after_id = group.last_id
         return after_id, await self._entries_after(after_id, limit)

@@ -76,8 +76,8 @@ def fence_outbox(state: State, _: int, log_time_ms: int, producer_id: int, epoch
     if known is not None:
         if known.epoch > epoch:  # already fenced
             return
-        newest_sequence, _, _ = known.batches[-1]
-        if known.epoch == epoch and newest_sequence == sequence:  # the batch is stored
+        newest_batch_start, _, _ = known.batches[-1]
+        if known.epoch == epoch and newest_batch_start == sequence:  # the batch is stored
             return
     # Fence the producer by recording a batch of the next epoch. The batch is empty, so that the new epoch's first
     # real batch can still have sequence number 0.
@@ -129,7 +129,7 @@ def route(
         return
     for first, last, targets, is_cycle in choices:
         entry = outbox.take(first, last)
-        if entry is None:
+        if entry is None:  # the outbox no longer starts with these records
             break
         if targets:
             ranges.append(RoutedRange(entry, set(targets)))
@@ -168,5 +168,5 @@ def _discard(state: State, entry: OutboxEntry, counted_as: str) -> None:
 
 
 def _discard_event(entry: OutboxEntry) -> int:
-    """Return the event code for the records' history. It includes the code of why they became dead letters."""
+    """Return the event code for the records' trace: DISCARDED plus the reason why they became dead letters."""
     return DISCARDED + entry.reason

@@ -39,7 +39,8 @@ async def long_request(client: Client, request: Request, payload: bytes) -> dict
 
 async def try_request(client: Client, request: Request) -> dict[str, Any]:
     """Ask the broker what `request` would do, without running it, and return the report."""
-    # A request's head is the list of its fields. The broker parses it, so it needs a valid correlation id.
+    # `request` travels as the payload of a PreviewRequest, in the form of its head: the list of its fields. The
+    # broker parses it, so it needs a valid correlation id. The connection sets only the outer request's id.
     encoded = encode_plain(replace(request, correlation=1).head())
     return await long_request(client, PreviewRequest(correlation=0), encoded)
 

@@ -58,7 +58,10 @@ class Publisher:
         return name
 
     def publish(self, messages: Sequence[Returned]) -> int:
-        """Send the messages in order, and return how many are confirmed."""
+        """Send messages back to RabbitMQ in order, and return how many of the first ones are confirmed.
+
+        A transaction that fails in part confirms none, although the queue may have stored some.
+        """
         for count, message in enumerate(messages):
             # The search in the raw bytes spares most messages the decoding of their headers.
             has_cc = b"CC" in message.properties and "CC" in headers_of(message.properties)
@@ -90,7 +93,7 @@ class Publisher:
                 raise
             self._open(confirms_each=True)
             return False
-        self._connection.receive(0)  # runs `_on_return` for any returned message
+        self._connection.receive(0)  # without waiting, runs `_on_return` if RabbitMQ could not route a message
         if self._is_unroutable:
             raise _deleted()
         return True

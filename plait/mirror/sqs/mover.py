@@ -46,8 +46,9 @@ class Mover:
 
     def move(self) -> int:
         """Return the number of messages moved."""
-        was_blocked = bool(self.held)
-        self.held = self.held or self._receive()
+        was_blocked = bool(self.held)  # the target did not take all messages of the previous call
+        if not was_blocked:
+            self.held = self._receive()
         if not self.held:
             return 0
         stored = self._store_in_plait() if self._context.is_inbound else self._send()
