@@ -4,7 +4,8 @@ Each part of the pattern (structure.py) yields the states in which it can end, i
 library would try them. To backtrack is to ask an earlier part for its next state. Sequences and repetitions keep
 those iterators on a stack, since recursion would be too deep for a long name.
 
-A lookbehind runs from right to left, with `forward` false.
+A part is an *atom* (such as one character or a backreference), a *sequence*, a *repeat* or a *choice*. Every group
+is a choice, even if it has only one branch. A lookbehind runs from right to left, with `forward` false.
 """
 
 from __future__ import annotations

@@ -34,13 +34,15 @@ class Document:
             self._add_top_level(parsed)
 
     def lists(self, place: Place) -> bool:
+        """Return whether the file has an item at this place."""
         return place in self.items[place.kind]
 
     @contextmanager
     def errors_at(self, place: Place) -> Iterator[None]:
-        """Record an error of the block as one of the file at `place`, and go on.
+        """Catch an error that the `with` block raises, and add it to `errors` as a mistake at `place`.
 
-        A temporary error of the cluster is raised instead, so that the client retries.
+        A temporary error of the cluster is raised instead, so that the client retries. LimitReached always counts
+        as a mistake in the file.
         """
         try:
             yield

@@ -121,6 +121,7 @@ def _check_keys(value: object, kind: type) -> None:
         return
     for key in value:
         if key not in fields:
+            # A namespace may also contain sections, so the error suggests their names too.
             sections = IN_NAMESPACE if kind is Host else ()
             raise BadRequest(unknown_key(str(key), fields + sections))
 
@@ -128,7 +129,7 @@ def _check_keys(value: object, kind: type) -> None:
 def _in_yaml_terms(problem: str) -> str:
     """Reword msgspec's error, so that "Expected `array` - at `$.tags`" becomes "expected `list` in `tags`"."""
     problem = problem.replace("`object", "`map").replace("`array", "`list").replace(" - at `$.", " in `")
-    if "str`, got" in problem:
+    if "str`, got" in problem:  # as in "Expected `str`, got `int`"
         problem += "; put the text in quotes"
     return problem[0].lower() + problem[1:]
 

@@ -1,4 +1,4 @@
-"""XGROUP. Its arguments are: XGROUP subcommand key group [ID or consumer] [options]."""
+"""XGROUP. In `args`, the subcommand is at 1, the key at 2, the group at 3, and the ID or the consumer at 4."""
 
 from __future__ import annotations
 
@@ -69,6 +69,7 @@ async def set_id(request: Request) -> Reply:
     # the broker whether the group exists.
     async with access.parsing():
         _check_length(args, 5, 7)
+        # Unlike CREATE, SETID accepts "-" and "+", the lowest and the highest possible ID.
         parse = parse_range_start if args[4] in (b"-", b"+") else parse_id
         last_id = None if args[4] == b"$" else parse(args[4])
     await access.run(lambda group: group.set_id(last_id, entries_read))

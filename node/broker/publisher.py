@@ -87,7 +87,8 @@ class Publisher(BrokerService):
         if topic is None or partition >= len(topic.groups) or self._replicas.leads(topic.groups[partition]):
             return 0, ""
         leader = self._rpc.leaders.node(topic.groups[partition])
-        node = self._catalogue.node(leader) if leader not in (0, self._metadata.node_id) else None
+        is_other_node = leader not in (0, self._metadata.node_id)  # 0 means that no leader is known
+        node = self._catalogue.node(leader) if is_other_node else None
         return (leader, node.native) if node is not None and node.native else (0, "")
 
     def set_entry_node(self, client: str, node: int) -> None:
@@ -205,7 +206,7 @@ def publish_dead_letters(
     else:
         name, partition, expected_group = to
     try:
-        target_group = resolver.raft_group(name, partition, kind="")
+        target_group = resolver.raft_group(name, partition, kind="")  # either a queue or a topic
         if expected_group not in (None, target_group):
             raise NotFound(f"{name} was deleted and recreated; nothing was stored in the new one")
     except PlaitError as error:

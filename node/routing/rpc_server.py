@@ -5,8 +5,8 @@ publish names the leader term that its sender expects and is rejected in any oth
 cannot be stored. NotLeader errors carry the current leader and term.
 
 A *stream* is a series of one sender's publishes that must be stored in the order of their sequence numbers. After
-a failure the sender begins a new stream, and the rest of the old one is rejected. A stream's number begins with
-the sender's *incarnation*, which identifies one run of its process.
+a failure the sender begins a new stream, and the rest of the old one is rejected. A stream's number is the pair
+(incarnation, counter). The sender's *incarnation* identifies one run of its process.
 """
 
 from __future__ import annotations
@@ -133,7 +133,7 @@ class RpcServer:
         publish = Publish(
             payload, read_header(payload), client_id, forward_id, via_node=node, wait_ms=request.wait_ms
         )
-        publish.after = request.after
+        publish.after = request.after  # `ForwardPublish` documents these three fields
         publish.kind = request.kind
         publish.producers = request.producers
         forwarded = _ForwardedPublish((request.incarnation, request.stream), request.term, publish)

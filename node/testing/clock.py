@@ -211,6 +211,7 @@ def _first_busy(reports: list[Progress], peer_count: int) -> str:
     led = {name for progress in reports for name in progress.led}
     followers = Counter(name for progress in reports for name in progress.followed)
     for name, count in followers.items():
+        # `peer_count` leaves out this node, so this asks for followers on at least half of all nodes.
         has_enough_replicas_to_elect = 2 * count > peer_count
         if name not in led and has_enough_replicas_to_elect:
             return name
@@ -241,7 +242,7 @@ def _serve(node: Node, peer: int, head: list[Any], payload: memoryview) -> Promi
 
 def _progress(node: Node, now_ms: int) -> Progress:
     """Report what this node still has to do for the step that moved the time to `now_ms`."""
-    waits_for_writes = node.clock.wall_ms() < now_ms + WRITES_MS
+    waits_for_writes = node.clock.wall_ms() < now_ms + WRITES_MS  # the clock keeps running after the step
     busy = ""
     deadlines_ms = []
     led = []

@@ -57,8 +57,9 @@ class _Broker:
 async def run_child(work: Callable[[Cluster, Pipe, bytearray], Awaitable[None]]) -> None:
     """Run `work` with the arguments in the broker's first frame.
 
-    In a frame from the child, `is_error` means "I have ended", even after a success. That frame's payload is the
-    error message, or empty if `work` succeeded.
+    A frame that is neither a request nor a response has the number NO_REQUEST. The child's last frame is one of
+    those. It always has `is_error` set, and its payload is the error message, or empty if `work` succeeded. The
+    process ends when the broker then closes the pipe.
     """
     pipe = Pipe(trio.SocketStream(trio.socket.from_stdlib_socket(socket.socket(fileno=0))))
     with suppress(trio.BrokenResourceError):

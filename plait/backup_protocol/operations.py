@@ -106,7 +106,10 @@ class Cut(Struct):
     pause_ms: float
     """The longest time for which a node applied no entries."""
     checkpoints: int
-    """How many checkpoints were reported so far. It falls only if the cluster's disks were rolled back."""
+    """The cluster's count of the checkpoints that archivers have reported to it.
+
+    It falls only if the cluster's disks were rolled back.
+    """
     parts: list[Part]
     omitted: list[Omitted]
     archive_url: str = ""
@@ -154,7 +157,7 @@ class StateChunk(Struct):
     end: int
     """With `start`, the range of the partition's message offsets. `end` is exclusive."""
     records: int
-    """The number of live offsets from `start` to before `end`."""
+    """The number of records in that range that still exist."""
     tier: Tier = NO_TIER
 
 

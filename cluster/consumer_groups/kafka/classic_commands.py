@@ -41,7 +41,7 @@ class Join(Struct, frozen=True, array_like=True, tag=1):
     group: str
     member_id: str
     is_new: bool
-    """Whether `member_id` was just issued, so the group need not know it."""
+    """Whether `member_id` was just issued. If not, the id must already belong to a member of the group."""
     profile: MemberProfile
     log_time_ms: int
 

@@ -115,7 +115,7 @@ class Call:
 
     @property
     def client_left(self) -> bool:
-        """Whether the client has disconnected, which clears the request's `cancel`."""
+        """Whether the client has disconnected. The HTTP server then sets the request's `cancel` to None."""
         return self.http.cancel is None
 
     def flag(self, name: str) -> bool:

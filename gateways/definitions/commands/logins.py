@@ -48,7 +48,7 @@ def put_user(state: State, place: Place, body: Any) -> Iterator[Command]:
         yield PutAccountKeepingLogins(
             name, check_new_hash(pair), keep_password=False, tags=new.tags, log_time_ms=0
         )
-    else:
+    else:  # the file gives no password, or the user already has one, which only a rotation may change
         yield PutAccountKeepingLogins(name, password_hash="", keep_password=True, tags=new.tags, log_time_ms=0)
         if new.keep_old_ms == 0:
             yield from _end_rotation(state, name)

@@ -175,7 +175,7 @@ class DeclaredQueues(BrokerService):
             topic.kind,
             settings,
             ready=sum(partition.ready for partition in counts),
-            consumers=max(partition.consumers for partition in counts),
+            consumers=max(partition.consumers for partition in counts),  # a consumer attaches to every partition
             leased=sum(partition.leased for partition in counts),
             delayed=sum(partition.delayed for partition in counts),
             dead_letters=sum(partition.dead_letters for partition in counts),

@@ -64,7 +64,8 @@ class ArchiveRestores(BrokerService):
         jobs = await self._jobs_by_node()
         if not jobs:
             return None
-        source = convert(await self._ask(min(jobs), DescribeArchive()), RestoreSource)
+        lowest_node = min(jobs)  # these nodes have the same archive, so any of them can describe it
+        source = convert(await self._ask(lowest_node, DescribeArchive()), RestoreSource)
         all_jobs = [job for node_jobs in jobs.values() for job in node_jobs]
         source.restores = sorted(all_jobs, key=lambda job: job.started_ms, reverse=True)
         return source

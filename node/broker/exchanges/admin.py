@@ -128,9 +128,9 @@ class ExchangeAdmin(BrokerService):
     def configure_fanout(
         self, namespace: str, name: str, queue: str, create: bool, attributes: Mapping[str, str | None]
     ) -> Promise[None]:
-        """Set the SNS attributes of a fanout exchange's binding to `queue`, or with "" of the exchange itself.
+        """Set the SNS attributes of a fanout exchange's binding to `queue`.
 
-        Fails like `bind`.
+        If `queue` is "", set those of the exchange itself. Fails like `bind`.
         """
         check_short_text("exchange name", name)
 
@@ -152,7 +152,7 @@ class ExchangeAdmin(BrokerService):
         """List the exchanges, sorted by name."""
         host = await self._host(namespace, local)
         pacer = Pacer(self._clock)
-        await pacer.admit(len(self._definitions.exchanges))
+        await pacer.admit(len(self._definitions.exchanges))  # with many exchanges, let other tasks run first
         return [_exchange_info(exchange) async for exchange in pacer.each(self._definitions.exchanges.all(host))]
 
     @spawned("list bindings")

@@ -247,7 +247,8 @@ class FetchHandler:
             return
         max_bytes = min(request.max_bytes, FETCH_BYTES_MAX)
         compacted = request.offset < self._state.compaction.end
-        # With None, `_read` takes over in a task: it can wait for the disk, and strip compacted records.
+        # `read_nowait` returns None if it would have to wait for the disk. Such a read, like one that must strip
+        # compacted records, runs in a task.
         entries = None if compacted else self._log.read_nowait(request.offset, max_bytes)
         end = self.end_offset(request.uncommitted)
         if entries is None:
@@ -297,6 +298,7 @@ class FetchHandler:
         """Build a result from the entries below `readable_end`, the reader's end when the read began."""
         state = self._state
         next_offset = request.offset
+        # Without aborted transactions or compaction, the check of each batch can be skipped.
         may_be_removed = state.transactions.aborted or next_offset < state.compaction.end
         batches: list[Buffer] = []
         for entry in entries:

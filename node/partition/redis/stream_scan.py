@@ -1,8 +1,8 @@
 """Finds and reads a stream's entries in the log.
 
 IDs rise with offsets and every batch holds its own, so the log is the index: a lookup is a binary search over
-batches. `Positions` remembers some (ID, offset) pairs. They narrow the search, and spare it for a reader that
-continues where it stopped. The entries that were read stay in the node's cache.
+batches. `Positions` remembers some (ID, offset) pairs. They narrow the search, and a reader that continues where
+it stopped needs no search at all. The entries that were read stay in the node's cache.
 
 Each stream ID is packed into one integer, so `id + 1` is the next possible ID.
 
@@ -67,7 +67,7 @@ class Positions:
         if index == len(pairs) or pairs[index].offset != offset:
             if len(pairs) >= POSITIONS_MAX:  # forget every other pair
                 del pairs[::2]
-                index //= 2
+                index //= 2  # `index` pairs were before the new one, and half of those remain
             pairs.insert(index, _Position(entry_id, offset))
 
     def narrow(self, target: int, low: int, high: int, stream: StreamState) -> tuple[int, int]:
@@ -132,7 +132,7 @@ class StreamScan:
         high = state.last_stable_offset
         if target > stream.last_id:
             return high
-        if target <= 1:  # 0-1 is the lowest possible ID
+        if target <= 1:  # the lowest possible ID, "0-1", is the integer 1
             return low
         low, high = self._positions.narrow(target, low, high, stream)
         # Offsets below `tier.end` have moved to object storage (the archive), in ranges called spans. If `target`
@@ -220,7 +220,7 @@ class StreamScan:
                 page += entries
                 first = entries[-1].offset + 1
             wanted -= len(entries)
-            if wanted:
+            if wanted:  # otherwise the loop ends, and the size is not needed
                 size_bytes += content_bytes(entries)
         if page:
             self._positions.add(page[-1].id, page[-1].offset)
@@ -244,7 +244,7 @@ class StreamScan:
             ahead = 0
             if before is not None and before.end == low:  # a sequential reader, so decode ahead
                 fitting = AHEAD_BYTES // max(1, self._state.mean_record_bytes())
-                # Adding the previous block's length makes each block longer than the one before.
+                # Decode as many extra entries as the previous block has, so that the blocks keep growing.
                 ahead = min(len(before.entries), AHEAD_ENTRIES, fitting, high - last)
             try:
                 entries = await self._decode_range(low, last + ahead, reverse)
@@ -262,14 +262,15 @@ class StreamScan:
         Then continue through low..high for as long as whole batches are in memory and cheap to decode.
         """
         mean_bytes = max(1, self._state.mean_record_bytes())
-        start = high if reverse else low
-        read_records = min(high + 1 - low, READ_BYTES // mean_bytes + 1)
-        read_from = high + 1 - read_records if reverse else low
+        needed_offset = high if reverse else low  # its batch is decoded first
+        records_to_read = min(high + 1 - low, READ_BYTES // mean_bytes + 1)
+        # A disk read goes forwards. So for a reverse scan, it begins early enough to end at `high`.
+        read_from = high + 1 - records_to_read if reverse else low
         # Read twice the estimated size, because these records may be larger than the mean.
-        log_entry = await self._batch(start, read_from, read_bytes=2 * read_records * mean_bytes)
+        log_entry = await self._batch(needed_offset, read_from, read_bytes=2 * records_to_read * mean_bytes)
         if log_entry is None or self._stream.count(low, high + 1) < high - low + 1:
             return []  # not all of low..high are live any more: some were removed during the read
-        entries = await self._entries(log_entry, low, high, start)
+        entries = await self._entries(log_entry, low, high, needed_offset)
         parts = [entries]
         size_bytes = 0
         while True:  # `entries` is the part that was decoded last

@@ -29,12 +29,13 @@ async def forecast(
     if not isinstance(settings, QueueSettings):  # a topic
         first = state.start_offset
         evicted = 0
-        too_old = retention_point(state, settings, log_time_ms, factor=1) - first
+        first_kept = retention_point(state, settings, log_time_ms, factor=1)  # with the limits as they are set
     else:
         first = state.shared[QUEUE_SUBSCRIPTION].window.floor  # the oldest unsettled offset
-        too_old = state.time_index.trim_point(log_time_ms, settings.max_age_ms, None) - first
+        first_kept = state.time_index.trim_point(log_time_ms, settings.max_age_ms, retention_bytes=None)
         evicted, estimated = await _evicted(state, source, clock, settings)
-    # `too_old` is a difference of offsets, so it also counts any messages among them that are already gone.
+    # This is a difference of offsets, so it also counts any messages among them that are already gone.
+    too_old = first_kept - first
     has_gaps = stored < state.next_offset - first
     if too_old > evicted and has_gaps:
         estimated = True
@@ -52,7 +53,7 @@ async def _evicted(
     evicted = 0
     estimated = False
     # A limit declared through AMQP counts only ready messages, and replaces the limit on the whole backlog.
-    amqp_limit = length_limit_of(settings, FEATURES)
+    amqp_limit = length_limit_of(settings, FEATURES)  # as if the cluster had the highest feature level
     if amqp_limit is not None:
         ranges = list(LengthLimiter(state).in_delivery_order(state.next_offset))
         ready = count(ranges)
@@ -83,6 +84,7 @@ async def _fitting(ranges: list[Range], limit_bytes: int, source: RecordCache, c
             if kept and clock.monotonic_ns() > until_ns:  # out of time, so extrapolate
                 return kept * limit_bytes // max(1, used_bytes), True
             start = max(first, end - STEP_RECORDS + 1)
+            # Empty and unreadable records are not listed. They take no space here, so they always fit.
             for low, high, size_bytes in reversed(await measure_bodies(source, [(start, end)])):
                 records = high - low + 1  # each has `size_bytes`
                 fitting = (limit_bytes - used_bytes) // size_bytes

@@ -104,6 +104,7 @@ class Merger:
         summary = self._lists.summary(span)
         if summary is None:
             return False
+        # `span.blob` holds the list. If its pack is damaged, only a cached copy of the list can be used.
         if span.blob.pack in self._findings.damage and self._lists.cached(span) is None:
             return False
         return summary.extents < SHORT_SPAN_EXTENTS or self._needs_rewrite(span)
@@ -175,13 +176,13 @@ class Merger:
         for extents in split_by_weight(rewrite, lambda extent: count_batches(data[extent.blob]), PAGE_BATCHES):
             joined = join_batches(data[extent.blob] for extent in extents)
             batches = count_batches(joined)
-            kind = shared_packs(len(joined), batches)
+            pack_kind = shared_packs(len(joined), batches)  # small and large extents go into separate packs
             merged.append(
                 Extent(
                     first=extents[0].first,
                     end=extents[-1].end,
                     records=sum(extent.records for extent in extents),
-                    blob=await self._packs.add(joined, kind),
+                    blob=await self._packs.add(joined, pack_kind),
                     stored_ms=max(extent.stored_ms for extent in extents),
                     timestamp_ms=max(extent.timestamp_ms for extent in extents),
                     last_id=max(extent.last_id for extent in extents),

@@ -22,7 +22,7 @@ from plait.archive.reader import CHANGED, Archive, size_problem
 from plait.archive.upkeep.references import References
 
 CYCLE_MS = 30 * 86_400_000
-"""Each object is read about this often. Each step reads at least `OBJECT_BYTES`, so a small archive is faster."""
+"""The target duration of a cycle. A small archive's is shorter, since each step reads at least `OBJECT_BYTES`."""
 OBJECT_BYTES = 1 << 20
 """A smaller object counts as this much, which bounds the requests."""
 CHECKPOINTS_PER_STEP = 2
@@ -43,9 +43,9 @@ class Scrub:
         self._uploads: dict[str, UploadedPack] = {}
         """The size and checksum of each pack whose checkpoint has been read, by name."""
         self._unread_checkpoint: int | None = None
-        """The number of the newest unread checkpoint from before this process started. It counts down.
+        """The next checkpoint that `_read_earlier_checkpoints` reads, going from the newest to the oldest.
 
-        It is None until the first `add_checkpoint`.
+        It is None until the first `add_checkpoint`, and 0 once no earlier one can exist.
         """
         self._queue: deque[str] = deque()
         self._step_bytes = OBJECT_BYTES

@@ -29,7 +29,7 @@ COLUMNS = (
 )
 LAGGING_COLUMNS = ("partition", "leader", "lagging_on", "lag_entries", "state")
 UNHEALTHY_COLUMNS = ("partition", "problem", "replicas", "in_sync", "wanted")
-MOVE_COLUMNS = ("partition", "leaves", "replicas", "why")
+MOVE_COLUMNS = ("partition", "leaves", "replicas", "why")  # "leaves" lists the nodes that it moves away from
 MIB = 1 << 20
 GIB = 1 << 30
 NONE = "none"

@@ -76,6 +76,7 @@ class Ports:
         host, first_port = self._peer
         local_host = LOOPBACK.get(host, host)
         step = 2 * self._offset + number
+        # Without a configured address, advertise the local one. Its port 0 stands for the port that gets bound.
         peer, advertised = self._reserve_own(
             "peer", configured.peer, configured.peer_advertised or (local_host, 0), step
         )
