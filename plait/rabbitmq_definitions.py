@@ -31,7 +31,7 @@ class VirtualHost(Struct):
     description: str | None = None
     tags: list[str] | str | None = None
     default_queue_type: str | None = None
-    defaultqueuetype: str | None = None
+    defaultqueuetype: str | None = None  # another spelling of `default_queue_type`
     tracing: bool | None = None
     protected_from_deletion: bool | None = None
     metadata: Table | None = None
@@ -42,7 +42,7 @@ class VirtualHost(Struct):
         As in RabbitMQ, an omitted field is reset, except for `tracing` and `protected_from_deletion`.
         """
         own = {name: value for name, value in msgspec.structs.asdict(self).items() if value is not None}
-        given = (self.metadata or {}) | own
+        given = (self.metadata or {}) | own  # a field may also be under `metadata`, but the top level wins
         tags = given.get("tags") or []
         if isinstance(tags, str):
             tags = [tag.strip() for tag in tags.split(",") if tag.strip()]

@@ -2,7 +2,9 @@
 
 A replica stops at a log entry that it cannot read. A new format is therefore written only after all nodes report
 support for its level and the catalogue has activated that level. From then on, older nodes cannot join.
-Every release supports level 5, so a node that already serves clients need not check for it or for lower levels.
+
+A new cluster starts at FIRST_FEATURE, and then activates the highest level that all its nodes support. That is at
+least 5, since every release supports level 5. So code that serves clients need check only for higher levels.
 """
 
 from __future__ import annotations
@@ -49,7 +51,7 @@ FEATURES = 9
      catalogue, and immediate elections in new partitions.
 """
 FIRST_FEATURE = 0
-"""The level that every version supports."""
+"""The level of a cluster that has activated none yet, and of the commands that need none."""
 LEVEL_2 = 2
 LEVEL_3 = 3
 LEVEL_4 = 4

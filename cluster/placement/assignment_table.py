@@ -76,7 +76,8 @@ class Assignments:
     def release(self, groups: Sequence[int]) -> bool:
         """Let the rebalancer move those groups again that an administrator has placed by hand.
 
-        `requested` is nonzero for such a group. Return whether there were any.
+        Such a group has a nonzero `requested`, and `origin` may hold its placement from before that move. Return
+        whether there were any.
         """
         placed = [group for group in groups if self._by_group[group].requested]
         for group in placed:
@@ -107,6 +108,7 @@ class Assignments:
         target = assignment.nodes
         for node in target:
             self._replicas[node] = self._replicas.get(node, 0) + delta
+        # A node with both a target and a leaving replica counts once. Usually none is leaving, so skip the set.
         held = {*target, *(replica.node for replica in assignment.leaving)} if assignment.leaving else target
         for node in held:
             self._held[node] = self._held.get(node, 0) + delta

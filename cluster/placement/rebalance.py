@@ -123,14 +123,15 @@ def plan_move(
     _update_loads(assignment, on_shards.placements, cluster)
     move, is_safe = _best_placement(on_shards, replicas, cluster)
     placements = move.placements if is_safe else list(assignment.placements)
-    # The loads now count the replicas as in `on_shards`. Count them as in the final `placements` instead, which
-    # after an unsafe plan are the original ones.
+    # While planning, the node loads counted this group where `on_shards` has it. Now count it where it will be.
+    # If the plan is unsafe, that is where it was, so this undoes the first update.
     _update_loads(on_shards, placements, cluster)
     if placements == list(assignment.placements):
         return None
     had_majority = cluster.has_majority(assignment.placements)
     assert cluster.has_majority(placements) or not had_majority, "a move would lose the group's live majority"
     keeps_shards = on_shards.target == assignment.target
+    # Both results have the same placements. If any replica changes its shard, that is reported as the reason.
     return move if keeps_shards else Move(placements, Reason.SHARDS)
 
 
@@ -177,7 +178,8 @@ def _best_placement(assignment: Assignment, replicas: int | None, cluster: Clust
     if not chosen:  # no node can take the group, so it stays
         is_safe = not cluster.absent  # reports it as deferred if a node that is down could take it
         return Move(list(assignment.placements), Reason.REPAIR), is_safe
-    # If all its nodes are healthy, only the replication factor can force the group to change.
+    # The move's reason is that of the first change that applies: a forced change of nodes, a swap for balance, or
+    # a new leader. If all its nodes are healthy, only the replication factor can force the group to change.
     default_reason = Reason.FACTOR if all(map(cluster.is_healthy, current)) else Reason.REPAIR
     reason: Reason | None = default_reason
     if set(chosen) == set(current):  # nothing has to move, so the balance may be improved

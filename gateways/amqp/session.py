@@ -179,6 +179,7 @@ class Session:
 
     @property
     def has_requests(self) -> bool:
+        # A parse error is reported last, so it counts as waiting input only once no publish is deferred.
         return bool(self._commands) or (self._parse_error is not None and not self._pause.deferred)
 
     @property
@@ -281,6 +282,7 @@ class Session:
         """Do nothing. The driver calls this while reading is paused, but `tick` sends heartbeats then too."""
 
     def take_throttle_ms(self) -> int:
+        """Return `throttle_ms` and reset it. It stays at FULL_POLL_MS while no more commands can be deferred."""
         throttle_ms = self.throttle_ms
         self.throttle_ms = FULL_POLL_MS if self._pause.is_full else 0
         return throttle_ms
@@ -330,6 +332,7 @@ class Session:
         return bool(self._blocked)
 
     def send(self, method: Method, channel: int = 0) -> None:
+        # After `fail`, the only method that is still sent is the connection.close with the error.
         if not self.closing and (self._failure is None or method is self._failure):
             self.write_buffer.append([frames.frame(frames.METHOD, channel, encode_method(method))])
 
@@ -457,6 +460,7 @@ class Session:
         elif isinstance(command, methods.ConnectionUpdateSecret):
             self.run_exclusively(Session._update_secret, command)
         elif not isinstance(command, methods.ConnectionBlocked | methods.ConnectionUnblocked):
+            # A client's own blocked and unblocked notices are ignored. Anything else on channel 0 is an error.
             raise AmqpError(Code.CHANNEL_ERROR, "unexpected method in connection state running")
 
     async def _update_secret(self, method: methods.ConnectionUpdateSecret) -> None:

@@ -32,7 +32,7 @@ class Report(Struct):
     risks: list[ReportedNote]
     """The changes that need --force."""
     warnings: list[ReportedNote]
-    refused: bool
+    refused: bool  # whether the file has errors, or has risks and --force was not given
     changes: list[ReportedChange]
     unlisted: list[list[str]]
     """The items that are kept although the file does not list them."""
@@ -58,7 +58,8 @@ def changed_fields(plan: Plan, place: Place) -> Fields:
     fields = {name: (old.get(name), new.get(name)) for name in old | new if old.get(name) != new.get(name)}
     if place.kind == "users":
         # A user can have a hash for SCRAM-SHA-256 (MECHANISM) and for SHA-512. Report only the first that changes.
-        for name, mechanism in ("password", MECHANISM), (f"password for {SHA_512}", SHA_512):
+        mechanism_of_field = {"password": MECHANISM, f"password for {SHA_512}": SHA_512}
+        for name, mechanism in mechanism_of_field.items():
             old_hash = plan.before.catalogue.accounts.password_hash(place.name, mechanism)
             if plan.after.catalogue.accounts.password_hash(place.name, mechanism) != old_hash:
                 fields[name] = ("set" if old_hash else None, "from password_file")

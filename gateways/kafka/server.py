@@ -37,6 +37,7 @@ class KafkaGateway(Listener):
         self._options = options
         self._requests = metrics.Counters()
         self._share_sessions: WeakValueDictionary[tuple[str, ...], object] = WeakValueDictionary()
+        """The newest share session of each share group member, on any connection of this listener."""
         self._shared_partitions = SharedPartitions()
         self._routes = {api.key: (api, handler) for api, handler in HANDLERS.items()}
 
@@ -64,7 +65,7 @@ class KafkaGateway(Listener):
         )
 
     def suggest_other_host(self, session: Session) -> None:
-        """Ask a client to leave this slow host. coordinator_redirect.py does that at one of its later requests."""
+        """Mark a client to be sent away from this slow host. coordinator_redirect.py redirects a later request."""
         session.should_move = True
 
     def put_metrics(self, page: Page) -> None:

@@ -52,6 +52,7 @@ async def share_fetch(request: Request) -> Response:
         session.wanted.clear()
         raise KafkaError(Code.INVALID_REQUEST, f"a share session has at most {PARTITIONS_MAX:,} partitions")
     call.acknowledge()
+    # A request that closes the session, or that renews locks (`is_renew_ack`), fetches nothing.
     if body.share_session_epoch != CLOSE_EPOCH and not body.is_renew_ack and body.max_records > 0:
         await call.fetch()
     return await call.finish()
@@ -135,7 +136,9 @@ class _Call:
             must_probe = not self.session.ready  # no partition is left from an earlier probe
             if must_probe:
                 self.session.ready = await self._find_available(partitions, wait_ms)
-            await self._lease(partitions, self.session.take_turns(body.max_records, partitions), wait_ms=0)
+            # Take partitions off `ready` until they fill the fetch. `counts` has each one's share of the records.
+            counts = self.session.take_turns(body.max_records, partitions)
+            await self._lease(partitions, counts, wait_ms=0)
             if self._has_records or self._has_failed:
                 break
             if not must_probe:
@@ -171,6 +174,7 @@ class _Call:
             by_topic.setdefault(topic_id, []).append(
                 {"partition_index": number, "current_leader": _NO_LEADER} | row
             )
+        # `_fail` names the new leader of each partition that has moved. The response also gives their addresses.
         leaders = {row["current_leader"]["leader_id"] for row in self._rows.values() if "current_leader" in row}
         endpoints = (
             self._request.broker.topology.endpoints(self._request.session.options.listener) if leaders else ()

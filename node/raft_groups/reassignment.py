@@ -178,17 +178,17 @@ class Reassigner(Actor):
             self._track_catch_up(group, [*missing, *to_promote])
             return
         is_catching_up = self._track_catch_up(group, to_promote)
-        # After the catch-up, a change of the voters needs a fresh probe. A change of only the learners does not.
         if is_catching_up:
-            self._probed_at_ns.pop(group.group, None)
+            self._probed_at_ns.pop(group.group, None)  # only a probe from after the catch-up counts
         elif voters == members.voters or self._confirm_majority(group, voters):
+            # Either only the learners change, which needs no probe, or the new voters have confirmed one.
             self._probed_at_ns.pop(group.group, None)
             self._track(group.group, group.change_membership(voters, learners))  # the next round retries a failure
 
     def _probe(self, group: Group, learners: Mapping[int, int]) -> None:
         """Append a probe: a membership entry that keeps the voters and sets the learners to `learners`."""
         pending = group.change_membership(group.membership.voters, learners)
-        if pending.error is None:
+        if pending.error is None:  # not refused at once, so the entry was appended
             self._probed_at_ns[group.group] = self.host.clock.monotonic_ns()
         self._track(group.group, pending)
 
@@ -235,7 +235,7 @@ class Reassigner(Actor):
 class LearnerTracker:
     """Tracks the catch-up of one group's learners in rounds, as in section 4.2.1 of the Raft thesis.
 
-    Each round targets the leader's last index at the start of that round.
+    Each round targets the leader's commit index at the start of that round.
     """
 
     def __init__(self) -> None:
@@ -273,7 +273,11 @@ def _is_majority(replicas: set[int], voters: Mapping[int, int]) -> bool:
 
 
 def _next_target(follower: FollowerStatus, target: int | None) -> int:
-    """Return the log index a learner must reach. If it got there but still lags, use the leader's latest."""
+    """Return the log index that a learner must reach.
+
+    A new round begins if there is no target yet, or if the learner has reached it but is still far behind. The new
+    target is the learner's index plus its lag, that is, the leader's commit index.
+    """
     if target is None or (follower.index >= target and follower.lag_entries > CAUGHT_UP_LAG_ENTRIES):
         return follower.index + follower.lag_entries
     return target

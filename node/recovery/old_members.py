@@ -1,5 +1,7 @@
 """Find old members that are still running, because a recovery would stop them and drop their newer writes.
 
+A *recovery* (`plait recover`) builds a new cluster from the surviving disks of one that has lost its quorum.
+
 The probe is a peer handshake (HELLO) that pretends to come from the very node that it is sent to. Every version
 of Plait refuses that and stores nothing. The code of the refusal tells whether the node is in the same cluster.
 """

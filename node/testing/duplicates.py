@@ -143,7 +143,7 @@ class Duplicates:
                     # The fault has already hit, so the member will get these later messages again too. Note that,
                     # so that they are not duplicated a second time.
                     self._faults.note(("repeated", topic.name, group, partition), offset)
-                elif member and self._strike(topic.name, (group, partition), offset):
+                elif member and self._strike(topic.name, (group, partition), offset):  # only a member can rejoin
                     caps[partition] = offset - 1
                     self._faults.note(("lost", group, member), caps)
             if partition in caps:
@@ -156,6 +156,7 @@ class Duplicates:
             return heartbeat(group, caller)
         removed = self._broker.classic_groups.leave(group, [(caller.member_id, caller.instance_id)])
         removed.then(partial(self._forget_member, group, caller.member_id))
+        # The real heartbeat then finds the member unknown, and its error makes the client join again.
         return removed.and_then(lambda _: heartbeat(group, caller))
 
     def _heartbeat(
@@ -191,7 +192,8 @@ class Duplicates:
     ) -> Any:
         """Acknowledge entries. If the fault hits one, first move the group back, so it never looks drained."""
         is_read_only = False
-        key = unpinned(stream(is_read_only))  # `stream` checks the permissions and returns the stream's key
+        # `stream` checks the permissions, here for a change, and returns the stream's key.
+        key = unpinned(stream(is_read_only))
         groups = (await self._broker.stream_groups.describe(key)).groups
         last_id = next((described.last_id for described in groups if described.name == group), 0)
         for entry_id in sorted(ids):

@@ -82,7 +82,7 @@ def to_fields(key: bytes | None, body: bytes | None, headers: bytes) -> list[byt
             fields += (name.removeprefix(REDIS_ESCAPED).encode(), value or b"")
         elif name == BODY_HEADER:
             number, _, named = (value or b"").partition(b" ")
-            # Any client can set this header, so ignore a malformed value.
+            # Any client can set this header, so ignore a malformed value. A real position has at most 4 digits.
             if number.isdigit() and len(number) < 5 and named in BODY_FIELDS:
                 position = 2 * int(number)
                 body_name = named
@@ -91,7 +91,7 @@ def to_fields(key: bytes | None, body: bytes | None, headers: bytes) -> list[byt
             if unpacked:
                 return unpacked
     if body is not None:
-        fields[position:position] = (body_name, body)
+        fields[position:position] = (body_name, body)  # inserts both items
     if key is not None:
         fields += (KEY_FIELD, key)
     return fields or [BODY_FIELD, b""]  # an entry needs at least one field

@@ -106,7 +106,7 @@ class BusyTime:
 class ArchiverSupervisor:
     """Runs the archiver process while this node is responsible, and restarts it after a failure.
 
-    The archivers of two nodes can overlap for a moment. The archive then fences one.
+    The archivers of two nodes can overlap for a moment. The archive then refuses the writes of one.
     """
 
     def __init__(self, node: Node, settings: ArchiveSettings) -> None:
@@ -214,6 +214,7 @@ class _Restores:
         if tag == DescribeArchive.TAG and not self._is_listing:
             self._is_listing = True
             self._nursery.start_soon(self._find_oldest)
+        # DescribeArchive and the only other request, ListRestores, get the same response.
         return resolved(RestoreResult(to_builtins(self._source)).to_response())
 
     def _start(self, request: RestoreRequest) -> RestoreJob:

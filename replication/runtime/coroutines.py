@@ -101,10 +101,11 @@ class _Call:
                 return
             if self._coroutine is None:
                 self._coroutine = self._run(*self._args)
-            awaited = self._coroutine.send(None)
+            awaited = self._coroutine.send(None)  # in a turn, `Promise.wait` yields the promise itself
         except StopIteration as stop:
             result.resolve(stop.value)
         except Exception as error:  # passed to the caller
+            # trio raises "must be called from async context" when it finds no current task.
             if isinstance(error, RuntimeError) and "async context" in str(error):
                 error.add_note(_ADVICE)
             result.reject(error)

@@ -90,7 +90,7 @@ async def create_topic(request: Request, params: CreateTopic) -> Result:
         raise invalid("Topic Name")
     if params.data_protection_policy:
         raise invalid("DataProtectionPolicy Reason: data protection policies are not supported")
-    with in_attributes():
+    with in_attributes():  # rewords errors as AWS does for a topic's `Attributes`
         attributes = {key: checked_attribute(name, key, value) for key, value in given.items()}
     tags = tag_attributes(params.tags, current={})
     try:
@@ -112,7 +112,7 @@ async def create_topic(request: Request, params: CreateTopic) -> Result:
 
 async def delete_topic(request: Request, params: TopicParams) -> Result:
     name = topic_name(request, params.topic_arn)
-    await request.broker.topology.refresh().wait()
+    await request.broker.topology.refresh().wait()  # brings this node's metadata up to date
     try:
         request.broker.fanouts.attributes(name)  # only checks that a fanout exchange has this name
     except NotFound:  # there is nothing to delete; an exchange of another type is not a topic, and stays
@@ -147,10 +147,10 @@ async def add_permission(request: Request, params: AddPermission) -> Result:
         raise invalid("Policy statement action out of service scope!")
     statement = allow_statement(params.label, params.accounts, SNS, params.action_name, request.arn(SNS, name))
     document, labelled, others = _split_policy(request, name, params.label)
-    if labelled not in ([], [statement]):  # an identical statement is accepted, so that a retry succeeds
-        raise invalid("Statement already exists")
-    if labelled:  # the statement is there already
+    if labelled == [statement]:  # an identical statement is accepted, so that a retry succeeds
         return await _set_policy(request, name, document=None)
+    if labelled:
+        raise invalid("Statement already exists")
     return await _set_policy(request, name, document | {"Statement": [*others, statement]})
 
 

@@ -61,7 +61,7 @@ class PolicyAdmin(BrokerService):
                 await self._change(
                     PutPolicy(host, name, pattern, apply_to, priority, definition, operator, log_time_ms=0)
                 )
-        elif policies:
+        elif policies:  # even if `changed` is empty, this waits until the other nodes have the stored policies
             await self._change(_put_all(host, changed))
         return is_any_new
 
@@ -82,7 +82,8 @@ class PolicyAdmin(BrokerService):
     async def check_speed(self, host: str, patterns: list[str]) -> None:
         """Raise SettingInvalid if matching the patterns against a virtual host's names takes too long.
 
-        Every node will block while it matches them all, so this first times that work, with pauses.
+        When it applies the policy, every node will match all names in one go, and block meanwhile. So this first
+        does the same work in small steps, and adds up its time.
         """
         clock = self._clock
         compiled = PatternSet(patterns)

@@ -101,7 +101,7 @@ class ReceivedRecords(Struct):
                         index += 1
                     count = min(room[index], run.count - taken)
                     body = run.body[byte_positions[taken] : byte_positions[taken + count]]
-                    first_delta = run.first_delta + taken
+                    first_delta = run.first_delta + taken  # the part's first offset, relative to `base_offset`
                     part = RecordRun(
                         run.base_offset, run.base_timestamp_ms, run.append_time, first_delta, count, body
                     )

@@ -24,9 +24,9 @@ from node.structures.ranges import RangeSet
 STEP_RUNS = 1_000
 """About how many runs of records one step lists, which takes a millisecond or two."""
 SPARE_RECORDS = 1_000
-"""The lists are rebuilt once they have this many records more than twice the unsettled ones.
+"""All records are listed anew once `listed` exceeds 2 * unsettled + SPARE_RECORDS.
 
-Over half of their records are then stale. The margin keeps small lists from being rebuilt.
+Over half of the listed records are then stale. The margin avoids that work for a small queue.
 """
 _LISTED_COUNT = attrgetter("offsets.count")
 
@@ -66,6 +66,7 @@ class TenantBacklogs:
         while budget > 0 and self.unlisted:
             first, last = next(iter(self.unlisted))
             # Shorten the range, so that it spans at most about `budget` runs in each table that must be searched.
+            # A *run* is consecutive records with the same value, and `chunk_end` is the offset after that many.
             end = min(last + 1, tenant_runs.chunk_end(first, budget), window.states.chunk_end(first, budget))
             if window.attributes:
                 end = min(end, window.attributes.chunk_end(first, budget))
@@ -92,7 +93,7 @@ class TenantBacklogs:
         return state is not None and state.deliveries > 0
 
     def drop_stale(self) -> None:
-        """Free the lists if most of their records are no longer available.
+        """Free the tenants' lists of offsets if most of the listed records are no longer available.
 
         Normally a tenant's turn removes such records, but a queue without consumers has no turns.
         """

@@ -72,8 +72,8 @@ class TimestampSearch:
             return best
         # The record with the index's highest timestamp has been removed, so scan the whole log.
         offset = 0
-        # Avoid downloading archived spans that cannot hold the result. Each span knows the highest timestamp that
-        # it ever had. If it is intact, that record still exists, so the result is at least as high: `floor_ms`.
+        # Skip the archived spans whose highest timestamp is below `floor_ms`, a lower bound on the result. A span
+        # that has lost no records gives such a bound, since the record with its highest timestamp still exists.
         # The first span may have lost records to retention, and any span to compaction.
         intact_spans = () if self._state.compaction else self._state.tier.spans[1:]
         floor_ms = max((span.timestamp_ms for span in intact_spans if span.end <= end), default=-1)
@@ -119,9 +119,8 @@ class TimestampSearch:
         matches = decode_inline(work, header.count)  # None if the batch is too large for that, or damaged
         try:
             return matches if matches is not None else await decode_in_thread(self._tasks, work)
-        except (
-            BatchInvalid
-        ):  # the batch was stored without being decoded; trust its header, and let consumers fail
+        except BatchInvalid:
+            # The batch was stored without being decoded. Trust its header, and leave the error to its consumers.
             return [Match(first, header.max_timestamp_ms, header.leader_epoch)]
 
 

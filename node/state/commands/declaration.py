@@ -41,8 +41,9 @@ class Declaration(Struct, frozen=True):
     Its arguments then begin with (subscription, items), and the leader may split it into several by its items.
     """
     step: int | None = None
-    """If the work is unbounded, the number of a command that does one bounded step of it. The leader proposes that
-    one instead, repeatedly, with the same arguments followed by a budget.
+    """Set if this command's work is unbounded. It is the number of another command, which does one bounded step.
+
+    The leader proposes that step command instead, repeatedly, with the same arguments followed by a budget.
     """
 
 

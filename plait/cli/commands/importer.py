@@ -54,7 +54,8 @@ def rabbitmq(
     unmapped: list[dict[str, Any]] = []
 
     async def work(client: Client) -> None:
-        report = await long_request(client, ImportDefinitions(0, dry_run, keep_existing), zlib.compress(data))
+        request = ImportDefinitions(0, dry_run, keep_existing)  # 0 is a placeholder for the correlation id
+        report = await long_request(client, request, zlib.compress(data))
         unmapped.extend(report["unmapped"])
         if options.json:
             print_json(report)

@@ -57,7 +57,7 @@ class Lease:
         self.open_records = count
         """The number of unsettled records: those from `first` to `last`, except any settled out of order."""
         self.ahead: list[int] | None = None
-        """Offsets that were settled out of order, while an earlier one was still unsettled."""
+        """Offsets that were settled while an earlier one was still unsettled, or that were passed to `untrack`."""
         self.renewed_s = now_s
         self.incarnation = tracker.incarnation
         """The lease is void once this differs from the tracker's."""
@@ -286,7 +286,7 @@ class LeaseTracker:
         if lease.incarnation == self.incarnation:
             if lease.ahead is None:
                 lease.ahead = []
-            lease.ahead.append(offset)
+            lease.ahead.append(offset)  # so that `settle_up_to` skips it
         self.release(lease, 1)
         # Wake the consumer. If the application has dropped it, it cancels itself once it has no open record.
         self._dirty()

@@ -39,7 +39,7 @@ def token_in_file(path: str) -> Token:
 def _read(path: str) -> str:
     try:
         with open(path, encoding="utf-8-sig", errors="replace") as file:
-            return file.read(2 * TOKEN_CHARACTERS_MAX)
+            return file.read(2 * TOKEN_CHARACTERS_MAX)  # `get` strips whitespace, and checks the exact length
     except OSError as error:
         raise BadRequest(f"cannot read a token from {path}: {error.strerror}") from None
 

@@ -212,8 +212,8 @@ class Definitions:
     def _policies(self, exported: dict[str, Any]) -> dict[str, list[Any]]:
         """Return the policies to import.
 
-        A policy can remove messages, so none is imported if Plait has other applications' queues that it could
-        match.
+        A policy can remove messages. So none is imported if Plait has a lasting queue or topic that RabbitMQ
+        lacks, since that belongs to another application, and a policy might match it.
         """
         operator_policies = [
             parameter
@@ -275,6 +275,6 @@ def _definition(queue: Queue) -> dict[str, Any]:
         "name": queue.name,
         "type": queue.type,
         "durable": queue.durable,
-        "auto_delete": False,
+        "auto_delete": False,  # auto-delete queues are not mirrored
         "arguments": queue.arguments,
     }

@@ -78,8 +78,8 @@ class Supervisor:
         remove_ready_file(self._settings)
         self._wakeup.setblocking(False)
         signal.set_wakeup_fd(self._wakeup.fileno())
-        for number in SIGNALS:
-            signal.signal(number, lambda *_: None)  # the signal's number arrives on `_signals`
+        for signal_number in SIGNALS:
+            signal.signal(signal_number, lambda *_: None)  # the signal's number arrives on `_signals`
         checked_s = time.monotonic()
         while self._exit_code is None or self._running():
             if time.monotonic() - checked_s >= HEARTBEAT_S:
@@ -121,11 +121,12 @@ class Supervisor:
     def _start(self, process: ShardProcess) -> None:
         number = process.number
         count = self._count
-        host = self._settings
+        host_settings = self._settings
         settings = msgspec.structs.replace(
-            host,
-            data=shard_folder(host.data, number),
-            reset_admin_password=host.reset_admin_password and number == 0 and not self._has_started,
+            host_settings,
+            data=shard_folder(host_settings.data, number),
+            # Only the first shard resets the password, and not when it is restarted later.
+            reset_admin_password=host_settings.reset_admin_password and number == 0 and not self._has_started,
         )
         plan = replace(self._plan, addresses=self._ports.addresses[number])
         siblings = tuple(identity.node_id for other, identity in self._identities().items() if other != number)
@@ -176,6 +177,7 @@ class Supervisor:
         ready = msgspec.structs.replace(first, addresses=first.addresses | shared)
         rows = []
         for shard, report in started.items():
+            # The ready file lists each shard's own native and Kafka addresses, besides the host's shared ones.
             own = {name: at for name, at in report.addresses.items() if name.startswith(("native", "kafka"))}
             rows.append({"pid": shard.pid, "node_id": report.node_id, **own})
         try:
@@ -291,6 +293,6 @@ class Supervisor:
             _logger.error("cannot delete the directory of a removed shard", shard=shard.number, why=str(error))
         _logger.info("shard removed", shard=shard.number)
         shard.start_failure = 0
-        shard.start_at_s = 0.0
+        shard.start_at_s = 0.0  # start it again at once, unless it is beyond --shards
         if shard.number >= self._count:
             del self._shards[shard.number]
