@@ -158,7 +158,7 @@ class NodeSettings:
     spread_leaders: bool = True
     """Whether to transfer leadership to the preferred leaders."""
     unstable_hold_ms: int = HOLD_MS
-    """The unit of time for which a peer that goes down repeatedly gets no leaderships."""
+    """A peer that goes down gets no leaderships for this long, times the number of its earlier recent losses."""
     controller: ControllerSettings = field(default_factory=ControllerSettings)
     tap: Tap | None = None
     """The hook through which partitions report to the controls of `plait serve --testing`."""
@@ -292,7 +292,7 @@ class Node:
             self._environment.tasks.spawn("rejoin", exchange.run, self._settings.join, join, self._key)
         await self.clock_monitor.start()
         await self._open_catalogue()
-        await self.clock_monitor.compare()
+        await self.clock_monitor.compare()  # needs a majority, which is up now that this node has registered
         exchange.stop()
         self._peer_addresses.on_registered(self.metadata.catalogue)
         self.peers.members_only = True
@@ -536,7 +536,7 @@ class Node:
         await self.groups.open(METADATA_GROUP, identity.node_id, metadata.replica, members, eager=False)
         self.groups.opened[METADATA_GROUP].prepare_entry = metadata.prepare_entry
         if self._is_alone():
-            await metadata.replica.settled.wait()
+            await metadata.replica.settled.wait()  # until the replica leads, or has failed for good
         await metadata.join(
             RegisterNode(
                 identity.node_id,
@@ -647,7 +647,7 @@ class Node:
         self._feature_upgrader = FeatureUpgrader(host, catalogue, metadata.replica)
         self.peers.on_node.append(self._node_changed)
         metadata.on_role_change = self._on_catalogue_leadership
-        metadata.on_change = self._notify_background_services
+        metadata.on_change = self._notify_background_services  # until `_open_replicas` replaces it
 
     async def _open_replicas(self) -> None:
         environment = self._environment
@@ -796,7 +796,10 @@ class Node:
         self._reassigner.on_leadership(group, leads)
         self._leader_balancer.on_leadership(group, leads)
         self._announcements.on_leadership(group, leads)
-        if leads and self.replicas.strings(group.group):
+        if not leads:
+            return
+        holds_redis_strings = bool(self.replicas.strings(group.group))
+        if holds_redis_strings:
             self.broker.strings.reconcile(None)
 
     def _on_disk_sampled(self, now_ns: int, storage: Storage, hung: bool, backlogged: bool) -> None:
@@ -817,6 +820,7 @@ class Node:
         """Tell the background services of a change. None stands for a snapshot, which may change anything."""
         self._ephemeral_subscriptions.reconcile()
         if result is None or isinstance(result.command, ChangeClusterSettings):
+            # The peer links take the setting as the time by which it exceeds their default.
             self.peers.extend_silence(self.metadata.catalogue.settings.silence_ms - SILENCE_MS_DEFAULT)
         catalogue = self.metadata.catalogue
         if catalogue.features >= LEVEL_9:
@@ -870,7 +874,8 @@ class Node:
             self.replicas.apply_settings(result.value.topic_id)
         elif isinstance(result.command, DeleteTopic) and isinstance(result.value, Topic):
             self._announcements.forget(result.value.groups)
-            # If this was a temporary queue, there is no more need to ask its node about it.
+            # Another node's temporary queue can exist before the catalogue has it, so a lookup asks that node.
+            # Once the queue is deleted, its name is "settled", and lookups need not ask.
             self.broker.temporary.note_settled(result.value.name)
         # Some queues behave differently depending on whether their dead-letter target exists.
         if result is None:

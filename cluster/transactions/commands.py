@@ -18,6 +18,7 @@ from cluster.model.features import LEVEL_8
 
 TRANSACTION_COMMAND = 45
 """First byte, which distinguishes transaction commands from offset and group commands in the same log."""
+# With `omits_default`, a last field that has its default is not encoded, so that older nodes can read the command.
 TRANSACTION_COMMANDS = CommandTable(first_byte=TRANSACTION_COMMAND, omits_default=True)
 
 

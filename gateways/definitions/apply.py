@@ -107,7 +107,7 @@ async def _add_keys(broker: Broker, document: Document) -> None:
         with document.errors_at(place):
             given = schema.convert(body, schema.Issuer)
             fields = {name: value for name, value in msgspec.structs.asdict(given).items() if value is not None}
-            del fields["keys"], fields["claim_is_user"]
+            del fields["keys"], fields["claim_is_user"]  # both are passed separately below
             key_set = msgspec.json.encode({"keys": given.keys}) if given.keys else b""
             stored = await broker.issuers.with_keys(fields | {"name": place.name}, key_set)
             document.items["issuers"][place] = IssuerWithKeys(issuer_from(stored), given.claim_is_user)
@@ -127,6 +127,7 @@ async def _check_with_node(broker: Broker, plan: Plan) -> None:
             if isinstance(command, PutPolicies):
                 patterns = [Policy(*row).pattern for row in command.policies]
                 with plan.document.errors_at(step.place.section):
+                    # This raises if matching the patterns against the virtual host's names takes too long.
                     await broker.policies.check_speed(command.host, patterns)
 
 

@@ -60,6 +60,7 @@ class Step(Struct):
 
     @property
     def place(self) -> Place:
+        """The step's first item, which for most steps is the only one."""
         return next(iter(self.actions))
 
     @property
@@ -226,6 +227,7 @@ class Plan:
 
     @cached_property
     def _dependents(self) -> defaultdict[str, list[Entry]]:
+        """Maps the name of a queue, topic or exchange to the definitions that its deletion may remove."""
         return removals.dependents(self.before, self.old_items)
 
     def _record_owner(self, existing: Iterable[Place]) -> list[Command]:

@@ -85,7 +85,7 @@ def _in_steps(partitions: list[T]) -> list[list[T]]:
 def reads_uncommitted(body: Any) -> bool:
     if body.isolation_level not in (0, 1):
         raise KafkaError(Code.INVALID_REQUEST, f"isolation level is 0 or 1, not {body.isolation_level}")
-    return not body.isolation_level
+    return not body.isolation_level  # 0 is read_uncommitted, and 1 read_committed
 
 
 def _resolve(
@@ -104,7 +104,9 @@ def _resolve(
     try:
         topic = topics.find(key, "read")
     except (KafkaError, PlaitError) as error:
-        return [PartitionFetch("", requested.partition, 0, 0, error) for requested in wanted]
+        return [
+            PartitionFetch("", requested.partition, offset=0, max_bytes=0, result=error) for requested in wanted
+        ]
     fetches = []
     for requested in wanted:
         identity = (topic.topic_id, requested.partition)

@@ -124,7 +124,7 @@ class History:
         """The log time at which recording began."""
         self.now_ms = 0
         """The log time of the command being applied."""
-        # The newest item of `_acked`. At first it is a placeholder that no ack can extend.
+        # The newest item of `_acked`. At first it is a placeholder that no ack can extend: no offset follows -2.
         self._latest = _Ack(at_ms=0, first=0, last=-2, state=UNDELIVERED, merge_until_ms=0)
         # This starts as a list, which takes less memory, and becomes a bounded deque once it is full.
         self._acked: list[_Ack] | deque[_Ack] = []

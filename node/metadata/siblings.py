@@ -68,4 +68,4 @@ class Siblings:
             raise Unavailable(f"shard {self.number} does not serve {head!r:.60} yet; nothing was done")
         answer = handler(*cbor2.loads(bytes(payload)))
         pending = answer if isinstance(answer, Promise) else resolved(answer)
-        return pending.map(lambda value: ([], [cbor2.dumps(value)]))
+        return pending.map(lambda value: ([], [cbor2.dumps(value)]))  # an empty head, and the payload

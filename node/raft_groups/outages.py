@@ -5,7 +5,7 @@ few random hosts whether they reach it. Once one does, it asks all hosts. A host
 *bridge*. This node hands its leaderships to the bridges (preferred_leader.py).
 
 A *shard* is one of the nodes that a host runs to use several cores. A *withdrawn* node has left replication
-because its disk hangs.
+because its disk hangs. The class `Host` and `self.host` are the node's scheduler of actors, and not a machine.
 """
 
 from __future__ import annotations

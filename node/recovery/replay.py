@@ -56,6 +56,7 @@ class SurvivingLog(Struct):
                 if is_new:
                     self.has_gaps |= entry.index > applied + 1
                     applied = entry.index
+                # Only these kinds are for a state machine. Raft's own entries are left out.
                 if entry.kind in (KIND_BATCH, KIND_COMMANDS, KIND_VALUE, KIND_STRING_COMMAND):
                     yield entry, is_new
         self.lacks_end = applied < self.log.last_index
@@ -140,6 +141,7 @@ async def replay_coordinator(source: SurvivingLog | None) -> CoordinatorState:
             install()
         async for entry, is_new in source.entries(snapshot is not None):
             if is_new:
+                # A PlaitError only refuses the command, as it may in a complete log, so it is no sign of damage.
                 with source.applying(), suppress(PlaitError):
                     state.apply_command(entry.index, bytes(entry.payload))
     return state
@@ -168,11 +170,11 @@ async def replay_strings(source: SurvivingLog | None) -> tuple[StringState, int]
             install = run_steps(state.restore(snapshot))
             install()
         # A large value has an entry of its own, and is *staged* until the command that follows it uses it.
-        index = 0 if snapshot is None else source.log.snapshot_index
+        highest_index = 0 if snapshot is None else source.log.snapshot_index
         async for entry, is_new in source.entries(snapshot is not None):
-            if entry.index > index + 1:
+            if entry.index > highest_index + 1:
                 state.drop_staged()  # the values before a gap may belong to a command that is lost
-            index = max(index, entry.index)
+            highest_index = max(highest_index, entry.index)
             if entry.kind == KIND_VALUE:
                 readable.add(entry.base_offset, entry.base_offset + entry.record_count - 1)
                 if is_new:

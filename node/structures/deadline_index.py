@@ -148,7 +148,7 @@ class DeadlineIndex:
 
     def snapshot(self) -> Steps[bytes]:
         """Encode the deadlines, yielding between chunks so the event loop is not blocked."""
-        return self._times.freeze().packed(int)
+        return self._times.freeze().packed(int)  # `int` turns a value into the number to store; it is one already
 
     @classmethod
     def restored(cls, snapshot: bytes) -> Steps[DeadlineIndex]:
@@ -177,7 +177,7 @@ def shifted_queue(queue: SortedInts, shift: TimeShift, first: int = 0) -> Sorted
     but takes none below `since_ms`. This works directly on the packed entries, because a queue can have millions.
     """
     since = shift.since_ms << OFFSET_BITS
-    whole_from = shift.whole_from_ms << OFFSET_BITS
+    whole_from = shift.whole_from_ms << OFFSET_BITS  # deadlines from here on move by all of `by_ms`
     by = shift.by_ms << OFFSET_BITS
     # Two lists each stay mostly sorted, which makes the final sort quick.
     kept = []

@@ -183,7 +183,7 @@ class SnapshotSender:
                 upload.unpin()
             if now_ns >= upload.until_ns:
                 self._end(upload)
-            else:  # poll, because the deadline can move earlier
+            else:  # poll, because `_read_entries` brings `until_ns` forward once all is sent
                 step_ns = self._settings.linger_ms * NS_PER_MS // 4
                 await self._clock.sleep_until(min(upload.until_ns, now_ns + step_ns))
 
@@ -202,7 +202,7 @@ class SnapshotSender:
         snapshot = await log.read_snapshot(position, size_bytes)
         if snapshot is None:
             raise Unavailable(f"group {log.group} has no snapshot available; try again")
-        row, chunk = snapshot
+        row, chunk = snapshot  # `row` describes the snapshot
         response = StateChunk(row.index, row.term, row.state_bytes, row.state_crc, row.last_offset)
         if row.index != index and position > 0:
             chunk = b""  # the snapshot has changed since the previous chunk
@@ -222,7 +222,7 @@ class SnapshotSender:
         next_offset: int | None = offset
         entries: list[Entry] = []
         request_began_ns = self._clock.monotonic_ns()
-        budget_ns = self._settings.timeout_ms * NS_PER_MS // 4
+        budget_ns = self._settings.timeout_ms * NS_PER_MS // 4  # respond well before the request times out
         # The job sizes each read so that this background work does not hold up the disk.
         job = Job(self._throttle, TRANSFER_LOAD_PERCENT, self._throttle.is_hurried)
         while next_offset is not None:

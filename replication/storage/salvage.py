@@ -81,7 +81,7 @@ class SalvagedStore:
             recovered.next_header,
             on_full=lambda _: None,
             free_space=lambda: False,
-            save_manifest=self.close,
+            save_manifest=self.close,  # never called; it only has the right signature
         )
         installs = InstallCoordinator(environment, settings, self._segments, writer, Throttle(environment.clock))
         new_log = partial(

@@ -1,6 +1,7 @@
 """Turns a definitions file's cluster settings, namespaces, quotas, group configs and policies into commands.
 
 An item's `place` is the path of keys that leads to it in the file, and its `body` is the value there.
+`with_units` turns durations and sizes such as "7d" or "1GiB" into numbers.
 """
 
 from __future__ import annotations

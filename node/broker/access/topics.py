@@ -42,7 +42,10 @@ class SessionAdmin(GuardedService):
     def create(
         self, kind: str, name: str, settings: dict[str, Any], right: Right = "any", is_local: bool = False
     ) -> Promise[TopicInfo]:
-        """Create a topic or queue. Declaring one that exists changes nothing, so any right on it is enough."""
+        """Create a topic or queue. Declaring one that exists changes nothing, so any right on it is enough.
+
+        `is_local` asks for its leader to be on this host.
+        """
         guard = self._guard
         key = guard.key(right, name)
         settings = guard.names.qualify_settings(settings)
@@ -78,6 +81,7 @@ class SessionAdmin(GuardedService):
         return self._broker.admin.describe(key, local=True)
 
     def describe(self, name: str, local: bool = False, available: bool = False) -> Promise[TopicInfo]:
+        """With `local`, the figures come from this node. With `available`, a leaderless partition is no error."""
         return self._guard.localized(self._broker.admin.describe(self._guard.visible_key(name), local, available))
 
     def resize(self, name: str, partitions: int, replicas: int) -> Promise[TopicInfo]:
@@ -135,7 +139,7 @@ class SessionQueues(GuardedService):
     def purge_key(self, name: str) -> str:
         """Check that the user may purge a queue, and return its key."""
         key = self._guard.key("read", name)
-        self._guard.check_acl("topic", "delete", key)
+        self._guard.check_acl("topic", "delete", key)  # raises only if a Kafka ACL denies deleting
         return key
 
     def purge(self, name: str, leased: bool, before: dict[int, int] | None, topic_id: int) -> Promise[int]:
@@ -289,6 +293,7 @@ class SessionSubscriptions(GuardedService):
         """
         key = self._guard.key("read", topic)
         name = self._guard.group_key(name)
+        # `watch_poll` fails the request if the user loses its read permission during the wait.
         return self._guard.watch_poll(key, self._broker.subscriptions.position(key, name, known, wait_ms))
 
     def fetch(

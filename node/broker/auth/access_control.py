@@ -62,6 +62,7 @@ class AccessControl:
             listener()
 
     def is_registered(self, namespace: str) -> bool:
+        """Return whether a named namespace has a virtual host in the catalogue, and is not just a name prefix."""
         return bool(namespace) and self.catalogue.definitions.hosts.of_namespace(namespace) is not None
 
     def namespace_of(self, virtual_host: str, who: Principal) -> str:

@@ -60,7 +60,7 @@ class BackupOperations(BrokerService):
         result: object = None
         match operation:
             case ops.ReadState() | ops.ReadBatches() | ops.CountRecords():
-                return await self._cuts.read(operation)
+                return await self._cuts.read(operation)  # this result is already encoded
             case ops.TakeCut():
                 result = await self._cuts.take(operation)
             case ops.KeepCut(cut, keeps):

@@ -47,6 +47,7 @@ def _entries(overview: Overview) -> Iterator[tuple[str, Destination | Subscripti
     for destination in overview.destinations:
         yield destination.kind, destination, None
         for subscription in destination.subscriptions:
+            # `stable_kind` reports a group's subscription as "stream", whether or not the group has members.
             yield stable_kind(subscription.kind), subscription, destination.name
     for group in overview.groups:
         yield "group", group, None

@@ -5,7 +5,8 @@ Each of `items` is (lease id, first offset, last offset). Records that their lea
 
 Each handler takes (state, lease id, log time, *arguments). That lease id is a fresh one, which only the handlers
 that create a lease use. `@command` takes the command's number in the log, the feature level that it needs
-(`since`), and an estimate of its work (`cost`); see declaration.py.
+(`since`), an estimate of its work (`cost`), and whether it acts on existing leases as an ack does (`settles`); see
+declaration.py.
 """
 
 from __future__ import annotations

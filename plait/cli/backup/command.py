@@ -60,6 +60,7 @@ def cluster_of(client: Client) -> Cluster:
         raise Unavailable(NOT_UPGRADED)
 
     async def send(operation: bytes) -> Buffer:
+        # The 0 is a placeholder for the request's correlation id. The operation itself is the payload.
         response = await connection.request(lambda: Backup(0), Ok, payload=[operation], response_s=RESPONSE_S)
         return response.payload
 
@@ -86,6 +87,7 @@ def run_connected(options: Options, work: Callable[[Client], Awaitable[None]]) -
                 "the cluster did not answer; bring back the nodes that `plait cluster status` shows as down"
             ) from error
 
+    # Windows has no SIGHUP.
     others = [getattr(signal, name) for name in ("SIGTERM", "SIGHUP") if hasattr(signal, name)]
     heeded = [number for number in others if signal.getsignal(number) != signal.SIG_IGN]
     return with_client(options, explained, [signal.SIGINT, *heeded])

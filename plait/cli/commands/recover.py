@@ -55,7 +55,7 @@ def recover(
     if problem := unsupported_platform():
         exit_codes.print_error(problem)
         return exit_codes.FAILED
-    import plait.server.recover
+    import plait.server.recover  # only after the platform check
 
     refusal: int | None = None  # the exit code, if the operator does not confirm
 
@@ -139,7 +139,7 @@ def _losses(topic: TopicReport) -> Iterator[str]:
         yield f"messages of undecided transactions: {topic.aborted_messages:,}"
     if topic.damaged_partitions:
         yield f"acks or writes in damaged partition {_numbers(topic.damaged_partitions)}"
-    if topic.unconfirmed_partitions:
+    if topic.unconfirmed_partitions:  # the lost nodes may have committed more than the survivors have
         yield "later writes"
 
 

@@ -71,7 +71,7 @@ class Queue(Destination, Browsable, Receivable):
         check_prefetch_bytes(prefetch_bytes)
         lease_ms = int(self.settings["lease_ms"]) if lease_s is None else max(1, round(seconds(lease_s) * 1000))
         requested = {"priority": priority, "exclusive": exclusive}
-        options = {name: value for name, value in requested.items() if value}
+        options = {name: value for name, value in requested.items() if value}  # leaves out the defaults
         attach = partial(
             Attachment,
             self._connection,
@@ -121,8 +121,9 @@ class Queue(Destination, Browsable, Receivable):
 
     async def backlog(self) -> Backlog:
         """Return the current queue depth. Raises NotFound, or StorageDamaged if a partition is damaged."""
-        whole = await self._connection.request(lambda: Describe(0, self.name), Described)
-        details = whole.description["partitions_detail"]
+        # The 0 is a placeholder for the request's correlation id.
+        response = await self._connection.request(lambda: Describe(0, self.name), Described)
+        details = response.description["partitions_detail"]
         self.partitions = len(details)
         for partition in details:
             if partition.get("failure"):

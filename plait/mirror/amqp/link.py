@@ -76,7 +76,7 @@ class AmqpLink(Link):
         context = self.context
         if context.is_inbound:
             queues = self._definitions.list_queues()
-        else:
+        else:  # `context.local` has Plait's own queues and topics
             queues = {name: queue_in_plait(name, local) for name, local in context.local.items()}
         self._queues |= queues
         items = [

@@ -154,7 +154,8 @@ class StreamCopier:
         stream_ids = [split_id(entry.id) for entry in entries]
         records = []
         for offset, entry in enumerate(entries, self._end_offset):
-            records.append(Record(offset, *to_record(entry.fields), None))
+            key, value, headers = to_record(entry.fields)
+            records.append(Record(offset, key, value, headers, timestamp_ms=None))
         batches = list(build_batches(records))
         unassigned = iter(stream_ids)
         for batch in batches:
@@ -188,6 +189,7 @@ class StreamCopier:
         if (info.last_id, info.added) != (self.last_id, self._target_added):
             self.copy()  # this advances the position even if the new entries have been removed
         is_behind = info.last_id > self.last_id
+        # The IDs decide whether the copy is behind. If it is, the lag is at least 1, whatever the counts say.
         lag = max(1, info.added - self._target_added) if is_behind else 0
         return Level(lag, ends=(info.last_id,), positions=(self.last_id,))
 

@@ -11,6 +11,7 @@ import { useResource } from "../lib/requests.js";
 
 const LAGGING_ROWS_MAX = 100;
 
+// A node is `heard` if it responds. `not_ready` and `slow` have the reasons, if any, for those states.
 function state(node) {
   if (!node.heard)
     return html`<${Badge} tone="bad">Unreachable<//>`;
@@ -30,6 +31,7 @@ const NODE_COLUMNS = [
   numberColumn("Replicas", "replicas"),
   numberColumn("Memory", "memory_bytes", size),
   numberColumn("Free disk", "disk_free_bytes", size),
+  // `seconds &&` passes a missing uptime on as it is.
   numberColumn("Uptime", "uptime_s", (seconds) => duration(seconds && seconds * 1000)),
   { title: "Version", cell: (row) => text(row.version) },
 ];
@@ -81,7 +83,7 @@ const ARCHIVE_COLUMNS = [
   { title: "State", cell: archiveState },
   numberColumn("Checkpoint", "checkpoint"),
   numberColumn("Age", "age_ms", duration),
-  numberColumn("Interval", "interval_ms", (interval) => duration(interval || null)),
+  numberColumn("Interval", "interval_ms", (interval) => duration(interval || null)), // 0 means that there is none.
 ];
 
 export const Archives = ({ archives }) => html`

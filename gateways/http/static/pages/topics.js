@@ -32,7 +32,8 @@ const TABS = { activity: "Activity", messages: "Messages", bindings: "Bindings",
 const create = creation("topic", "CreateTopic");
 const ACTIONS = [
   publish,
-  creation("subscription", "CreateSubscription", { list: ["subscriptions"] }), // Posts to topics/NAME/subscriptions.
+  // `list` extends the page's path, so this request goes to topics/NAME/subscriptions.
+  creation("subscription", "CreateSubscription", { list: ["subscriptions"] }),
   editing("ChangeTopic"),
   deletion(
     ({ records, subscriptions }) =>

@@ -247,7 +247,7 @@ def read(
         is_oldest = earlier_entries == 0
     sequence = call.next_sequence()  # the new entries can share one, since ties are broken by ID
     for entry_id, offset in new:
-        advance(state.stream, group, entry_id, is_oldest)
+        advance(state.stream, group, entry_id, is_oldest)  # moves the cursor, and updates `entries_read`
         is_oldest = False
         if not no_ack:
             group.pending.put(entry_id, PendingEntry(offset, consumer, now_ms, 1, sequence))  # first delivery
@@ -375,7 +375,7 @@ def nack(call: _Call, ids: Sequence[int], deliveries: int | None, uncounts: bool
                 count = deliveries
             elif uncounts:
                 count = max(0, entry.deliveries - 1)
-            else:
+            else:  # keep the count, unless it is negative
                 count = max(0, entry.deliveries)
             call.put(entry_id, entry.offset, consumer=None, delivered_ms=0, deliveries=count)
             released += 1

@@ -10,7 +10,7 @@ PATTERNS_MAX = 100
 """Maximum patterns for each right in one request."""
 
 
-_PATTERNS = texts(PATTERNS_MAX)
+_PATTERNS = texts(PATTERNS_MAX)  # checks that a field is a list of at most this many strings
 
 
 @request(95, "GRANT")
