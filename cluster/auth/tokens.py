@@ -120,6 +120,7 @@ class Token:
         addressed = [issuer for issuer in trusted if issuer.is_audience_of(self.claims)]
         if addressed:
             return addressed[0]
+        # The token is refused. Give a hint if the issuer only looks for its audience in the wrong claim.
         if any(issuer.audience == self.claims.get("client_id") for issuer in trusted):
             raise AuthenticationFailed("only its client_id has the audience; see --audience-claim")
         raise AuthenticationFailed("it is for another audience")
@@ -131,7 +132,8 @@ class Token:
         return [key for key in issuer.keys if "kid" not in key or key["kid"] == self.key_id]
 
     def _is_signed_by(self, key: Key) -> bool:
-        if key.get("alg", self._algorithm) != self._algorithm or key.get("kty") != ALGORITHMS[self._algorithm]:
+        key_algorithm = key.get("alg", self._algorithm)  # a key that names none suits any algorithm of its type
+        if key_algorithm != self._algorithm or key.get("kty") != ALGORITHMS[self._algorithm]:
             return False
         try:
             jwt.api_jws.decode(self._text, _load(tuple(key.items())), [self._algorithm])

@@ -87,12 +87,13 @@ def spread_topic(
 
     # Place the followers. From here on, `counts` has all replicas.
     for assignment in existing:
-        for follower in assignment.nodes[1:]:
+        for follower in assignment.nodes[1:]:  # the first node is the preferred leader, which is counted already
             counts.add(follower)
     for nodes, groups in by_candidates.items():
         choices = [loads[node] for node in nodes]
         counts.copy_to(choices)
-        # Without a shuffle, each leader would get the same followers again and again.
+        # Shuffle the groups, by sorting on a hash of their ids. Otherwise each leader would get the same followers
+        # again and again.
         shuffled = sorted(groups, key=lambda group: draw_lot(group, 0))
         for group in shuffled:
             leader = loads[placed[group][0].node]

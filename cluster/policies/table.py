@@ -1,8 +1,8 @@
 """The catalogue's policies, and the choice of those that apply to a name.
 
 A queue's *key* is its full name in the catalogue, such as `shop.orders`. Patterns match its *name* within its
-virtual host, `orders`. In the default host, a name that looks like another host's key gets the prefix ESCAPE. An
-*overlay* is the result of applying policies to declared settings.
+virtual host, `orders`. In the default host, a name that looks like another host's key gets the prefix ESCAPE, a
+slash. An *overlay* is the result of applying policies to declared settings.
 """
 
 from __future__ import annotations
@@ -109,7 +109,7 @@ class _Chooser:
         if cached is None or (cached.declared is not declared and cached.declared != declared):
             if len(self._overlays) >= CACHED_MAX:
                 self._overlays.clear()
-            cached = overlay(declared, chosen, dead_letter_key)
+            cached = overlay(declared, chosen, dead_letter_key)  # the imported function, not this method
             self._overlays[cache_key] = cached
         return cached
 

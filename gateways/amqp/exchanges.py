@@ -45,6 +45,7 @@ async def create_exchange(scope: Scope, exchange: ExchangeInfo) -> None:
     name = exchange.name
     if exchange.type not in TYPES:
         raise AmqpError(Code.PRECONDITION_FAILED, f"unknown exchange type '{exchange.type}'")
+    # A client may declare a built-in exchange such as amq.direct again, but may not create a new amq.* one.
     if name.startswith(RESERVED_PREFIX) and not scope.broker.exchanges.is_known(name):
         raise AmqpError(Code.ACCESS_REFUSED, f"exchange name '{name}' contains reserved prefix 'amq.*'")
     try:
@@ -113,7 +114,7 @@ async def bind(scope: Scope, binding: BindingInfo) -> None:
 def _binding_errors(scope: Scope, binding: BindingInfo) -> Iterator[None]:
     try:
         yield
-    except InUse:
+    except InUse:  # the queue is exclusive to another connection
         raise locked(scope, binding.destination) from None
     except NotFound as error:
         if error.exchange is not None:

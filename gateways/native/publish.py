@@ -63,7 +63,7 @@ class PublishPipeline:
         self.pending = 0
         """The number of publishes that have no response yet."""
         self.entry_node = 0
-        """On a client's extra connection to a partition's leader: the node of its main connection. Otherwise 0."""
+        """The node of the client's main connection, if this is its extra one to a partition's leader. Else 0."""
         self.leader_hints = False
         """Whether the client wants publish responses to name the partition's leader when that is another node."""
 
@@ -120,7 +120,7 @@ class PublishPipeline:
     def _ok(self, correlation: int, name: str, published: Published) -> list[Buffer]:
         if published.throttle_ms > 0:
             self._session.throttle(published.throttle_ms)
-        leader: tuple[Any, ...] = ()
+        leader: tuple[Any, ...] = ()  # two more fields, node id and address, if the client wants hints
         if self.leader_hints:
             leader = self._session.broker.publisher.leader_elsewhere(name, published.partition)
         return responses.ok(
@@ -135,7 +135,7 @@ class PublishPipeline:
 
     def _open_queue(self, key: tuple[str, int]) -> _ResponseQueue:
         if len(self._queues) >= RESPONSE_QUEUES_KEPT:
-            self._queues = {key: queue for key, queue in self._queues.items() if queue.waiting}
+            self._queues = {kept_key: kept for kept_key, kept in self._queues.items() if kept.waiting}
         name, _ = key
         queue = self._queues[key] = _ResponseQueue(self, name)
         return queue

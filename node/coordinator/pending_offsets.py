@@ -6,7 +6,8 @@ commits. Until it ends, reads of the subscription's offsets are rejected, becaus
 old offsets could process records twice (KIP-447).
 
 A *serial* identifies one transaction of a producer: it packs the producer's epoch and a transaction number.
-Despite its name, a command's `epoch` field holds a serial, except in `StageGroupOffsets`.
+Despite its name, a command's `epoch` field holds a serial, except in `StageGroupOffsets`. Its `until_ms` is
+the transaction's deadline.
 
 Offsets are staged in one of two ways:
 
@@ -98,10 +99,11 @@ class StagedOffsets:
     def open(self, command: OpenOffsets) -> None:
         """Open a Kafka producer's transaction, idempotently. Raises TransactionAborted or Overloaded."""
         self.log_time_ms = max(self.log_time_ms, command.log_time_ms)
+        serial = command.epoch
         staged = self._open.get(command.producer_id)
-        if staged is not None and staged.serial == command.epoch:
+        if staged is not None and staged.serial == serial:
             return
-        error = self._fences.check_open(self.log_time_ms, command.producer_id, command.epoch, command.until_ms)
+        error = self._fences.check_open(self.log_time_ms, command.producer_id, serial, command.until_ms)
         if error is not None:
             raise error
         # Refuse for now if another transaction of this producer is still open here, or too many are open.
@@ -112,7 +114,7 @@ class StagedOffsets:
                 reason="transaction",
                 retry_after_ms=STAGED_RETRY_MS,
             )
-        self._open[command.producer_id] = _Staged(command.epoch, {})
+        self._open[command.producer_id] = _Staged(serial, {})
 
     def check_open(self, producer_id: int, epoch: int) -> None:
         """Raise ProducerFenced or TransactionAborted unless a Kafka producer's epoch has an open transaction."""
@@ -160,6 +162,7 @@ class StagedOffsets:
                 self._count -= _size(commit)
                 if command.committed and staged.serial == command.epoch and self._is_current(commit):
                     self.positions.store(replace(commit, log_time_ms=self.log_time_ms))
+                    # `supersedes` is never set below feature level 7. `commit` still has the time of its staging.
                     if command.supersedes and commit.annotations:
                         self.supersede(commit, before_ms=commit.log_time_ms)
         self._fences.end(self.log_time_ms, command.producer_id, command.epoch, command.until_ms)
@@ -263,7 +266,9 @@ class CoordinatedTransactions:
         self.on_change: Callable[[str], None] = lambda name: None
         """Called with the transactional id whenever a command may have changed that transaction."""
         self._groups = groups
+        """Returns the consumer groups whose partitions the broker assigns."""
         self._classic = classic
+        """Kafka's classic consumer groups, in which a member assigns the partitions."""
 
     def __bool__(self) -> bool:
         """Return whether any transaction command has been applied, so that snapshots must include this state."""
@@ -308,8 +313,7 @@ class CoordinatedTransactions:
         group = commits[command.commits[0]].subscription  # all commits are for the same group
         member = command.member
         generation = command.generation
-        # `_groups` has the groups whose partitions the broker assigns, and `_classic` Kafka's classic groups.
-        if self._groups().group(group) is None:
+        if self._groups().group(group) is None:  # a classic group, or none at all
             self._classic.check_commit(group, member, generation, command.instance or None, transactional=True)
         elif member or generation >= 0:  # producers from before KIP-447 name no member
             partitions = [
@@ -343,11 +347,12 @@ def _snapshot(table: Steps[bytes], staged: Steps[list[Any]]) -> Steps[bytes]:
 
 
 def _without(commit: CommitOffsets, partitions: set[int]) -> CommitOffsets:
-    kept = [at for at, (partition, _) in enumerate(commit.positions) if partition not in partitions]
+    """Return a Kafka commit without its offsets for `partitions`."""
+    kept = [index for index, (partition, _) in enumerate(commit.positions) if partition not in partitions]
     return replace(
         commit,
-        positions=tuple(commit.positions[at] for at in kept),
-        annotations=tuple(commit.annotations[at] for at in kept),
+        positions=tuple(commit.positions[index] for index in kept),
+        annotations=tuple(commit.annotations[index] for index in kept),
     )
 
 

@@ -65,6 +65,7 @@ class Homes:
         self._clock = peers.environment.clock
         self._catalogue = catalogue
         self._traffic = traffic
+        """This window's requests, by (Raft group, node to which the client is connected)."""
         self._leads = leads
         self._is_healthy = is_healthy
         self._submit = submit
@@ -103,9 +104,9 @@ class Homes:
         by_group: dict[int, Counter[int]] = defaultdict(Counter)  # Raft group -> requests by the clients' host
         async for (group, node), requests in paced(self._clock, counts.items()):
             by_group[group][self._catalogue.host_of(node)] += requests
-        following: list[_Move] = []
-        shed: list[_Move] = []
-        busy = 0
+        following: list[_Move] = []  # moves that follow the clients to their rack
+        shed: list[_Move] = []  # moves that remove a home, to take load off this node
+        busy = 0  # how many movable partitions had at least REQUESTS_MIN requests
         async for group, by_host in paced(self._clock, by_group.items()):
             goals = self._goals_if_movable(group)
             if goals is None or by_host.total() < REQUESTS_MIN:
@@ -148,11 +149,11 @@ class Homes:
 
     def _with_home(self, group: int, goals: LeaderGoals, home: Node | None, by_host: Counter[int]) -> _Move | None:
         """Return the move to another home, or None if that would not take the leadership to another node."""
-        before = choose_leader(goals, self._is_healthy, self._node_id)
-        after = choose_leader(replace(goals, home=home), self._is_healthy, self._node_id)
-        if after in (before, self._node_id):
+        old_leader = choose_leader(goals, self._is_healthy, self._node_id)
+        new_leader = choose_leader(replace(goals, home=home), self._is_healthy, self._node_id)
+        if new_leader in (old_leader, self._node_id):
             return None
-        return _Move(group, home.host_id if home is not None else 0, after, by_host.total())
+        return _Move(group, home.host_id if home is not None else 0, new_leader, by_host.total())
 
     async def _apply(self, moves: list[_Move], limit: int, why: str) -> list[_Move]:
         """Store up to `limit` moves, the busiest first, whose new leaders have CPU to spare. Return those."""

@@ -91,11 +91,10 @@ def report_delivery(partition: Partition, name: str, now_ms: int) -> DeliveryRep
             stuck=stuck,
             dead_letters=dead_letters,
         )
-    # Soft leases exist only in the leader's memory, so the window does not count them.
+    # The window counts only replicated leases. Add the *soft* ones, which exist only in the leader's memory.
     leased = window.leased_count + dispatcher.soft.records(name)
-    # The age of the oldest unsettled record.
-    age = age_ms(partition, window.floor, now_ms)
-    report = DeliveryReport(backlog, leased, window.counts[DELAYED], consumers, age, stuck, dead_letters)
+    oldest_age_ms = age_ms(partition, window.floor, now_ms)
+    report = DeliveryReport(backlog, leased, window.counts[DELAYED], consumers, oldest_age_ms, stuck, dead_letters)
     is_full = not window.free_capacity(dispatcher.allows_large_windows())
     # Report a full window only if it holds back records that could otherwise be delivered.
     if is_full and window.end < min(state.last_stable_offset, window.filtered_until):
@@ -110,6 +109,7 @@ def report_delivery(partition: Partition, name: str, now_ms: int) -> DeliveryRep
 
 
 def _tenant_limit(partition: Partition, name: str) -> str:
+    """Return the limit that keeps a fair subscription, whose tenants take turns, from indexing more, or ""."""
     scans = partition.leader.tenant_scans if partition.leader is not None else None
     return scans.by_subscription[name].limit() if scans is not None else ""
 
@@ -166,8 +166,8 @@ def _oldest_lease_age_ms(window: InflightWindow, now_ms: int) -> int:
     runs = window.runs_of_lease(lease, limit=1) if lease is not None else []
     if not runs:
         return 0
-    _, _, state = runs[0]
-    return now_ms - state.leased_ms
+    _first_offset, _last_offset, record_state = runs[0]
+    return now_ms - record_state.leased_ms
 
 
 async def report_redis_groups(partition: Partition, now_ms: int) -> dict[bytes, DeliveryReport]:
@@ -191,8 +191,8 @@ async def _report_redis_group(partition: Partition, group: StreamGroup, now_ms: 
         age = max(unread_ms, age_ms(partition, offset, now_ms)) if offset >= state.start_offset else None
     polled_ms = max((max(consumer.seen_ms, consumer.polled_ms) for consumer in consumers), default=0)
     stuck = []
-    # A consumer in a long blocking read has not polled lately either, but would have got the entry at once. So the
-    # consumers count as idle only if the unread entry is old too.
+    # The consumers are idle if none has polled for POLLED_MS, and an unread entry has waited that long too. The
+    # second test excuses a consumer in a long blocking read, which gets a new entry at once without polling.
     if unread and (not consumers or min(now_ms - polled_ms, unread_ms) >= POLLED_MS):
         stuck.append("idle_consumers" if consumers else "no_consumers")
     elif pending and now_ms - max((consumer.active_ms for consumer in consumers), default=0) >= UNACKNOWLEDGED_MS:

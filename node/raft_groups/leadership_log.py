@@ -30,7 +30,7 @@ class LeadershipLog:
         self.lost = 0
         self.fenced = 0
         """Total replicas taken out of service after a failure."""
-        self._leads: dict[int, None] = {}
+        self._leads: dict[int, None] = {}  # the ids of the Raft groups that this node leads, used as a set
         self._reported = (0, 0)
         self._reported_ns = 0
 
@@ -40,15 +40,16 @@ class LeadershipLog:
         return len(self._leads)
 
     def on_role_change(self, group: Group, change: RoleChange) -> None:
-        led = group.group in self._leads
-        leads = change.role is Role.LEADER and change.ready
+        was_leader = group.group in self._leads
+        # A new leader is ready once it has applied the first entry of its own term.
+        is_leader = change.role is Role.LEADER and change.ready
         if change.role is Role.FENCED:
             self.fenced += 1
-        if leads and not led:
+        if is_leader and not was_leader:
             self._leads[group.group] = None
             self.gained += 1
             _logger.debug("group is led here", group=group.group, term=change.term)
-        elif led and not leads:
+        elif was_leader and not is_leader:
             del self._leads[group.group]
             self.lost += 1
             _logger.debug("group is not led here any more", group=group.group, term=change.term)

@@ -3,8 +3,9 @@
 Hashes use PostgreSQL's format, `SCRAM-SHA-256$iterations:salt$StoredKey:ServerKey`. Hashing takes milliseconds and
 the first call imports scramp, so call these functions in a thread. Never log or display a password or hash.
 
-Most clients normalize a password with SASLprep before they hash it, but Kafka's hash it as it is. Each of these
-two forms is called a "spelling". If they differ, the hash ends with a second `$StoredKey:ServerKey`, for Kafka's.
+Most clients normalize a password with SASLprep before they hash it, but Kafka clients hash it unchanged. Each of
+these two forms is called a "spelling". If they differ, the hash ends with a second `$StoredKey:ServerKey`, for the
+unchanged spelling.
 
 A request or command that sets a password has a pair: the SCRAM-SHA-256 hash, a space and the SCRAM-SHA-512 hash.
 Older clients and clusters below feature level 9 have only the first.

@@ -107,6 +107,7 @@ def on_removed(core: RaftCore, now_ns: int, removed: Removed) -> None:
     if removed.index > core.membership_index or core.replica not in core.membership:
         core.removed = True
         core.election_ns = None
+        # `candidate` is the election phase: "pre", "real", or "" for none. A pre-vote leaves the role FOLLOWER.
         if core.role is Role.FOLLOWER and core.candidate:
             core.candidate = ""  # abandons its pre-vote
 
@@ -114,6 +115,7 @@ def on_removed(core: RaftCore, now_ns: int, removed: Removed) -> None:
 def _append(core: RaftCore, now_ns: int, membership: Membership) -> int:
     index = core.log.last_index + 1
     former = core.membership
+    # The entry has no records, so its record count is 0 and the log's offset does not advance.
     entry = Entry(index, core.term, KIND_MEMBERSHIP, core.log.last_offset, 0, membership.encode())
     leader.append(core, now_ns, [entry])
     core.memberships.append((index, membership))

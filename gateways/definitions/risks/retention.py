@@ -2,6 +2,8 @@
 
 The `Plan` has the cluster's state `before` and `after` the file. Each finding is a `Note` about a *place*: the
 path of a queue, topic or other item in the file. A *kept* topic or subscription exists in both states.
+
+`Usage` has what the running cluster reports, such as how many stored messages each change would remove.
 """
 
 from __future__ import annotations
@@ -44,7 +46,7 @@ def lost_messages(plan: Plan, usage: Usage) -> Iterator[Note]:
 
 def _stored_messages(before: State, usage: Usage) -> Iterator[Note]:
     """Report the largest loss of stored messages for each queue and topic."""
-    worst = {}
+    worst = {}  # maps each place to the text of its note
     # A larger loss comes later, and so overwrites a smaller one.
     for effect in sorted(usage.effects, key=lambda effect: effect.removed or 0):
         place = before.names.place_of(f"{effect.kind}s", effect.name)

@@ -44,6 +44,7 @@ async def _import(session: Session, request: ImportDefinitions, compressed: byte
     decompress = zlib.decompressobj().decompress
     vhost = admin.hosts.of(admin.names.name).vhost
     try:
+        # Decompress at most one byte over the limit, which is enough for the parser to refuse a larger file.
         definitions = await node.tasks.offload(
             "definitions", lambda: parse_definitions(decompress(compressed, FILE_BYTES_MAX + 1), vhost)
         )
@@ -109,10 +110,10 @@ async def _preview(broker: BrokerSession, request: Request) -> Preview | dict[st
             return await previews.of_cluster_settings(values, reset)
         case ChangeRights(user=user, namespace=namespace, group=group, remove=remove):
             # Only rules for consumer groups affect other users, so the other rights stay empty.
-            grant = Grant(namespace, (), (), (), group=group)
+            grant = Grant(namespace, read=(), write=(), configure=(), group=group)
             return {"effects": broker.permissions.effects_on_others(user, grant, remove, everything=False)}
         case RevokePermissions(user=user, namespace=namespace, everything=everything):
-            grant = Grant(namespace, (), (), ())
+            grant = Grant(namespace, read=(), write=(), configure=())
             return {
                 "effects": broker.permissions.effects_on_others(user, grant, remove=True, everything=everything)
             }

@@ -20,7 +20,9 @@ class SessionOverview(GuardedService):
         """Return the queues, topics and groups that the user could also list."""
         guard = self._guard
         guard.require_login()
-        renames = guard.names.prefix or guard.names.escapes  # whether the client's names differ from stored ones
+        # The client's names differ from the keys if its namespace adds a prefix, or if it is confined to the
+        # default namespace, where a name that looks like another namespace's key is escaped.
+        renames = guard.names.prefix or guard.names.escapes
         if guard.unrestricted and not renames:
             return self._broker.overview.get()
         return spawn(self._broker.tasks, "broker/overview", self._visible())
@@ -78,6 +80,7 @@ class SessionOverview(GuardedService):
                 topics = [names.unqualify(topic) for topic in group.topics]
                 offsets = [replace(row, topic=names.unqualify(row.topic)) for row in group.offsets]
                 groups.append(replace(group, name=names.unqualify(group.name), topics=topics, offsets=offsets))
+        # Drop `traffic`, which has figures for all destinations, including the hidden ones.
         return replace(overview, destinations=destinations, groups=groups, traffic={})
 
     def _localize(self, destination: Destination) -> Destination:

@@ -28,6 +28,7 @@ from replication.machine.interface import Steps
 def save_definitions(catalogue: Catalogue) -> SavedState:
     keys = catalogue.keys  # Redis strings from older releases stay here until they move to their own Raft group
     strings = [StringEntry(name, value, keys.deadlines.get(name)) for name, value in keys.strings.items()]
+    # `with_loading=False` leaves out the topics that are still being restored, whose data is incomplete.
     entries = chain(encoded_entries(catalogue, with_loading=False), map(encode_entry, strings))
 
     def steps() -> Steps[tuple[bytes, int]]:
@@ -71,6 +72,7 @@ def save_offsets(state: CoordinatorState, committed: Committed) -> SavedState:
         count = 0
         for name in store.names():
             for topic_id in store.topic_ids(name):
+                # `pending` includes the placeholders for start offsets that have not been looked up yet.
                 stored = stored_offsets(store, name, [topic_id], pending=True)
                 offsets = [(row.partition, row.offset, row.leader_epoch, row.metadata) for row in stored]
                 is_native = not store.expires(name)  # only the offsets of pure Kafka groups expire
@@ -88,7 +90,7 @@ def save_strings(replica: StringReplica, key_of: Callable[[str], str]) -> SavedS
     def steps() -> Steps[tuple[bytes, int]]:
         buckets = []
         count = 0
-        for _, values in index.scan(0):
+        for _, values in index.scan(first=0):  # one hash bucket at a time
             # A large value stays in the log, and is saved as its offset there. A small one has the offset 0, and
             # is saved as its data.
             rows = [

@@ -18,7 +18,7 @@ from plait.wire.errors import LimitReached
 from replication.runtime.environment import NS_PER_MS, Clock
 
 MEMBER_BYTES = 1_500
-"""What a member costs without its topic names. With `LIMITS.profiles_bytes`, this bounds the table."""
+"""The memory that a member takes without its topic names. All members may take `LIMITS.profiles_bytes`."""
 TOPIC_OVERHEAD_BYTES = 100
 SWEEP_MS = 10_000
 """The least time between two searches of all groups for expired members."""
@@ -30,6 +30,7 @@ Reading all would make each fetch on a large topic expensive.
 
 class ShareMember(Struct, frozen=True):
     member: str
+    """The member id."""
     epoch: int
     client: str
     host: str
@@ -98,7 +99,7 @@ class ShareMembers:
         """Add or renew a member, or remove it for a negative epoch. Raises StaleGeneration or LimitReached."""
         now_ns = self._clock.monotonic_ns()
         if now_ns >= self._swept_ns + SWEEP_MS * NS_PER_MS:
-            self.names()  # removes the expired members of all groups
+            self.names()  # called only for its side effect, which removes the expired members of all groups
         group = self._current(name)
         before = group.members.get(member.member)
         if member.epoch < 0:

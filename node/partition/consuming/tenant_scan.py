@@ -3,8 +3,8 @@
 Nothing of this is replicated. So a change of `fair_by` applies to the stored messages, and followers pay nothing.
 In exchange, a new leader reads its backlog once. Records that it has not read yet wait behind the others.
 
-A tenant is a name in each message, at the place that `fair_by` gives. Tenants take turns
-(node/delivery/fairness/).
+Each message belongs to a tenant, such as a customer. The setting `fair_by` says which part of a message names its
+tenant. A fair subscription lets the tenants take turns (node/delivery/fairness/).
 
 The scan fills an index of each record's tenant, stored as runs of consecutive records. Indexed records are then
 "listed" in their tenants' backlogs, and a "sweep" removes settled ones from the index. All three happen in small
@@ -127,6 +127,7 @@ class TenantScan:
     def stop(self) -> None:
         self._is_stopped = True
         self._shared.set_fair_order(None)
+        # Freeing a large index at once would block the event loop. Free one chunk now, and the rest in a task.
         garbage = self._index.runs.take_garbage()
         free_chunk(garbage)
         if garbage:
@@ -167,7 +168,7 @@ class TenantScan:
 
     def _reached_limit(self) -> str:
         runs = len(self._index.runs)
-        if runs < TIGHT_MEMORY_RUNS_MAX:  # below the lowest of the limits
+        if runs < TIGHT_MEMORY_RUNS_MAX:  # the lowest limit, even for tenants, since each has at least one run
             return ""
         if self._backlogs.tenant_count >= TENANTS_MAX:
             return f"{TENANTS_MAX:,} tenants have messages waiting"
@@ -187,7 +188,9 @@ class TenantScan:
         index = self._index
         if index.end >= self._scan_end():
             return False
-        index.end, _ = index.next_unsettled(max(index.end, self._state.tier.end))
+        first_local = self._state.tier.end  # earlier records are only in the archive
+        first_unsettled, _ = index.next_unsettled(max(index.end, first_local))
+        index.end = first_unsettled
         return index.end < self._scan_end() and not self.limit()
 
     def _has_work(self) -> bool:

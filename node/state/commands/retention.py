@@ -6,7 +6,8 @@ The leader chooses what to remove (node/partition/retention/). Every replica enf
 - With tiered storage, records leave the local disks only if the *archive*, an object store, has them without a
   gap. `state.tier` lists the *spans*, the offset ranges that the archive has.
 
-Each handler takes (state, lease id, log time, *arguments), and `since` is its feature level; see declaration.py.
+Each handler takes (state, lease id, log time, *arguments). `@command` gives its number in the log, the feature
+level that it needs (`since`), and how much of a log entry's work budget it uses (`cost`); see declaration.py.
 """
 
 from __future__ import annotations
@@ -43,6 +44,7 @@ def tier(state: State, _: int, log_time_ms: int, encoded: bytes, /) -> None:
     offer = msgpack.decode(encoded, type=Offer)
     if state.is_queue or offer.version != state.tier.version:
         return
+    # Work out the tier that accepting the offer would give, and adopt it only if it is valid.
     new = state.tier.accepting(offer).trimmed(state.start_offset)
     if new.end <= state.next_offset and not new.has_gap():
         state.tier = new

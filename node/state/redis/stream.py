@@ -159,6 +159,7 @@ class StreamState:
             # A request names a predecessor only if the node sent it while an earlier one was still in flight. The
             # node may then retry the earlier ones, so their outcomes are kept. Otherwise they are dropped.
             earlier = self.recent_requests(incarnation) if predecessor else ()
+            # An XADD's outcome is its new ID (in `runs`), or the reason why it stored nothing (in `skipped`).
             outcomes = Stamp(stamp.runs, [incarnation, number], stamp.skipped)
             node = incarnation >> NODE_BITS
             marks.requests[node] = [*earlier, outcomes][-REQUESTS_KEPT:]
@@ -197,7 +198,8 @@ class StreamState:
             assert trim.max_length is not None, "a trim has a length or an ID"
             excess_entries = self.length - later_entries - trim.max_length
             before = self._offset_after_oldest(excess_entries)
-        if trim.limit:
+        # From here on, `before` is the proposed start offset, which the trim's options may lower.
+        if trim.limit:  # Redis's LIMIT: the most entries to remove
             before = min(before, self._offset_after_oldest(trim.limit))
         if trim.approximate and before < end:
             before -= before % BLOCK_ENTRIES
@@ -220,7 +222,8 @@ class StreamState:
         if entries <= 0:
             return self._log.start_offset
         for first, last in self.live(0, self._log.next_offset):
-            if entries <= last - first:
+            range_entries = last - first + 1
+            if entries < range_entries:
                 return first + entries
-            entries -= last - first + 1
+            entries -= range_entries
         return self._log.last_stable_offset

@@ -53,7 +53,7 @@ def measure_quota(folder: Path, scale: float) -> Iterator[Measurement]:
         for label in rounds:
             limit = FLOODS[label]
             has_flood = limit != NO_FLOOD
-            admin.set_quota("user", "flood", publish_bytes_per_s=limit or None)
+            admin.set_quota("user", "flood", publish_bytes_per_s=limit if has_flood else None)
             flooded = admin.topic("flood")
             with _flooding(broker.address, password, has_flood):
                 began_s = time.perf_counter()
@@ -88,7 +88,8 @@ async def _p99_ms(address: str, password: str, count: int) -> float:
             latencies_s.append(time.perf_counter() - began_s)
             await anyio.sleep(INTERVAL_S)
     percentiles_s = quantiles(latencies_s[1:], n=100)  # the first publish only warms up
-    return percentiles_s[-1] * 1_000
+    p99_s = percentiles_s[-1]  # `quantiles` returns the 1st to the 99th
+    return p99_s * 1_000
 
 
 @contextmanager
@@ -101,7 +102,7 @@ def _flooding(address: str, password: str, is_on: bool) -> Iterator[None]:
     with subprocess.Popen(command, stdout=subprocess.PIPE, env=variables) as process:
         try:
             assert process.stdout is not None, "the process was opened with a pipe"
-            process.stdout.readline()
+            process.stdout.readline()  # waits until `_flood` prints "connected"
             time.sleep(WARM_UP_S)
             yield
             if process.poll() is not None:

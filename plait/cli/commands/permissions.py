@@ -146,7 +146,8 @@ def print_users(users: Sequence[Mapping[str, Any]]) -> None:
     """Print one row for each user and namespace."""
     rows = []
     for user in users:
-        user_cells = {**user, "login": user.get("login"), "tags": ", ".join(user.get("tags", ())) or None}
+        tags = ", ".join(user.get("tags", ())) or None
+        user_cells = {**user, "login": user.get("login"), "tags": tags}  # `user` may lack either field
         if not user["permissions"]:
             rows.append(user_cells)
         for row in _rows(user["permissions"]):

@@ -182,6 +182,7 @@ def print_page(
         return
     if not messages:
         print_line("no matching messages" if cursor is None else "no matching messages so far")
+        # A newest-first scan ignores everything after the first message whose timestamp reaches --until.
         if flags.order == "newest" and flags.until and cursor is None:
             print_line("if timestamps are out of order, try --order oldest, which does not stop at a later one")
     elif flags.full:

@@ -63,12 +63,12 @@ class StreamLog:
         AMQP has no request for them, so this consumes the first message and the last chunk (RabbitMQ's storage
         unit).
         """
-        probes = {}
+        probes = {}  # all are started before any is awaited, so that they run concurrently
         for partition in partitions:
             counts = self._connection.inspect(partition.name)
             if counts is not None:
-                first = _Reader(self._connection, partition.name, "first", 1)
-                last = _Reader(self._connection, partition.name, "last", CHUNK_MESSAGES_MAX)
+                first = _Reader(self._connection, partition.name, "first", prefetch=1)
+                last = _Reader(self._connection, partition.name, "last", prefetch=CHUNK_MESSAGES_MAX)
                 probes[partition] = first, last, counts.message_count
         began_s = time.monotonic()
         return {partition: self._await_bounds(*probe, began_s) for partition, probe in probes.items()}
@@ -129,7 +129,8 @@ class StreamLog:
         for delivery in deliveries:
             offset = _offset(delivery)
             if offset > chunk.end and start is None:
-                start = self.bounds([partition]).get(partition, Bounds(offset, offset)).start
+                bounds = self.bounds([partition]).get(partition)  # None if the stream no longer exists
+                start = offset if bounds is None else bounds.start
                 chunk.is_out_of_range = start > chunk.end  # the next wanted message has been deleted
             if chunk.is_out_of_range:
                 break

@@ -106,7 +106,8 @@ def _pending_changes(key: bytes, name: bytes, group: Group, old: Group, copied_i
             claims[pending.consumer, pending.deliveries, idle_ms].append(format_id(entry_id))
     for (consumer, deliveries, idle_ms), entry_ids in claims.items():
         for part in in_parts(entry_ids):
-            # An entry that was released with XNACK has no consumer, and a negative idle time.
+            # Redis lists an entry that was released with XNACK with no consumer and a negative idle time. Such an
+            # entry is released in the target too. Any other is claimed for its consumer.
             has_consumer = consumer in group.consumers or idle_ms >= 0
             if has_consumer:
                 options = ("IDLE", idle_ms, "RETRYCOUNT", deliveries, "FORCE", "JUSTID")

@@ -37,10 +37,12 @@ function Search({ name, value }) {
 function Pager({ page: { offset, items, total } }) {
   const end = offset + items.length;
   const go = (to) => () => setQuery({ offset: to > 0 ? to : null });
+  // The URL's offset lies beyond `total` if the list has shrunk. "Previous" then leads to the last rows.
+  const previous = Math.min(offset, total) - PAGE_ROWS;
   return html`
     <footer class="row">
       <span>${items.length ? `${count(offset + 1)}–${count(end)}` : 0} of ${count(total)}</span>
-      <button class="push" disabled=${!offset} onClick=${go(Math.min(offset, total) - PAGE_ROWS)}>Previous</button>
+      <button class="push" disabled=${!offset} onClick=${go(previous)}>Previous</button>
       <button disabled=${end >= total} onClick=${go(end)}>Next</button>
     </footer>
   `;

@@ -36,10 +36,10 @@ const TABS = {
 };
 const create = creation("queue", "CreateQueue");
 const edit = editing("ChangeQueue");
-const remove = deletion(
-  ({ backlog, consumers }) =>
-    `This deletes the queue with ${about(backlog, "message")} and its bindings${consumers ? `, and ends ${plural(consumers, "consumer")}` : ""}.`,
-);
+const remove = deletion(({ backlog, consumers }) => {
+  const endsConsumers = consumers ? `, and ends ${plural(consumers, "consumer")}` : "";
+  return `This deletes the queue with ${about(backlog, "message")} and its bindings${endsConsumers}.`;
+});
 
 export const Queues = () => html`
   <${ListPage}
@@ -90,13 +90,14 @@ function Details({ path, queue, tab }) {
 
 /** A binding does not say whether its destination is a queue or a topic, so its link always leads here. */
 function RedirectIfTopic({ name }) {
-  const { data } = useResource(apiUrl(["topics", name]), { everyMs: 0 });
+  const { data } = useResource(apiUrl(["topics", name]), { everyMs: 0 }); // No polling.
   useEffect(() => {
     if (data) location.replace(href(["topics", name]));
   }, [data]);
   return null;
 }
 
+/** The page of one queue. `path` is ["queues", name]. */
 export function Queue({ path, query: { tab = "activity" } }) {
   const resource = useResource(apiUrl(path));
   // Prefer `settings.paused`, which is current. Without a quorum there are no settings, so use the overview's

@@ -5,6 +5,9 @@ name. Creating, deleting or expiring a topic needs configure.
 
 In this file, `name` is what the client calls a string or topic. The variable `key` is not a Redis key, but that
 name with its namespace. The session's `Guard` makes it, and checks the user's rights.
+
+The rights "any" and "use" both follow from any permission on a name. They differ in that an ACL that denies
+Describe takes away "any", which hides the name from lists, but leaves "use".
 """
 
 from __future__ import annotations
@@ -73,7 +76,7 @@ class SessionKeys(GuardedService):
                 if action not in ("get", "stat"):
                     guard.require("write", key)
                 if action == "delete":
-                    guard.check_acl("topic", "delete", key)
+                    guard.check_acl("topic", "delete", key)  # raises only if a Kafka ACL denies it
                 if returns_value or compares_value:
                     guard.require("read", key)
         self._broker.strings.check(self._with_namespace(operation))
