@@ -146,8 +146,10 @@ def _topic_entry(topic: Topic, owner: str) -> TopicEntry:
     dead_letter_settings = ("dead_letter", "dead_letter_exchange", "dead_letter_routing_key")
     # `topic.declared` lacks what policies have set, which `overlay.sources` lists. If a policy has set any of the
     # dead-letter settings, save the values in effect too.
-    if isinstance(entry, QueueEntry) and topic.overlay and topic.overlay.sources.keys() & dead_letter_settings:
-        entry.policy_dead_letter = {name: getattr(topic.settings, name) for name in dead_letter_settings}
+    if isinstance(entry, QueueEntry) and topic.overlay:
+        set_by_policy = topic.overlay.sources.keys() & dead_letter_settings
+        if set_by_policy:
+            entry.policy_dead_letter = {name: getattr(topic.settings, name) for name in dead_letter_settings}
     return entry
 
 
@@ -254,7 +256,8 @@ def restore_commands(entry: Entry, catalogue: Catalogue, now_ms: int, avoid: lis
             ]
             if entry.namespace:
                 commands.append(SetDefaultNamespace(name, check_namespace(entry.namespace), now_ms))
-            if entry.is_paired is True:  # both hashes are of one password, so they are set together
+            # `is_paired` is True or UNSET. If it is True, both hashes are of one password, and are set together.
+            if entry.is_paired is True:
                 pair = join_pair(password_hash, entry.password_sha512)
                 commands.append(PutAccount(name, pair, keep_password=False, tags=tags, log_time_ms=now_ms))
             elif entry.password_sha512:
@@ -297,7 +300,7 @@ def restore_commands(entry: Entry, catalogue: Catalogue, now_ms: int, avoid: lis
                 ]
             bind = Bind(host, source, to, destination, routing_key, arguments, now_ms)
             return [bind, *_attribute_commands(host, source, destination, attributes, now_ms)]
-    return []
+    return []  # a user or issuer that exists already, or a kind of entry that gets no command here
 
 
 def _permission_commands(entry: PermissionEntry, base: SetPermissions, now_ms: int) -> list[Command]:

@@ -680,7 +680,7 @@ class Catalogue:
                 self._topics.mark(topic, topic.restore._replace(source=""))  # no source means that it is loaded
             elif not topic.is_loading and command.resumes_expiry:
                 self._bump_version(command.log_time_ms)
-                self._topics.mark(topic, None)
+                self._topics.mark(topic, None)  # clears the restore state, so that expiry resumes
                 if topic.restore.deadline_ms:  # the topic is a Redis key with a TTL
                     self.keys.deadlines.setdefault(topic.name, topic.restore.deadline_ms)
 
@@ -734,6 +734,7 @@ class Catalogue:
 
     def _new_groups(self, existing: Sequence[int], settings: Settings, command: _AddsGroups) -> tuple[int, ...]:
         """Allocate and place the groups that a topic lacks."""
+        # Use what `prepare` has placed for this command, unless the feature level has changed since.
         assignments = self._prepared_assignments.pop((self.applied_index, self.features_used), None)
         if assignments is None:
             assignments = run_steps(self._place(existing, settings, command))
@@ -749,6 +750,7 @@ class Catalogue:
         """
         avoid = [] if isinstance(command, Bootstrap) else command.avoid
         groups = self._topics.next_groups(settings.partitions - len(existing))
+        # If no node is active, the hosts' first shards take the partitions, whatever their state.
         active = [node for node in self.nodes() if node.state == "active"] or self.hosts()
         loads = {load.node: load for load in self._assignments.node_loads(active)}
         for node in active:
@@ -786,7 +788,8 @@ class Catalogue:
         needed = feature_to_apply(command)
         check_features(needed, self.features_supported)
         has_level_7 = self.features >= LEVEL_7
-        changed_topic_id = self.subscriptions.apply(command, self.version + 1, self.consumer_is_live, has_level_7)
+        next_version = self.version + 1  # the version after this command, if it changes anything
+        changed_topic_id = self.subscriptions.apply(command, next_version, self.consumer_is_live, has_level_7)
         if changed_topic_id:  # 0 if nothing changed
             self._bump_version(command.log_time_ms)
             self.features_used = max(self.features_used, needed)
@@ -872,7 +875,7 @@ class Catalogue:
         if isinstance(command, RequestMove):  # from an administrator
             check_features(feature_to_apply(command), self.features)
             changed = assignment.on_request(places, command.replicas)
-        elif isinstance(command, ExplainedMove):
+        elif isinstance(command, ExplainedMove):  # from the controller, with its reason
             check_features(feature_to_apply(command), self.features)
             changed = assignment.reassigned(places, reason=command.reason)
         else:

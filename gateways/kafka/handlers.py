@@ -75,9 +75,9 @@ _DECLARED: Handlers = {
 
 
 def _wrap(name: str, handler: Handler) -> Handler:
-    if name.startswith(LISTING_PREFIXES):
+    if name.startswith(LISTING_PREFIXES):  # encode the response in steps, so that the event loop is not blocked
         return partial(answer_paced, handler)
-    if name in REDIRECTED:
+    if name in REDIRECTED:  # if this host is slow, such a request may be refused to move its client elsewhere
         return partial(redirect_or_answer, handler)
     return handler
 

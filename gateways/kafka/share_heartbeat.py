@@ -22,6 +22,7 @@ Clients cannot acknowledge the records of a partition that they lose, and each m
 shift the partitions of all the others.
 """
 _REASONS = {"inconsistent_protocol": Code.GROUP_ID_NOT_FOUND}
+"""Maps an error's `reason` to its Kafka code, where that differs from the code for a classic group."""
 
 
 class _LastHeartbeat:

@@ -118,8 +118,8 @@ class CoordinatorRegistry:
             self._partition_count,
             lambda *marker: self.send_marker(*marker),  # looked up late, because startup replaces it
             self._find_topic,
-            lambda: self._catalogue.features >= LEVEL_7,
-            self._clock_status,
+            has_level_7=lambda: self._catalogue.features >= LEVEL_7,
+            clock_status=self._clock_status,
             configs_of=self._catalogue.definitions.group_configs.of,
             has_level_9=lambda: self._catalogue.features >= LEVEL_9,
         )

@@ -152,8 +152,8 @@ def choose_successor(
 
     def rank(follower: FollowerStatus) -> tuple[int, ...]:
         return (
-            not follower.caught_up,
-            follower.has_backlog,
+            not follower.caught_up,  # False sorts first
+            follower.has_backlog,  # whether committed entries have yet to be sent to it
             wait_ms(follower.node),
             offers.get(follower.node, 0),
             follower.node,

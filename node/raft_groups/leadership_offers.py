@@ -140,6 +140,7 @@ class LeadershipOffers:
             raise BadRequest(f"unknown request {head!r:.60} on channel {CHANNEL}; nothing was done")
         if not self._is_serving():
             return resolved(OfferAnswer(accepts=False).to_response())
+        # Decline if, within the last hold period, this node could not reach a node that others could.
         if self._outages.lacked_link_since(self._clock.monotonic_ns() - self._hold_ns):
             return resolved(OfferAnswer(accepts=False).to_response())
         uptime_ms = (self._clock.monotonic_ns() - self._started_ns) // NS_PER_MS

@@ -224,6 +224,7 @@ class TieredLog:
         return _Place(span, extents, index)
 
     def _source(self, place: _Place, index: int) -> Source:
+        # Batches below `restored_end` come from a restore, so their download resets their Kafka leader epochs.
         return Source(place.span.cluster_id, place.extents[index], self._state.tier.restored_end)
 
 

@@ -5,8 +5,11 @@ batch names the one before it, and the leader refuses it unless it has accepted 
 refused one are refused too, and the sender resends them together.
 
 A batch's promise is *abandoned* when its client disconnects. A batch is *unacknowledged* if its client expects no
-response, as with Kafka's acks=0. Such batches wait without a time limit while their client is connected. Once
-abandoned, they fail at their deadline, unless the partition is still storing some and the node has free memory.
+response, as with Kafka's acks=0. An unacknowledged batch ignores its deadline while its client is connected. It
+also does so while the partition has recently stored another of that client's batches and the node has free memory.
+
+The gateway passes a `FlowControl` with each batch. Calling its `on_wait` lets the gateway slow the client down
+while the batch waits.
 """
 
 from __future__ import annotations
@@ -76,7 +79,10 @@ class _Sender(Actor):
         self._send()
 
     def handle(self, messages: list[Any]) -> None:
-        """Resend after a refusal, or fail everything if the oldest batch cannot wait any longer."""
+        """Resend after a refusal, or fail everything if the oldest batch cannot wait any longer.
+
+        `_wait` triggers this with an alarm or an empty message.
+        """
         refusal = self._refusal
         self._refusal = None
         if refusal is not None and self._unsent and self._gives_up(self._unsent[0], refusal):

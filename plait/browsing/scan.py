@@ -109,7 +109,8 @@ async def scan(
         after = format_positions(query.order, topic_id, [reached.get(number, _UNOPENED) for number in numbers])
     scanned = sum(scanner.scanned for scanner in ordered)
     remaining = sum(scanner.remaining for scanner in ordered)
-    # The tail cursor has a position for each partition, also for those that earlier pages have finished.
+    # The tail cursor has a position for each partition. One that this page has not opened gets the value of
+    # _UNOPENED, so that the first "tail" request starts at its end.
     followed = range(partitions) if query.partition is None else numbers
     tail = format_positions("tail", topic_id, [(ends.get(number, OFFSET_MAX), UNREAD) for number in followed])
     return ScanPage(messages, after, scanned, remaining, tail, left_out)

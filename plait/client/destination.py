@@ -149,7 +149,7 @@ class Destination:
         if accumulator.is_full:
             await accumulator.wait_for_space()
         batch, insertion_index = accumulator.add(data, key, pairs, timestamp_ms, partition)
-        batch.awaited = True
+        batch.awaited = True  # this call raises the batch's error, so no later call needs to
         accumulator.send_soon(batch)
         # Wait without raising first, so that this record's own error takes precedence over the batch's.
         await batch.future.wait_done()

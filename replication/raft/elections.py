@@ -79,7 +79,7 @@ def may_campaign(core: RaftCore) -> bool:
 
     A voter removed by an uncommitted change still qualifies, since it may hold the only copy of that change.
     """
-    if core.damaged or core.installing is not None or core.removed:
+    if core.damaged or core.installing is not None or core.removed:  # `installing` is a snapshot in progress
         return False
     if core.membership.is_voter(core.replica):
         return True
@@ -194,6 +194,7 @@ def _has_active_leader(core: RaftCore, now_ns: int, request: VoteRequest) -> boo
     """Return whether a leader other than the candidate is active, which makes an election unnecessary."""
     if request.transfer or core.leader in (0, request.source):
         return False
+    # An idle group that is `asleep` sends no heartbeats, so its leader's silence means nothing.
     if core.role is Role.LEADER or core.asleep:
         return True
     return now_ns - core.heard_ns < core.settings.election_ms * NS_PER_MS

@@ -74,6 +74,7 @@ def grant_of(session: BrokerSession, namespace: str, permission: Permission) -> 
         if expression_of(stored) == expression:
             rules[right] = stored
         else:
+            # From feature level 8 on, a rule keeps the expression's exact text. Older nodes need it simplified.
             rules[right] = rules_of(expression, as_given=session.topology.features >= LEVEL_8)
     # Monitoring users often have a permission that matches nothing, which only admits them to the virtual host.
     # Plait stores no permission without rules, so they get NO_NAME, a rule that gives no right on any name.

@@ -158,7 +158,7 @@ class Receiver(BrokerService):
         name, subscription, source, partition = target
         try:
             check_features(LEVEL_6, self._catalogue.features)
-            if action == "hide" and self._catalogue.features < LEVEL_7:
+            if action == "hide" and self._catalogue.features < LEVEL_7:  # older nodes do not know "hide"
                 action = "extend" if span_ms else "return"
             command = settle_command(subscription, action, span_ms, items, text)
         except PlaitError as error:
@@ -313,13 +313,15 @@ class _Request:
             await first_answer.wait()
         else:
             await self._wait_for_answers(list(calls.values()))
-        calls = {partition: call for partition, call in calls.items() if call.done}
+        finished = {partition: call for partition, call in calls.items() if call.done}
         self._abandon_calls()
-        # If any partition has answered, go on without those that are unavailable. Otherwise `result` raises.
-        if any(call.value is not None for call in calls.values()):
-            failed = self._leave_out([partition for partition, call in calls.items() if is_transient(call.error)])
-            calls = {partition: call for partition, call in calls.items() if partition not in failed}
-        results = {partition: call.result() for partition, call in calls.items()}
+        # If any call has succeeded, go on without the partitions that are unavailable.
+        if any(call.value is not None for call in finished.values()):
+            unavailable = [partition for partition, call in finished.items() if is_transient(call.error)]
+            for partition in self._leave_out(unavailable):
+                del finished[partition]
+        # `call.result()` raises the error of any failed call that is left.
+        results = {partition: call.result() for partition, call in finished.items()}
         for partition, result in results.items():
             self._keep(partition, result)
         # If an earlier attempt's records were found, the request returns only those.

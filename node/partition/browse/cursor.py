@@ -200,6 +200,7 @@ def by_delivery(shared: SharedSubscription, cursor: Cursor, next_offset: int) ->
     # They have priority 0, so the cursor's offset applies to them only if the cursor has that priority too.
     first = max(offset, shared.window.end) if cursor_level == 0 else shared.window.end
     last = next_offset - 1
+    # Skip a reserved range that begins at `first`, and end before the next one.
     for reserved_first, reserved_last in shared.window.reserved.ranges_from(first):
         if reserved_first > first:
             last = min(last, reserved_first - 1)

@@ -20,6 +20,7 @@ app = App(name="policy", help="Manage settings by name pattern.")
 
 ApplyTo = Literal["all", "queues", "exchanges", "classic_queues", "quorum_queues", "streams"]
 _NO_CORRELATION = 0
+"""A placeholder for the correlation id, which is the first field of every request."""
 _NAME_KEYS = ("dead-letter-exchange", "dead-letter-routing-key", "alternate-exchange")
 """The keys whose values are names, which stay text even if they look like numbers."""
 

@@ -67,7 +67,7 @@ class Comparison:
                 elif original is not None:  # only the source has this offset
                     if not tolerates_missing:
                         return f"the copy lacks the record at offset {original.offset}"
-                    only_in_copy.pop(original.key, None)
+                    only_in_copy.pop(original.key, None)  # the source still has a later record with this key
                 elif copy is not None:  # only the copy has it
                     if not tolerates_missing:
                         return f"only the copy has its record at offset {copy.offset}"

@@ -65,6 +65,7 @@ export function SchemaDialog({ type, values: current, fixed = {}, onlyChanges, a
   // Keep the values from when the dialog opened, because the page goes on refreshing behind it.
   const [values] = useState(current);
   const resource = useResource(OPENAPI_URL, { everyMs: 0, refreshOn: null });
+  // Show nothing while the description loads. If loading fails, `Loaded` shows the error.
   if (!resource.data) return resource.error && html`<${Dialog} ...${dialog}><${Loaded} resource=${resource} /><//>`;
   const schema = resource.data.components.schemas[type];
   const fields = fieldsOf(schema).filter(({ name }) => !(name in fixed));

@@ -1,4 +1,7 @@
-"""Requests for backup and restore: definitions, offsets and partitions. Their data travels as the payload."""
+"""Requests for backup and restore: definitions, offsets and partitions. Their data travels as the payload.
+
+`@request` takes the request's wire number and name. `U31`, `U63` and `text` limit a field's range or length.
+"""
 
 import re
 from typing import Annotated
