@@ -76,7 +76,7 @@ class Mirrors(Struct):
         """Give a name to a run. With `claim.replaces`, the run takes over from that earlier run."""
         old = self.names.get(claim.name)
         if old is not None and old.run == claim.run:  # a retry
-            self.check_run(claim.name, claim.run)
+            self.check_run(claim.name, claim.run)  # raises if the name has left the stage "following" since
             return
         if claim.replaces:
             new = replace(self.check_run(claim.name, claim.replaces), run=claim.run, epoch=epoch)
@@ -154,6 +154,7 @@ class Mirrors(Struct):
         )
 
     def to_sections(self) -> dict[str, bytes]:
+        """Encode the table for a snapshot. Each name's run has a heartbeat, so a table without any is empty."""
         return {"mirrors": msgpack.encode(self)} if self.heartbeats else {}
 
     @classmethod

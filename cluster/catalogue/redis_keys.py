@@ -1,6 +1,7 @@
 """The table of Redis keys in the catalogue, which is the cluster's replicated metadata.
 
-It has the times at which streams expire. A stream is stored as a topic. In older clusters, it has the strings too.
+The table has the times at which Redis streams expire, and in older clusters also the Redis strings. The streams
+themselves are stored as topics.
 
 From feature level 7 on, the strings move to a Raft group of their own. Strings share their names with topics and
 queues. Creating a topic or queue replaces a string of the same name.
@@ -112,8 +113,8 @@ class Keys:
         """Rename the strings that a namespace's registration or deletion would hide.
 
         All strings are in the default namespace. While the namespace `shop` is registered, the name `shop.a`
-        belongs to it, so a string of that name is stored with the prefix ESCAPE. A name that already begins with
-        ESCAPE gets one more, which is why the search ignores them all, but a rename adds or removes only one.
+        belongs to it, so a string of that name is stored with the prefix ESCAPE, as `/shop.a`. To keep the two
+        apart, a string that is already named `/shop.a` becomes `//shop.a`. The namespace's deletion reverses this.
         """
         names = [name for name in self.strings if name.lstrip(ESCAPE).startswith(f"{namespace}.")]
         moved = [(name, self.strings[name], self.deadlines.get(name, inf)) for name in names]
@@ -199,7 +200,7 @@ class Keys:
         for node, incarnation, number, matched, previous in outcomes:
             self._outcomes[node, incarnation, number] = KeyOutcome(matched, previous)
         self._forgotten: dict[int, list[int]] = forgotten
-        """By node, the highest [incarnation, number] whose outcome was dropped."""
+        """Maps each node to the highest [incarnation, number] of its requests whose outcomes were dropped."""
         self._strings_bytes = sum(_size_bytes(name, value) for name, value in strings.items())
         self._outcomes_bytes = sum(_size_bytes("", outcome.previous) for outcome in self._outcomes.values())
 

@@ -31,7 +31,10 @@ class _Occurrences(NamedTuple):
     positions: int
     """Where an atom or a lookaround matches."""
     width: int
-    """How many characters it consumes: 1, or 0 for an assertion."""
+    """How many characters it consumes: 1, or 0 for an assertion.
+
+    An atom that does not occur in the name also has 0. That is harmless, because it matches nowhere.
+    """
 
 
 class Positions:
@@ -108,7 +111,7 @@ class Positions:
         return reached
 
     def _width(self, part: Part) -> float:
-        """Return how many characters a part takes in this name, or NaN if that varies.
+        """Return how many characters each match of a part takes, or NaN if that varies.
 
         NaN propagates through the sums and products of the enclosing parts.
         """
@@ -139,7 +142,7 @@ class Positions:
     def _find_atom(self, atom: Part) -> _Occurrences:
         """Find where an atom matches. One search result covers a whole run of adjacent matches."""
         positions = 0
-        width = 0
+        width = 0  # stays 0 if the atom never occurs
         for run in _runs_of(atom.text).finditer(self._name, concurrent=False):
             start, end = run.span()
             if end > start:

@@ -84,7 +84,7 @@ class PatternSet:
         for text, patterns in self._by_text.items():
             possible = [position for position, name in enumerate(names) if text in name]
             for index, pattern in patterns:
-                # `() + only_this` is `only_this` itself, so names with no other match share this one tuple.
+                # Built once, which saves a tuple for each name's first match: `() + only_this` copies nothing.
                 only_this = (index,)
                 for position in possible:
                     if pattern.matches(names[position]):
@@ -108,4 +108,4 @@ def is_known_at_level_7(pattern: str) -> bool:
         # Remove the lookaround that level 7 supports. Any that remains is unsupported.
         structure = Structure(_LEVEL_7_LOOKAROUND.sub("", pattern), is_python=False)
         return not (structure.has_lookaround or structure.needs_backtracking or _BEYOND_RE2.search(pattern))
-    return False
+    return False  # the pattern could not be parsed

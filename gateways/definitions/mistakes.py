@@ -52,6 +52,7 @@ def likely_mistakes(plan: Plan) -> list[Note]:
     for place, _ in plan.actions():
         if place.kind == "permissions":
             # A rule for a consumer group reserves that group, which locks out the users without such a rule.
+            # Warn whether or not the group is in use, so the names in use (`existing`) are not needed.
             warnings += RuleChange(plan, place, existing={}).reserved_groups(only_in_use=False)
     if plan.prunes and not plan.document.owner:
         warnings += _kept_for_owners(plan)
@@ -106,9 +107,11 @@ def _check_item(plan: Plan, place: Place, item: Item) -> Iterator[str]:
 
 
 def _check_password(plan: Plan, place: Place) -> Iterator[str]:
-    given = parse_user(plan.document.items["users"].get(place))
+    body = plan.document.items["users"].get(place)  # None if the file does not list the user
+    given = parse_user(body)  # None gives a user without a password
     if not given.password_hash:
         return
+    # The `plait` command hashes the file's passwords. Version 0.3 of it chooses other salts than the stored ones.
     if not can_compare(plan.after, place.name, given.password_hash):
         yield "its password stays, because this command's hash cannot be compared with it; upgrade the command"
     old = plan.after.catalogue.accounts.old_passwords.get(place.name)

@@ -39,7 +39,9 @@ async def list_transactions(request: Request) -> Response:
             continue
         if producer_ids and transaction.producer_id not in producer_ids:
             continue
-        if body.duration_filter >= 0 and now_ms - transaction.began_ms <= body.duration_filter:
+        # The duration filter keeps only transactions that are older than it. A negative one keeps all.
+        age_ms = now_ms - transaction.began_ms
+        if body.duration_filter >= 0 and age_ms <= body.duration_filter:
             continue
         rows.append(
             {
@@ -147,7 +149,8 @@ async def _abort(request: Request, marker: Any) -> None:
     visible = await transactions.names().wait()  # the transactions that the user may list
     transaction = next((candidate for candidate in visible if candidate.producer_id == marker.producer_id), None)
     named = {(topic.name, number) for topic in marker.topics for number in topic.partition_indexes}
-    # A user who can list the transaction needs no Alter on the cluster here, unless an ACL denies it.
+    # Kafka requires the Alter right on the cluster. A user who can list the transaction has that right here by
+    # default, which means unless an ACL denies it.
     request.broker.topology.check_cluster("alter", by_default=transaction is not None)
     # The transaction must be open, and include at least one of the partitions that the marker names.
     if (

@@ -23,14 +23,15 @@ from plait.wire import errors
 
 _INIT_PRODUCER_ID_KEY = 22
 _FENCED_SINCE = {_INIT_PRODUCER_ID_KEY: 4, ADD_PARTITIONS_TO_TXN.key: 2, ADD_OFFSETS_TO_TXN.key: 2, END_TXN.key: 2}
-"""By API key, the first version that knows PRODUCER_FENCED."""
+"""Maps an API key to the first version that knows PRODUCER_FENCED."""
 PROTOCOL_2_SINCE = {PRODUCE.key: 12, END_TXN.key: 5, TXN_OFFSET_COMMIT.key: 5}
-"""By API key, the first version of protocol 2.
+"""Maps an API key to the first version that uses protocol 2.
 
-In it, Produce and TxnOffsetCommit join the transaction without a separate request, and EndTxn raises the epoch.
+In protocol 2, Produce and TxnOffsetCommit join the transaction without a separate request, and EndTxn raises the
+epoch.
 """
 ABORTABLE_SINCE = {PRODUCE.key: 11, TXN_OFFSET_COMMIT.key: 4}
-"""By API key, the first version whose writes outside a transaction get TRANSACTION_ABORTABLE."""
+"""Maps an API key to the first version whose writes outside a transaction get TRANSACTION_ABORTABLE."""
 _MEMBER_CODES = {"unknown_member": Code.UNKNOWN_MEMBER_ID, "fenced_instance": Code.FENCED_INSTANCE_ID}
 
 
@@ -54,7 +55,7 @@ async def add_partitions_to_txn(request: Request) -> Response:
     )
     codes: dict[tuple[str, int], Code] = {}
     for topic in body.v3_and_below_topics:
-        view = await _find(request, key.name, topic.name, "write")
+        view = await _find(request, key.name, topic.name, "write")  # the topic, or an error code
         codes.update({(topic.name, number): _partition_code(view, number) for number in topic.partitions})
     # `code` is the result for the partitions that have no error of their own.
     if any(codes.values()):  # Code.NONE is 0
@@ -98,7 +99,7 @@ async def txn_offset_commit(request: Request) -> Response:
     topics: list[Response] = []
     accepted: list[Response] = []  # the rows that get the result of the commit
     for topic in body.topics:
-        view = await _find(request, body.transactional_id, topic.name, "read")
+        view = await _find(request, body.transactional_id, topic.name, "read")  # the topic, or an error code
         rows = []
         for partition in topic.partitions:
             number = partition.partition_index

@@ -65,7 +65,8 @@ def reply_mode(request: Request) -> Reply:
     count = _REPLIES_TO_DROP.get(request.args[2].upper())
     if count is None:
         raise RedisError(SYNTAX)
-    if not request.may_block:  # only a command inside MULTI may not block
+    is_inside_multi = not request.may_block  # every other command is allowed to block
+    if is_inside_multi:
         raise RedisError("CLIENT REPLY is not allowed inside MULTI")
     session = request.session
     if count == 0:  # ON
@@ -111,8 +112,8 @@ def kill(request: Request) -> Reply:
     selection = _Selection(me.login.principal.user, kind, client_ids)
     kills_me = not skip_me and selection.has(me)
 
-    def count(killed: list[int]) -> int:
-        total = sum(killed)
+    def count(killed_per_shard: list[int]) -> int:
+        total = sum(killed_per_shard)
         # `_kill` spares the caller's connection, which must get this reply before it closes.
         if kills_me:
             me.close_after_responses()

@@ -73,8 +73,8 @@ class BrokerTransactions(BrokerService):
     async def new_producer_id(self, user: str) -> int:
         """Allocate a producer id that only `user` may use.
 
-        Below feature level 7, the id is bound to no user. Older coordinators keep the producer id when another
-        user takes over a transactional id, and that user could not use a bound one.
+        Below feature level 7, any user may use it. That is because an older coordinator keeps the producer id when
+        another user takes over a transactional id, and an id bound to the first user would lock the second out.
         """
         producer_id, _ = await self._metadata.new_producer()
         return bind_producer_id(producer_id, user) if self._catalogue.features >= LEVEL_7 else producer_id

@@ -151,7 +151,7 @@ class AttributeIndex:
             self.records += last - first + 1
         else:
             self._orderings.assign(first, last, None)
-        # Then correct `records` for the overwritten runs, and put their message groups back.
+        # Then subtract the overwritten runs, which `records` counted before, and put their message groups back.
         for low, high, ordering in before:
             self.records -= high - low + 1
             if ordering.group:
@@ -216,7 +216,7 @@ class AttributeIndex:
             if self.chunk_end(first, budget) <= last:
                 return None
             for low, high, ordering in self._orderings.within(first, last):
-                budget -= high - low + 1 if ordering.group else 1
+                budget -= (high - low + 1) if ordering.group else 1
                 if budget >= 0:
                     subset._add(low, high, ordering)
             for low, high, when_ms in self.schedule.within(first, last):

@@ -38,10 +38,12 @@ class CpuMeter:
 
     def take_percent(self) -> int:
         """Return how much of a core this node has used since the last call."""
-        elapsed_ns = self._environment.clock.monotonic_ns() - self.sampled_ns
-        worked_ns = self._environment.cpu_ns() - self._used_ns
-        self.sampled_ns += elapsed_ns
-        self._used_ns += worked_ns
+        now_ns = self._environment.clock.monotonic_ns()
+        used_ns = self._environment.cpu_ns()
+        elapsed_ns = now_ns - self.sampled_ns
+        worked_ns = used_ns - self._used_ns
+        self.sampled_ns = now_ns
+        self._used_ns = used_ns
         return 100 * worked_ns // max(1, elapsed_ns)
 
 
@@ -52,7 +54,7 @@ class CpuUse:
         self._peers = peers
         self._meter = CpuMeter(peers.environment)
         self.percent = 0
-        self._full_windows = 0
+        self._full_windows = 0  # how many windows in a row have reached OVERLOADED_PERCENT
         peers.serve(CHANNEL, self._serve)
 
     @property

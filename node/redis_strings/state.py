@@ -73,7 +73,9 @@ class StringState:
         self.log_time_ms = 0
         self.next_offset = 1
         self.is_written = False
-        """Whether a client has written. From then on, imports of an older release's strings are ignored."""
+        """Whether a client has written. From then on, *imports* are ignored: the commands that bring in the
+        strings that an older release stored in the cluster's metadata.
+        """
         self.pinned: OrderedDict[int, tuple[int, int]] = OrderedDict()
         """Maps a pinned value's offset to (when the pin ends, the bytes to free then).
 
@@ -126,7 +128,7 @@ class StringState:
 
     def _run(self, command: Command, unused: dict[int, int]) -> Outcomes:
         now_ms = self.log_time_ms
-        request = command.request
+        request = command.request  # None for the leader's own commands, such as an expiry
         if request is not None:
             recorded = self._results.result(request)
             if recorded is not None:  # a retry
@@ -146,7 +148,10 @@ class StringState:
     def _outcomes(
         self, operations: Sequence[Operation], now_ms: int, unused: dict[int, int], pins: bool = False
     ) -> Outcomes:
-        """Run operations in order, until the returned values fill a page. `pins` keeps those values readable."""
+        """Run operations in order, until the returned values fill a page. `pins` keeps those values readable.
+
+        `unused` has the staged values that no operation has stored yet; see `apply_command`.
+        """
         outcomes = Outcomes(now_ms, [])
         size_bytes = 0
         for operation in operations:

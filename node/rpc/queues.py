@@ -57,9 +57,10 @@ class QueueCountsRpc(PartitionRead[QueueCounts]):
 
 @rpc(401, HEADER, since=9, read_only=True)
 class WitnessedCountsRpc(QueueCountsRpc):
-    """Like QueueCountsRpc, from a follower that adds its replica id and Raft term.
+    """Like QueueCountsRpc, but sent by a follower, which adds its replica id and Raft term.
 
-    If the two replicas form a majority in that term, the leader needs no round of heartbeats before it reads.
+    Before it reads, a leader normally confirms its leadership with a round of heartbeats. It can skip that if the
+    follower is in its term, and the two of them form a majority.
     """
 
     replica: int
@@ -89,7 +90,7 @@ class ForecastRpc(PartitionRpc[dict[str, int]]):
 
 
 Originals = dict[str, tuple[int, str]]
-"""By deduplication id, the (offset, message id) of the first record that had it."""
+"""Maps a deduplication id to the (offset, message id) of the first record that had it."""
 
 
 @rpc(195, HEADER, since=6, read_only=True)

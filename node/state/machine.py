@@ -270,7 +270,8 @@ class PartitionState:
     def _parts(self) -> dict[str, Any]:
         """Return the optional sections of a snapshot, by name. `_snapshot` omits the empty ones.
 
-        The names are stored on disk, so some differ from those of today's attributes.
+        The names are stored on disk, so some differ from those of today's attributes. "cancelled" and
+        "lost_several" list consumers that still hold records, although they were cancelled or have lost a lease.
         """
         parts: dict[str, Any] = {
             "cancelled": {
@@ -326,7 +327,8 @@ class PartitionState:
                 "upgrade this node"
             )
         is_queue, start_offset, next_offset, log_time_ms, producers, time_index, outbox, shared, *later = fields
-        defaults: list[Any] = [ForwardDedupTable().snapshot(), [], {}]  # for fields that older versions lack
+        # Versions 2, 3 and 4 each appended one field. Use empty values for those that this snapshot lacks.
+        defaults: list[Any] = [ForwardDedupTable().snapshot(), [], {}]
         missing = defaults[len(later) :]
         forward_dedup, dedup, parts = later + missing
         state = cls(is_queue)
@@ -389,10 +391,10 @@ class PartitionState:
         header = read_header(batch)
         if header.base_offset != entry.base_offset or entry.base_offset != self.next_offset:
             raise AssertionError(f"the batch does not start at the next offset, {self.next_offset}")
-        # `producers` and `forward_dedup` recognize retries, and evict old rows as they record new ones.
-        # This flag keeps the rows of producers and forwarding nodes that may still retry.
+        # The tables `producers` and `forward_dedup` recognize retries, and evict old rows as they record new ones.
+        # Two flags of the entry limit that. `keeps_senders` spares the producers and forwarding nodes that may
+        # still retry, and `keeps_idle` spares the producers that only look idle because the clock has jumped.
         keeps_senders = (envelope.flags & KEEPS_SENDERS) != 0
-        # This one keeps the rows of producers that only look idle because the clock has jumped.
         keeps_idle = (envelope.flags & KEEPS_PRODUCERS) != 0
         if header.producer_id >= 0:
             self.producers.record(

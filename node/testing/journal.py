@@ -29,7 +29,7 @@ class Journal(Struct):
     batches: dict[tuple[int, int], Batch] = field(default_factory=dict)
     """The batches by (Raft group, first offset), oldest first.
 
-    With that key, an entry that is applied again after a restart is recorded only once.
+    An entry that is applied again after a restart has the same pair, and so is recorded only once.
     """
     forgotten: dict[str, int] = field(default_factory=dict)
     """Maps a queue or topic to the number of its records that were dropped to stay within BYTES_MAX."""
@@ -59,7 +59,10 @@ class Journal(Struct):
                 offset += batch.count
 
     def records(self, key: str, is_visible: Callable[[int, int], bool]) -> Iterator[tuple[int, Record]]:
-        """Yield (partition, record). `is_visible` gets the Raft group and first offset of each batch."""
+        """Yield (partition, record) for the queue or topic `key`.
+
+        `is_visible` gets the Raft group and first offset of each batch.
+        """
         for place, batch in list(self.batches.items()):
             if batch.key == key and not batch.is_aborted and is_visible(*place):
                 yield from ((batch.partition, record) for record in iterate(batch.data))

@@ -105,8 +105,8 @@ def _candidates(before: list[str], typed: str) -> list[tuple[str, str]]:
     # COMPLETE is the hidden command with which cyclopts lists candidates.
     reordered = move_global_flags([COMPLETE, *before, typed])
     before = reordered[1:-1]  # without COMPLETE and `typed` again
-    commands, apps, rest = app.parse_commands(before)
-    previous = rest[-1] if rest else ""
+    commands, apps, arguments = app.parse_commands(before)
+    previous = arguments[-1] if arguments else ""
     follows_flag = re.fullmatch(r"--[\w-]+", previous) is not None
     takes_value = GLOBAL_FLAGS.get(previous, True)  # any other flag is assumed to take one
     is_flag_value = follows_flag and takes_value

@@ -121,7 +121,7 @@ class ReturnPlan(Struct, frozen=True):
 class PartitionStatus(Struct):
     end: int
     copied_end: int
-    """The offset after what mirrors have stored. Clients have published the rest."""
+    """The offset after the last record that a mirror has copied. Any later records were published by clients."""
     messages: int
     """The partition's backlog."""
     plan: ReturnPlan | None
@@ -169,7 +169,7 @@ class CopiedBatch(Struct, array_like=True):
 
 
 class Page(Struct):
-    """All records that the source has from the offset `first` to before `end`."""
+    """All records that the source has in one partition, from the offset `first` up to, but excluding, `end`."""
 
     name: Text
     partition: Count

@@ -123,8 +123,9 @@ class Testing:
         await trio.sleep(RESPONSE_S)
         flags = [f"--{name.replace('_', '-')}={address}" for name, address in self._addresses.items() if address]
         if self._settings.native.endswith(":0") and not self._settings.peer:
-            # `flags` has fixed the native port. The peer port would then default to native + 1, which may be
-            # taken. To get any free peer port, pass the configured native address, which ends in ":0".
+            # The native address was configured with port 0 (any free port), and `flags` now names the port that it
+            # got. The peer port would then default to that port + 1, which may be taken. So ask for any free peer
+            # port, by reusing the configured address with its ":0".
             flags.append(f"--peer={self._settings.native}")
         self._marker.write_bytes(msgspec.msgpack.encode(self.controls.journal))
         os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:], *flags])

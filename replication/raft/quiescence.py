@@ -50,14 +50,14 @@ def mark_active(core: RaftCore, now_ns: int) -> None:
 def on_request(core: RaftCore, now_ns: int) -> None:
     """Like `mark_active`, for a leader that is about to send to every follower.
 
-    If it was quiesced, those messages replace the first heartbeat and start the idle interval. A lone request
-    then costs two rounds of messages instead of four.
+    If the leader was quiesced, the request's messages take the place of the heartbeat that waking makes due, and
+    count as the first idle one. A lone request then costs two rounds of messages instead of four.
     """
     was_asleep = core.asleep
     mark_active(core, now_ns)
     if was_asleep:
         core.heartbeat_due_ns = now_ns + core.settings.beat_ms * NS_PER_MS
-        core.idle_heartbeats = 1  # the request's messages count as the first idle heartbeat
+        core.idle_heartbeats = 1
 
 
 def wake(core: RaftCore, now_ns: int) -> None:
@@ -87,7 +87,7 @@ def node_down(core: RaftCore, now_ns: int, node: int) -> None:
             wake(core, now_ns)
         return
     if core.leader == 0 or core.membership.members().get(core.leader) != node:
-        return
+        return  # no leader is known, or it is on another node
     core.asleep = False
     core.leader = 0
     soon = now_ns + core.random.randrange(core.settings.election_ms * NS_PER_MS)

@@ -29,7 +29,9 @@ class Consumer(NamedTuple):
 async def find_all(call: Call, vhost: str | None = None) -> list[ConnectionDetails]:
     namespace = None if vhost is None else (await call.scope(vhost)).broker.names.name
     connections = await call.cluster.overview.connection_details("amqp").wait()
-    return [connection for connection in connections if namespace in (None, connection.info.namespace)]
+    return [
+        connection for connection in connections if namespace is None or connection.info.namespace == namespace
+    ]
 
 
 async def search(call: Call, vhost: str | None = None) -> object:

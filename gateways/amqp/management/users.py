@@ -131,7 +131,7 @@ async def put_permission(call: Call, vhost: str, user: str) -> Status:
     call.body(Expressions)  # all three are required
     if _is_unchecked(call, user) and await call.find_host(vhost):
         return stored(created=False)
-    with suppress(NotFound):
+    with suppress(NotFound):  # a missing user, like a missing virtual host, leads to the error below
         await call.cluster.topology.refresh().wait()
         host = call.cluster.hosts.named(vhost)
         if host:
@@ -145,4 +145,5 @@ async def delete_permission(call: Call, vhost: str, user: str) -> None:
     if _is_unchecked(call, user):
         raise BadRequest("authentication is off, so every client may do everything; turn it on to revoke rights")
     host = await call.host(vhost)
-    await call.cluster.permissions.revoke(user, Grant(host.namespace, (), (), ()), everything=True).wait()
+    in_namespace = Grant(host.namespace, (), (), ())  # with `everything`, it need not list any patterns
+    await call.cluster.permissions.revoke(user, in_namespace, everything=True).wait()

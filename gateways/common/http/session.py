@@ -42,6 +42,7 @@ class HttpSession:
 
     def __init__(self, application: Application, limits: ListenerLimits, driver: Driver) -> None:
         self.established = False
+        """Whether the head of the first request has arrived, which takes the place of a handshake."""
         self.closing = False
         self.reading_paused = False
         self.throttle_ms = 0
@@ -132,7 +133,8 @@ class HttpSession:
     def end(self, error: PlaitError) -> None:
         """Respond with the error and close.
 
-        An idle connection closes silently, or the client would take the error for its next response.
+        A connection that is idle between two requests closes silently instead. Its client would take the error for
+        the response to its next request.
         """
         if self._running is not None or self._parser.mid_request or not self.established:
             self._refuse(status_of(error), error.message)

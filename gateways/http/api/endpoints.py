@@ -39,7 +39,10 @@ MESSAGE = "messages/{partition}/{offset}"
 _HISTORY = "Get the figures of the last 30 minutes"
 
 _Row = tuple[Any, ...]
-"""One operation: (method, path, handler, summary, response type), then the type of its query or body, if any."""
+"""One operation: (method, path, handler, summary, response type), then the type of its query or body, if any.
+
+The plain `Params` has no fields, so it stands for an empty body.
+"""
 
 
 # fmt: off
@@ -156,6 +159,6 @@ _TABLE: list[_Row] = [
 ]
 # fmt: on
 
-ROUTES: Routes = {}
+ROUTES: Routes = {}  # ROUTES[path][method] is the endpoint
 for _method, _path, *_endpoint in _TABLE:
     ROUTES.setdefault(_path, {})[_method] = Endpoint(*_endpoint)

@@ -164,7 +164,7 @@ def fetch(session: Session, request: core.Fetch | FetchMatching, _: memoryview) 
         session.counters.records_fetched += max(0, next_offset - request.offset)
         fields = [value.start_offset, value.end_offset, next_offset]
         partitions = session.broker.reader.partition_count(request.name)
-        if partitions is not None:
+        if partitions is not None:  # only a client that names the topic with its id gets the count
             fields.append(partitions)
         return responses.ok(request.correlation, *fields, payload=batches)
 
@@ -194,6 +194,7 @@ def locate(session: Session, request: core.Locate, _: memoryview) -> None:
 
 @handles(core.Commit)
 def commit(session: Session, request: core.Commit, _: memoryview) -> None:
+    """Commit offsets, unless they have been reset since the seek that `request.sought` identifies."""
     promise = session.broker.offsets.commit(
         request.subscription, request.name, list(request.positions), request.sought
     )
@@ -258,7 +259,11 @@ def join(session: Session, request: core.Join, _: memoryview) -> None:
 
 @handles(core.Heartbeat)
 def heartbeat(session: Session, request: core.Heartbeat, _: memoryview) -> None:
-    """Renew a group member's session and reply with its assignment. Raises LimitReached."""
+    """Renew a group member's session and reply with its assignment. Raises LimitReached.
+
+    `known` is the latest generation that the member has received, and `acknowledged` the latest whose revoked
+    partitions it has released.
+    """
     session.check_long_poll("heartbeat")
     promise = session.broker.groups.heartbeat(
         request.subscription,

@@ -223,7 +223,8 @@ class Guard:
         """
         if name not in self._latest_transaction:
             key = self.transaction_key(name)
-            required_owner = None if self.may_use_transaction(key, owner=None) else self.user
+            may_use_anyones = self.may_use_transaction(key, owner=None)
+            required_owner = None if may_use_anyones else self.user
             self._latest_transaction = {name: (key, required_owner)}
         return self._latest_transaction[name]
 
@@ -286,7 +287,7 @@ class Guard:
         key = self.names.qualify(name)
         if self.check_acl("topic", "describe", key) or self.may(key, "view"):
             return key
-        return self.key("read", name)
+        return self.key("read", name)  # read permission is enough too; this raises without it
 
     def shared_key(self, right: Right, kind: str, name: str) -> str:
         """Return the key of a group or transaction, which needs `right` on some name in its namespace."""
@@ -325,8 +326,8 @@ class Guard:
     def require_producer_id(self) -> None:
         """Check that the user may get an idempotent producer's id.
 
-        As in Kafka, any write permission is enough, even if an ACL denies IdempotentWrite. Without one, that ACL
-        decides. If there is no such ACL either, read permission is enough.
+        As in Kafka, any write permission is enough, even if an ACL denies IdempotentWrite. For other users, an ACL
+        on IdempotentWrite decides. If there is none, read permission is enough.
         """
         is_writer = any(right == "write" for _, right in self._control.rules(self.user))
         if not is_writer and not self.check_acl("cluster", "idempotent_write"):

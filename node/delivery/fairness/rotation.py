@@ -69,7 +69,10 @@ class Rotation:
 
     def end_turn(self) -> None:
         line = self._line()
-        self._new_in_a_row = self._new_in_a_row + 1 if line is self._new else 0
+        if line is self._new:
+            self._new_in_a_row += 1
+        else:
+            self._new_in_a_row = 0
         tenant = line.popleft()
         tenant.is_new = False
         tenant.was_served = False

@@ -36,7 +36,8 @@ class Shiftable(State, Protocol):
 def rewind(state: Shiftable, _: int, log_time_ms: int, to_ms: int, /) -> None:
     """Move the log time back to `to_ms`, together with the times that were stored while it was wrong."""
     if not state.is_queue and state.next_offset:
-        # Redis stream IDs derive from the log time by default. Store the last one, so that they keep rising.
+        # Unless it is stored, a topic's last Redis stream ID is computed from the time of its last record, which
+        # is about to move back. Store the ID now, so that new IDs stay above it.
         state.stream_marks.last_id = state.stream.last_id
     state.rewound = TimeShift.rewind(log_time_ms, to_ms)
     _shift(state, state.rewound)
@@ -52,10 +53,10 @@ def undo_rewind(state: Shiftable, _: int, log_time_ms: int) -> None:
 
 def _shift(state: Shiftable, shift: TimeShift) -> None:
     """Apply a shift to all stored times. `shift.of(time)` moves a time only if it is at or after `since_ms`."""
-    # Find the first record stored at or after `since_ms`. Earlier ones were stored at a correct time, and keep
-    # their delays and TTLs. `trim_point` serves as a search here, and trims nothing: with a retention of 0, it
-    # returns the first offset stored after the given time.
-    first_offset = state.time_index.trim_point(shift.since_ms - 1, retention_ms=0, retention_bytes=None)
+    # Records stored before `since_ms` got a correct time, and keep their delays and TTLs. Find the first of the
+    # others. `trim_point` changes nothing: with a retention of 0, it returns the first offset stored after a time.
+    last_correct_ms = shift.since_ms - 1
+    first_offset = state.time_index.trim_point(last_correct_ms, retention_ms=0, retention_bytes=None)
     state.log_time_ms = shift.of(state.log_time_ms)
     state.time_index.shift_times(shift.of)
     state.dedup.shift_times(shift.of)

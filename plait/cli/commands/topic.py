@@ -89,7 +89,7 @@ def peek(
     name
         Topic name.
     """
-    return show_scan(lambda client: client.topic(name, create=False), None, flags, options)
+    return show_scan(lambda client: client.topic(name, create=False), state=None, flags=flags, options=options)
 
 
 # Add the commands that topics share with queues. The keyword arguments are fragments of their help texts.

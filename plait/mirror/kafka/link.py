@@ -47,8 +47,9 @@ class KafkaLink(Link):
         context = self.context
         self._source = KafkaBroker(context.source, context)
         self._target = KafkaBroker(context.target, context)
-        context.refuse_itself(self._source.cluster_id == self._target.cluster_id)
-        gateway = self._target if context.is_inbound else self._source
+        is_same_cluster = self._source.cluster_id == self._target.cluster_id
+        context.refuse_itself(is_same_cluster)  # raises if it is
+        gateway = self._target if context.is_inbound else self._source  # Plait, through its Kafka gateway
         if gateway.cluster_id != context.site.cluster_id:
             raise MirrorError(f"{gateway.url} is not this Plait cluster; give its Kafka address with --gateway")
         self._sampler = KafkaLog(context, self._source, fetch_wait_ms=5)
@@ -136,7 +137,8 @@ class KafkaLink(Link):
 
     def add_partitions(self, task: Task) -> bool:
         count = task.item.partitions
-        if self._target.wait_for(task.name, partitions=1).partitions >= count:
+        existing = self._target.wait_for(task.name, partitions=1)  # waits only until the topic exists
+        if existing.partitions >= count:
             return False
         request = [NewPartitions(task.name, count)]
         results(self._target.admin.create_partitions(request, request_timeout=CREATE_TIMEOUT_S))

@@ -40,7 +40,7 @@ def native_listener(
 ) -> Listener:
     """Describe the client listener of any protocol. It counts as protected only with both TLS and logins.
 
-    The argument `authenticated` says only whether logins are required.
+    The argument `authenticated` says only whether logins are required, unlike the field of `Listener`.
     """
     if authenticated and not tls:
         return Listener(
@@ -52,7 +52,8 @@ def native_listener(
             allowed_action="read or hijack connections on its network",
         )
     hint = "give --admin-password-file" if tls else f"{_TLS_HINT} and --admin-password-file"
-    return Listener(setting, address, tls and authenticated, "unauthenticated clients", hint)
+    is_protected = tls and authenticated
+    return Listener(setting, address, is_protected, open_to="unauthenticated clients", auth_hint=hint)
 
 
 def http_listener(address: Address, tls: bool = False, console: str = "off") -> Listener:
@@ -66,7 +67,14 @@ def http_listener(address: Address, tls: bool = False, console: str = "off") -> 
         "view": "read the console or eavesdrop on its logins",
         "on": "use the console or eavesdrop on its logins",
     }
-    return Listener("http", address, tls, "unauthenticated HTTP clients", _TLS_HINT, actions[console])
+    return Listener(
+        "http",
+        address,
+        authenticated=tls,
+        open_to="unauthenticated HTTP clients",
+        auth_hint=_TLS_HINT,
+        allowed_action=actions[console],
+    )
 
 
 def peer_listener(address: Address, authenticated: bool) -> Listener:
@@ -125,5 +133,5 @@ def _parse_ip(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None
 
 
 def _is_loopback_ip(address: ipaddress.IPv4Address | ipaddress.IPv6Address) -> bool:
-    mapped = getattr(address, "ipv4_mapped", None)
+    mapped = getattr(address, "ipv4_mapped", None)  # 127.0.0.1 for the IPv6 address ::ffff:127.0.0.1
     return bool((mapped or address).is_loopback)

@@ -88,6 +88,7 @@ function Details({ path, group }) {
   `;
 }
 
+// `path` is ["groups", the group's name].
 export function Group({ path }) {
   const resource = useResource(apiUrl(path));
   return html`

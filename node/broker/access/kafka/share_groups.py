@@ -54,7 +54,7 @@ class SessionShareGroups(GuardedService):
         key = self._guard.names.qualify(group)
         is_allowed_by_acl = guard.check_acl("group", "alter_configs", key)  # raises if an ACL denies it
         if not is_allowed_by_acl:
-            checked_key = guard.group_key(group)  # raises if the name is reserved for other users
+            checked_key = guard.group_key(group)  # the same key, but raises if it is reserved for other users
             if not guard.is_granted(checked_key, "group"):
                 guard.require("configure", key)
             for topic in groups.topics_by_group().get(key, ()):
@@ -82,6 +82,7 @@ class SessionShareGroups(GuardedService):
             name = guard.names.unqualify(place.topic)
             topic_key = self._topic_key(key, name)  # checks the right again, since it may have been revoked
             topic = guard.catalogue.topic(topic_key)
+            # An ACL on the group lets a member name a topic that it cannot read. That creates no subscription.
             if topic is not None and not topic.internal and guard.may(topic.name, "read"):
                 await self._broker.share_groups.subscribe(key, topic)
         return self._localize(places)
