@@ -108,6 +108,7 @@ class Definitions:
                 creates_binding = command.queue != "" and command.create
                 if creates_binding:
                     # An SNS subscription is a binding with attributes, and may be created before its queue exists.
+                    # A binding without any attribute values is an ordinary one, and needs its queue.
                     may_be_missing = features >= LEVEL_7 and any(command.attributes.values())
                     self._check_destination(command.host, command.queue, may_be_missing)
                 return self.exchanges.configure_fanout(command)
@@ -127,7 +128,7 @@ class Definitions:
 
         The command is applied only to a copy of the hosts and policies. Raises PlaitError.
         """
-        trial = Definitions(Topics(first_group=1))
+        trial = Definitions(Topics(first_group=1))  # it gets no topics, so the first Raft group id is arbitrary
         trial.hosts.restore(self.hosts.to_snapshot())
         trial.policies.restore(self.policies.to_snapshot())
         is_changed = trial.apply(command, features)

@@ -67,7 +67,7 @@ class VirtualHost(Struct, frozen=True, forbid_unknown_fields=True):
     def changed(self, fields: Mapping[str, Any]) -> VirtualHost:
         """Return a validated copy with `fields` applied. Raises NameInvalid or SettingInvalid."""
         try:
-            host = convert(
+            host = convert(  # `name` and `namespace` come last, so that `fields` cannot change them
                 {**self.fields(), **fields, "name": self.name, "namespace": self.namespace}, VirtualHost
             )
         except ValidationError as error:
@@ -133,7 +133,7 @@ class VirtualHosts:
             # The `name` is free, but it must not be another host's `vhost` either.
             existing = self._by_vhost.get(command.name)
         if existing is not None:
-            if existing.namespace == command.namespace:
+            if existing.namespace == command.namespace:  # the same host is created again
                 return False
             raise AlreadyExists(
                 f"virtual host {existing.vhost} has the namespace {existing.namespace!r}, "

@@ -37,8 +37,9 @@ MOVE_RATE = "leader.replication.throttled.rate"
 
 
 def _rate(text: str) -> int | None:
-    """Parse the throttle for replica moves. `integer(n)` makes a parser of integers that are at least n."""
-    value = integer(MOVE_BYTES_PER_S_MIN)(text)
+    """Parse the throttle for replica moves. A value too high to store means unlimited."""
+    parse = integer(low=MOVE_BYTES_PER_S_MIN)
+    value = parse(text)
     return None if value > QUANTITY_MAX else value
 
 
@@ -47,9 +48,10 @@ def _retention(text: str) -> int | None:
 
     Kafka accepts 0 for a topic but not as the default, where it would delete the records of all topics.
     """
-    value = integer(-1)(text)
+    parse = integer(low=-1)
+    value = parse(text)
     if value == 0:
-        raise ValueError("-1 or at least 1")
+        raise ValueError("-1 or at least 1")  # `_parse` puts this after "must be"
     return value if 0 < value <= QUANTITY_MAX else None
 
 
@@ -146,7 +148,8 @@ async def alter(request: Request, admin: AdminRequest, broker: str, changes: Map
     values = {name: _parse(broker, name, text) for name, text in changes.items() if text is not None}
     given = {DYNAMIC[name].setting: value for name, value in values.items()}
     # Deleting a config resets its setting. For a single broker nothing can be set, so there is nothing to reset.
-    reset = [DYNAMIC[name].setting for name in changes if name in DYNAMIC and name not in values and not broker]
+    deleted = [name for name in changes if name in DYNAMIC and name not in values]
+    reset = [] if broker else [DYNAMIC[name].setting for name in deleted]
     try:
         request.broker.topology.check_cluster_settings(given)
     except SettingInvalid as error:

@@ -97,6 +97,7 @@ class _Produce:
             publish: Publish = partial(self._publish, key, partition, batch, result)
             if self._request.body.transactional_id and header.is_transactional:
                 publish = partial(self._join, key, partition, header, publish)
+            # `runs` calls `publish` now or later, unless the batch would overtake an earlier one that was refused.
             promise = self._producer.runs.submit((key, partition), header, publish)
         self.response.when_abandoned(promise.abandon)
         promise.then(partial(self._on_result, key, batch, result))
@@ -129,8 +130,8 @@ class _Produce:
         promise: Promise[Published] = Promise()
 
         def on_published(published: Promise[Published]) -> None:
-            # The preparation's result says whether it may have been lost, as in a change of leader. In that case
-            # TransactionAborted may be wrong, so the client gets a retriable error instead.
+            # `preparing` resolves to True if the partition may have lost the preparation, as when its leader
+            # changes. TransactionAborted may then be wrong, so the client gets a retriable error instead.
             resend_if_refused = preparing.value
             if resend_if_refused and isinstance(published.error, TransactionAborted):
                 promise.reject(NotLeader("the transaction could not open here; nothing was stored; try again"))

@@ -160,12 +160,15 @@ class ShareSession:
         self.is_closed = False
 
     def take_turns(self, records: int, usable: Container[Key]) -> dict[Key, int]:
-        """Take partitions from `ready` until they fill a fetch's limit of `records`. Return each one's share."""
+        """Take partitions from `ready` until they fill a fetch's limit of `records`.
+
+        Return how many records to ask each for. The others stay in `ready`, and get their turn in a later fetch.
+        """
         counts = {}
         while self.ready and records:
             key, count = self.ready.pop()
             if key in usable:
-                # The last ready partition gets all that is left of the limit.
+                # The last ready partition is asked for all that is left of the limit, even beyond its `count`.
                 counts[key] = min(count, records) if self.ready else records
                 records -= counts[key]
         return counts

@@ -104,6 +104,7 @@ class LeaseSelector:
         shared = self._shared
         if shared.fair is not None:
             priority, _, end = self._next_priority(limit, self._end(next_offset))
+            # The result is about the very next record, or None if the tenants take no turn and age decides.
             lost_leases = shared.fair.next_suspicion(priority, self._overtaking_end(end, limit))
             if lost_leases == 0:  # the next record is no suspect, and the selection will stop before any
                 return limit, 0
@@ -121,7 +122,8 @@ class LeaseSelector:
         shared = self._shared
         ready = shared.window.ready
         highest, _ = next(ready.levels())
-        if shared.selected is None:  # only a quorum queue counts its selected records
+        # `selected` counts the records that were selected so far. It is None except in a quorum queue.
+        if shared.selected is None:
             return _Next(highest, limit, end)
         if highest >= STRICT_LOWEST_LEVEL:
             return self._before_setting_change(limit, end) or _Next(highest, limit, end)
@@ -201,7 +203,8 @@ class LeaseSelector:
         if reserved is None:
             return window.end
         first, last = reserved
-        return last + 1 if first <= window.end else window.end
+        is_window_end_reserved = first <= window.end
+        return last + 1 if is_window_end_reserved else window.end
 
     def choose_groups(self, limit: int, next_offset: int, ranges_max: int, now_ms: int) -> list[Range]:
         """Like `choose`, but take as many records of one message group as possible before the next group."""
@@ -276,6 +279,7 @@ class LeaseSelector:
             shared.window.reserved.remove(first, last)
             if first < shared.window.end and not all_leased:  # inside the window, unleased records become ready
                 shared.window.offer(first, last)
+            # Beyond the window, only a fair queue needs to be told that the records can be selected again.
             if shared.fair is not None and last >= shared.window.end:
                 shared.fair.backlogs.on_available(first, last)
 

@@ -91,7 +91,10 @@ class DecodedBatch:
         """Each record's offset minus `base_offset`, or None if that is simply its index in `starts`."""
         is_whole_batch = section is self.header  # `sections` yields the header itself if it does not split a batch
         self.weight = len(self.body) if is_whole_batch else CACHED_BYTES_MAX // CACHED_SECTIONS_MAX
-        """How many bytes it counts toward CACHED_BYTES_MAX."""
+        """How many bytes it counts toward CACHED_BYTES_MAX.
+
+        A section counts as a fixed share, whatever its size, so that exactly CACHED_SECTIONS_MAX of them fit.
+        """
         self.source = None if is_whole_batch else (entry.index, entry.term)
         """The log entry's (index, term) while this is a section of a partly read batch, and otherwise None.
 
@@ -115,7 +118,8 @@ class DecodedBatch:
         deltas = self.deltas
         if deltas is None:
             return run_of(self.header, self.body, self.starts, first_delta, last_delta)
-        # Find the indexes of the records from `first` on, as long as their offsets are consecutive.
+        # The batch has gaps, so a record's index differs from its delta. Find the indexes of the records from
+        # `first` on, as long as their offsets are consecutive.
         start = bisect_left(deltas, first_delta)
         stop = start
         next_delta = first_delta
@@ -125,7 +129,7 @@ class DecodedBatch:
         if stop == start:
             return None
         run = run_of(self.header, self.body, self.starts, start, stop - 1)
-        run.first_delta = first_delta
+        run.first_delta = first_delta  # `run_of` has set it to the index
         return run
 
 
@@ -315,7 +319,8 @@ class RecordCache:
             return self._decode(entry, offset)
         if self._scattered is _NO_READ:
             return None
-        # The batch may be from an earlier `_scattered` read, and still be cached in decoded form.
+        # Each read without read-ahead replaces `_scattered`. A batch from an earlier one is then no longer warm,
+        # but may still be cached in decoded form.
         batch = self._find_decoded(offset)
         if batch is not None:
             self._touch(batch)
@@ -369,6 +374,7 @@ class RecordCache:
             self._decoded_bytes -= self._decoded.pop(least_recent).weight
 
     def _hot(self, offset: int) -> Entry | None:
+        # The limit of 1 byte asks for a single entry.
         entries: Sequence[Entry] | None = self._log.cached_from_offset(offset, 1)
         if entries and entries[0].base_offset <= offset < entries[0].base_offset + entries[0].record_count:
             return entries[0]

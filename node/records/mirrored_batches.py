@@ -37,7 +37,7 @@ class CheckedBatch(NamedTuple):
 
 def check_page(page: Page) -> list[CheckedBatch]:
     """Validate a page's batches. This is slow, so call it in a thread. Raises BatchInvalid or RecordTooLarge."""
-    edges: list[int] = []
+    edges: list[int] = []  # the first and the end offset of every run, in order
     for batch in page.batches:
         for first, end in batch.runs:
             edges += [first, end]
@@ -68,7 +68,7 @@ def _check(batch: CopiedBatch) -> CheckedBatch:
             gaps.append((previous_end, next_first - 1))
     if batch.stream_ids and (gaps or len(batch.stream_ids) != header.count):
         raise BatchInvalid("the batch needs one stream ID for each offset; nothing was stored")
-    data = check_batch(batch.data, header, _LIMITS, LEVEL_9, DECODED_BYTES_MAX)
+    data = check_batch(batch.data, header, _LIMITS, features=LEVEL_9, max_decoded_bytes=DECODED_BYTES_MAX)
     assert data is not None, "with the full decoding limit, check_batch never defers to a thread"
     if gaps:
         data = with_offsets(data, [offset for run in batch.runs for offset in range(*run)])

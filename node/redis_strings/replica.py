@@ -118,7 +118,7 @@ class StringReplica(CommandReplica):
     # CommandReplica
 
     def role_changed(self, change: RoleChange) -> None:
-        if change.ready and not self.ready:
+        if change.ready and not self.ready:  # this replica is becoming the leader
             self._next_offset = max(self.state.next_offset, self.log.last_offset)
         super().role_changed(change)
         self._sweeper.schedule()
@@ -237,7 +237,7 @@ class _Sweeper(Actor):
         # The leader has work when the next string expires or the next pin ends. A follower has no such work.
         due_ms = min(state.due_ms, state.unpin_ms) if self._replica.ready else inf
         if state.freed_bytes * RELEASE_SHARE > state.index.size_bytes:
-            due_ms = 0  # as soon as possible
+            due_ms = 0  # enough values are dead, so tell storage as soon as possible
         if due_ms < self._planned_ms and not (self._has_running_task or self.stopped):
             wait_ms = int(min(max(due_ms - self._replica.now_ms, SWEEP_MS), SWEEP_MS_MAX))
             deadline_ns = self.host.clock.monotonic_ns() + wait_ms * 1_000_000
@@ -252,7 +252,7 @@ class _Sweeper(Actor):
         self._planned_ms = inf
         if replica.group is not None and state.freed_bytes * RELEASE_SHARE > state.index.size_bytes:
             state.freed_bytes = 0
-            replica.group.release()
+            replica.group.release()  # tells storage which offsets are still live
         due_ms = min(state.due_ms, state.unpin_ms)
         is_due = due_ms <= now_ms and not self._has_running_task
         if replica.ready and is_due and not self._must_delay_removal(int(due_ms)):
@@ -282,7 +282,8 @@ class _Sweeper(Actor):
         with suppress(PlaitError):  # the next sweep, or the next leader, tries again
             while True:
                 buckets = list(islice(due, SWEEP_BUCKETS))
-                has_expired_pins = state.unpin_ms <= now_ms  # even an empty command ends some pins
+                # Any command ends some of the expired pins, so it is worth submitting even without buckets.
+                has_expired_pins = state.unpin_ms <= now_ms
                 if not buckets and not has_expired_pins:
                     break
                 await replica.submit(encode_command(Command(request=None, expired_buckets=buckets))).wait()

@@ -103,8 +103,9 @@ class Reporter:
     def _report(self, tasks: list[Task]) -> None:
         """Send the cluster what has changed, or a heartbeat if one is due.
 
-        Each connection of the mirror is a *run*. It registers (claims) its tasks in the cluster, and each report
-        is for one run. An unclaimed task has no record there, so its problem is reported for the whole mirror.
+        Each time the mirror connects, it starts a *run*, which registers ("claims") its tasks in the cluster.
+        `task.run` identifies that run, and is unset until the task is claimed. Each report is for one run. The
+        cluster has no record of an unclaimed task, so its problem is reported as that of the whole mirror.
         """
         current = {
             task: Progress(task.key, task.lag, task.problem[:TEXT_CHARACTERS_MAX]) for task in tasks if task.run

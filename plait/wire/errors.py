@@ -169,8 +169,8 @@ class AlreadyExists(PlaitError):
     code = "already_exists"
     field: str = detail(default="")
     """The exchange's setting that differs."""
-    current: str | bool = detail(default="")
-    received: str | bool = detail(default="")
+    current: str | bool = detail(default="")  # that setting's stored value
+    received: str | bool = detail(default="")  # its value in the request
 
 
 class InUse(PlaitError):
@@ -227,7 +227,7 @@ class ProducerFenced(PlaitError):
     """A newer epoch of this producer exists. The batch was not stored."""
 
     code = "producer_fenced"
-    why: str = detail(default="")
+    why: str = detail(default="")  # the reason for which the coordinator aborted the transaction
     epoch: int | None = detail(default=None)
 
 
@@ -235,7 +235,7 @@ class TransactionAborted(PlaitError):
     """The transaction was aborted and had no effect."""
 
     code = "transaction_aborted"
-    why: str = detail(default="")
+    why: str = detail(default="")  # the reason for which the coordinator aborted it
     epoch: int | None = detail(default=None)
     clock_ms: int | None = detail(default=None)
     """If a partition found that the transaction had timed out, the time on that partition's clock."""

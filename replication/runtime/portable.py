@@ -48,7 +48,7 @@ def _full_sync(descriptor: int) -> bool:
         fcntl.fcntl(descriptor, command)
     except OSError as error:
         if error.errno not in UNSUPPORTED:
-            raise  # a second sync could succeed although the data is lost
+            raise  # do not fall back to fsync, which could report success although the data is lost
         return False
     return True
 

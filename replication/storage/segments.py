@@ -189,8 +189,9 @@ class SegmentWriter:
     def add(self, entries: Sequence[Entry], dead_records: int = 0) -> None:
         """Append entries in order to the current part.
 
-        `dead_records` is how many of their messages are no longer needed. Each entry that has messages must still
-        have a needed one, because a `record_count` of 0 is taken to mean that the part has no messages yet.
+        `dead_records` is how many of their messages are no longer needed, and is subtracted from the part's
+        `record_count`. Do not add an entry whose messages are all dead. The count could then fall back to 0, and
+        the next entry would be taken for the part's first with messages.
         """
         part = self._parts[-1]
         points = self._points[-1]
@@ -354,6 +355,7 @@ def decode_parts(directory: memoryview, rows: int, number: int) -> list[Part]:
         part.visible = [(part.first_index, part.last_index)]
         parts.append(part)
     # Only a segment that was a WAL file has anything left in its directory: each part's `wal_bytes`.
+    # For any other segment, this loop does nothing.
     for part, (wal_bytes,) in zip(parts, UINT64.iter_unpack(directory[at:]), strict=False):
         part.wal_bytes = wal_bytes
     return parts

@@ -57,14 +57,16 @@ class Logins:
         """Check a password and return a new token. Raises like `authenticate`."""
         token = self._new_secret().hex()
         digest = _digest(token.encode())
-        login = self._auth.new_login(request.peer_host, lambda reason: self._revoke(digest), "http")
+        login = self._auth.new_login(
+            request.peer_host, on_revoked=lambda reason: self._revoke(digest), protocol="http"
+        )
         login.ends_with_password = True
         await login.check_password(user, password)
         now_ns = self._clock.monotonic_ns()
         own = [key for key, issued in self._tokens.items() if issued.login.principal.user == login.principal.user]
         expired = [key for key, issued in self._tokens.items() if issued.expires_ns <= now_ns]
         kept_count = TOKENS_PER_USER - 1  # leaves room for the new token
-        oldest = own[:-kept_count]
+        oldest = own[:-kept_count]  # all of the user's tokens except the newest `kept_count`
         for key in expired + oldest:
             self._revoke(key)
         assert login.principal.user, "a token is issued only while authentication is on, and so for a user"
@@ -84,6 +86,7 @@ class Logins:
 async def check_credentials(auth: Authenticator, request: HttpRequest, protocol: str) -> Principal:
     """Check Basic credentials or an issuer's token. Raises like `Logins.authenticate`."""
     scheme, credentials = _authorization(request)
+    # This login lasts only for the check, so there is nothing to do if it is revoked.
     with closing(auth.new_login(request.peer_host, lambda reason: None, protocol)) as login:
         if not auth.required:
             login.skip()

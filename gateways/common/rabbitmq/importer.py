@@ -2,6 +2,8 @@
 
 As in RabbitMQ, existing queues and exchanges are kept, and the rest is updated. A virtual host becomes a Plait
 namespace.
+
+Writes go through `through_election`, which repeats them while the cluster elects a leader for its metadata.
 """
 
 from __future__ import annotations
@@ -147,6 +149,7 @@ class Importer:
         quotas_of(limits)  # raises if a limit is invalid
         if self._dry_run:
             return
+        # The outcome only decides whether to store the limits. It is not returned, so they are not counted.
         outcome = self._outcome(old=session.hosts.limits(host) or None, new=limits or None)
         if outcome != "existing":
             await session.hosts.set_limits(host, dict.fromkeys(LIMITS) | limits)  # None removes an unlisted limit
@@ -281,7 +284,8 @@ class Importer:
                 self._note("user", None, name, "it runs the import, so its password and tags were kept")
             return "existing"
         if password_problem:
-            # The management API answers with an error for a note of the kind "login", and only logs a "user" note.
+            # An unintended lack of a password gets a note of the kind "login", which the management API turns
+            # into an error response. It only logs a note of the kind "user".
             kind = "user" if wants_no_password else "login"
             self._note(kind, None, name, f"{password_problem}; set a password with `plait user passwd`")
         # A Plait export lists the user's properties that it had to leave out. Report those that the user lacks.
@@ -309,7 +313,8 @@ class Importer:
         if user.password:
             password_hashes = await self._broker.users.hash_for(old.name, user.password)
             return self._broker.access.catalogue.accounts.has_password(old.name, password_hashes)
-        # The file has no hash, which matches any password, or it has one of Plait's own SCRAM hashes.
+        # If the file has no hash, any stored password matches. One of Plait's own SCRAM hashes is compared with
+        # the hash that an export of the stored user would have.
         if user.password_hash is None or user.hashing_algorithm == accounts.SCRAM:
             exported_hash = accounts.exported_login(old)["password_hash"]
             return user.password_hash is None or user.password_hash == exported_hash

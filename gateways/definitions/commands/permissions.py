@@ -88,6 +88,7 @@ def _put_gradually(state: State, host: str, user: str, new: Permissions) -> Iter
         yield ChangeRights(host, user, remove=True, patterns=unwanted, log_time_ms=0)
     if removed("acls"):
         yield ChangeAcls(host, user, remove=True, acls=removed("acls"), log_time_ms=0)
-    # A user that the file lists without rules must keep an entry. Removing its last rule has removed that too.
+    # A user that the file lists without rules must keep an empty entry. The commands above delete the entry
+    # together with its last rule, so create it again.
     if new == NO_PERMISSIONS:
         yield SetPermissions(host, user, configure="", write="", read="", log_time_ms=0)

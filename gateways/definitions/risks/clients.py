@@ -143,7 +143,10 @@ def _refused_use(old: Settings, new: Settings, key: str, usage: Usage) -> Iterat
 
 
 def _deleted_queues(before: State, after: State, usage: Usage) -> Iterator[Note]:
-    """Report the deleted queues that clients use or have used. retention.py reports those with messages."""
+    """Report the deleted queues that clients use or have used.
+
+    Past publishes count only if the queue is empty now, because retention.py already reports one with messages.
+    """
     declared = {declaration.topic for declaration in usage.declarations}
     for topic in before.catalogue.topics("queue"):
         queue = usage.destinations.get(topic.name)
@@ -201,8 +204,8 @@ def _reached_quotas(before: State, after: State, usage: Usage) -> Iterator[Note]
             if new is not None and is_lowered(old, new) and used[quota] >= new:
                 change = describe_change(quota, old, new)
                 yield Note(place, f"would refuse clients at once, with {used[quota]:,} in use ({change})")
-            # A quota of 0 is a ban. If the file gives it another value, that is deliberate. If the holder merely
-            # no longer has the quota, it is a risk.
+            # A quota of 0 is a ban. Lifting it is deliberate if the file gives the quota another value. It is
+            # reported only if the file merely leaves the quota out.
             lifts_ban = old == 0 and new != 0
             if lifts_ban and quota not in after.tables.quotas.limits.get(holder, ()):
                 yield Note(place, f"would allow what its quota {quota}=0 forbids")

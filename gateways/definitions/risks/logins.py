@@ -42,8 +42,10 @@ def changed_logins(plan: Plan) -> Iterator[Note]:
         place = Place.of("issuers", name)
         for problem in _compare_issuer(old_issuer, new_issuers.get(name)):
             yield Note(place, problem)
-        # Later issuers of the same provider would take over the tokens of a deleted one.
-        remaining = [other for other in successors(old_issuer, old_issuers.values()) if other in new_issuers]
+        # A token belongs to the first issuer that matches it. So if this issuer is deleted, the later ones with
+        # the same URL, which `successors` names, could take over its tokens.
+        later_names = successors(old_issuer, old_issuers.values())
+        remaining = [later_name for later_name in later_names if later_name in new_issuers]
         if remaining and name not in new_issuers:
             yield Note(place, f"would leave its tokens to {listing(remaining)}, if they have that audience too")
 
@@ -99,6 +101,7 @@ def _compare_issuer(old: Issuer, new: Issuer | None) -> Iterator[str]:
     lost = sorted({old.user_of(value) for value in remapped_values})
     if lost:
         yield f"would no longer let the same tokens log in as {listing(lost)}"
+    # A token can match several mappings. Without the first of them, it logs in as the user of the next one.
     gained = fallthrough_users(old, new)
     if gained:
         yield f"would let a token that matched a removed or moved mapping log in as {listing(gained)}"

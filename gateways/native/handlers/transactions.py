@@ -51,6 +51,7 @@ def join(session: Session, request: transactions.JoinTransaction, _: memoryview)
 
 @handles(transactions.TakeInTransaction)
 def acknowledge(session: Session, request: transactions.TakeInTransaction, _: memoryview) -> None:
+    """Acknowledge received records as part of a transaction."""
 
     def settled(value: Settled) -> list[Buffer]:
         return responses.ok(request.correlation, value.records, [list(lost) for lost in value.lost])
@@ -86,7 +87,7 @@ def end(session: Session, request: transactions.EndTransaction, _: memoryview) -
     def decided(value: Decision) -> list[Buffer]:
         return responses.ok(request.correlation, {**value._asdict(), "fenced": value.why == FENCED})
 
-    # Stop counting the transaction against the connection's limit, unless a newer one has taken its id.
+    # Stop counting the transaction against the connection's limit, unless a newer one has taken its name.
     if session.transactions.get(request.transaction) == (request.producer_id, request.epoch):
         del session.transactions[request.transaction]
     promise = session.broker.transactions.end(_key(request), request.committed)

@@ -79,7 +79,8 @@ class SessionBackup(GuardedService):
             case MoveRestored(starts=True):
                 return self._guard.log("add restored messages", operation.into)
             case ClaimCheckpoint(claim) if claim.takes_over and not claim.earlier_claim:
-                # A claim with an `earlier_claim` only continues an earlier attempt.
+                # An archiver claims each checkpoint before it writes it. A claim with an `earlier_claim` only
+                # continues an earlier attempt, so it is not logged again.
                 return self._guard.log("take over an archive", claim.url)
             case ReportArchive(role="forgotten"):
                 return self._guard.log("forget an archive", operation.url)

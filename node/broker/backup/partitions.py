@@ -44,7 +44,8 @@ class PartitionTransfers(BrokerService):
         With `hold`, only begin the import, so that the partition refuses publishes.
         """
         await self._metadata.read_barrier()
-        check_features(FEATURES, self._catalogue.features)  # a page may hold any state of this version
+        # The page may use any feature of this release, so the cluster must be at its highest feature level.
+        check_features(FEATURES, self._catalogue.features)
         request = ImportPageRpc(page, hold, self._catalogue.version)
         return bool(await self._call(name, partition, request).wait())
 

@@ -92,9 +92,9 @@ class TopicSubscriptions(BrokerService):
                 # The Raft groups of the available partitions. The others learn of the subscription later.
                 groups = self._available_groups(topic)
                 if len(groups) < len(topic.groups) and settings.get("start") == "end":
-                    # An unavailable partition would start at whatever its end is when it learns of the
-                    # subscription, and could skip what the caller publishes until then. But a partition that
-                    # learns of it LATE_START_MS late starts at the time of the request. So wait that long.
+                    # A partition that learns of the subscription within LATE_START_MS starts it at its current
+                    # end. One that learns of it later starts it at the time of the request. So wait that long
+                    # before returning, or an unavailable partition could skip what the caller publishes next.
                     await self._clock.sleep_ms(LATE_START_MS)
                 return await self._sync_partitions(topic, groups, subscription, settings.get("dead_letter"))
             except NotFound:  # its last consumer may just have cancelled, which deletes it
@@ -111,7 +111,7 @@ class TopicSubscriptions(BrokerService):
             ChangeSubscription(name, subscription, dict(settings), log_time_ms=0)
         ).wait()
         topic = await self._resolver.find_or_refresh(name, "topic")
-        groups = self._available_groups(topic, settings)
+        groups = self._available_groups(topic, change=settings)  # all of them, if the change is a pause
         return await self._sync_partitions(topic, groups, subscription, settings.get("dead_letter"))
 
     @spawned("unsubscribe")
@@ -277,12 +277,13 @@ class TopicSubscriptions(BrokerService):
         try:
             last_seek = resolve_seek_epoch(known_epoch, topic.topic_id)
             recreated = False
-        except StaleGeneration:
+        except StaleGeneration:  # the epoch contains another topic's id
             last_seek = UNKNOWN_SEEK
             recreated = True
         request = WatchSeekRpc(subscription, topic.topic_id, last_seek, wait_ms)
         position = await self._rpc.call(coordinator, request).wait()
-        # A reader that knows a later seek than the coordinator does has also read a deleted topic of this name.
+        # The reader's epoch is from a deleted topic of this name if `resolve_seek_epoch` has said so, or if it is
+        # later than the coordinator's.
         if recreated or position.seek_epoch < last_seek:
             # Send it back to offset 0 in every partition that has no committed offset.
             offsets = dict.fromkeys(range(len(topic.groups)), 0) | dict(position.offsets)

@@ -111,6 +111,7 @@ def apply_group_offsets(state: CoordinatorParts, payload: bytes) -> list[int] | 
         return _delete(state, command)
     commits = [commit for commit in map(decode_command, command.commits) if isinstance(commit, CommitOffsets)]
     partitions = [(commit.topic_id, partition) for commit in commits for partition, _ in commit.positions]
+    # Check that the client may commit. The rules depend on whether the broker assigns the group's partitions.
     if state.groups.group(command.group) is not None:
         state.groups.check_epoch(command.group, command.member, command.generation, partitions)
     else:

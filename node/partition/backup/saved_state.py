@@ -131,8 +131,9 @@ def with_pinned(saved: Sequence[SavedState], live: Sequence[Range]) -> Sequence[
     """Return a replica's `live` offsets plus those that its `saved` states, listed oldest first, still need."""
     if not saved:
         return live
-    # An offset that has stopped being live never becomes live again. So below `oldest.end`, `oldest.live` includes
-    # whatever a later state needs.
+    # The result has three parts: below `oldest.end`, from there to the newest state's `end`, and after that.
+    # For the first part, `oldest.live` is enough. It includes whatever a later state needs there, because an
+    # offset that has stopped being live never becomes live again.
     oldest = saved[0]
     end = saved[-1].end
     pinned = oldest.live.copy()

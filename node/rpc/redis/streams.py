@@ -77,7 +77,7 @@ class StreamRpc(PartitionRpc[T]):
 
 
 async def _fail(error: Exception) -> None:
-    """Raise in a task of the partition, which takes its replica out of service."""
+    """Raise `error`. This runs as a task of the partition, because a failed task takes it out of service."""
     raise error
 
 
@@ -112,7 +112,8 @@ class AppendRpc(PartitionRpc[list[int]]):
             if tuple(stored.request) == request_id:  # a retry of a request that has been applied
                 promise.resolve(stored.outcomes())
                 return
-        # A later request of this sender has been applied. This one may have been too, and since been forgotten.
+        # If a later request of this sender has been applied, this one may have been applied too, and then have
+        # dropped out of `recent`.
         if recent and tuple(recent[-1].request) > request_id:
             promise.reject(OutcomeUnknown("the append was retried after a later one", forgotten=True))
         elif request_id in in_flight:  # a retry while the first attempt is still running
@@ -281,12 +282,13 @@ class SetStreamIdRpc(StreamRpc[str]):
         if self.entries_added is not None and self.entries_added < state.stream.length:
             return "length"
         applied: Promise[None] = Promise()
-        # Until the command is applied, new appends must already get IDs above the new last ID.
+        # Until the command is applied, new appends must already get IDs above the new last ID. `proposed_id` tells
+        # the leader's ID assigner about it.
         own_proposal = (proposed_end, self.last_id)
         ids.proposed_id = own_proposal
 
         def on_result(result: Any) -> None:
-            if ids.proposed_id is own_proposal:
+            if ids.proposed_id is own_proposal:  # a later XSETID may have replaced it
                 ids.proposed_id = None
             applied.complete(result)
 

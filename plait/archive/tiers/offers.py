@@ -74,7 +74,8 @@ class Offers:
         copies = await self._borrowed.copy(without_offer, until_s)
         self.problem = self._borrowed.problem(tiered)
         merged: dict[int, list[Span]] = {}
-        # `has_histories` shows that the cluster has feature level 9, from which one span may replace several.
+        # A merge replaces several spans with one, which nodes accept only from feature level 9 on. The unrelated
+        # flag `has_histories` is set from the same level on, so it serves as the test.
         nodes_can_join_spans = cut.has_histories
         if nodes_can_join_spans and (merges or self._merger.has_backlog):
             merged = await self._merger.merge(without_offer, until_s)
@@ -110,8 +111,8 @@ class Offers:
         for group, damaged in damage.items():
             self._findings.add_damage(damaged)
             self.problem = f"{damaged.finding}, so its records are copied again"
-            # Withdraw the damaged offer by sending an empty one instead. Accepting that raises the tier's
-            # version, and an offer is valid for only one version.
+            # Withdraw the damaged offer by sending an empty one instead. An offer is valid for only one version of
+            # the tier. Accepting the empty one raises the version, so the damaged one can never be accepted.
             offers[group] = replace(offers[group], spans=())
         await for_each(offers, lambda group: self._send(group, offers[group]), COMMITS_IN_FLIGHT)
 

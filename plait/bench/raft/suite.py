@@ -1,4 +1,8 @@
-"""The benchmarks of `plait bench raft`. Each runs on fresh nodes."""
+"""The benchmarks of `plait bench raft`. Each runs on fresh nodes.
+
+Each node is a child process. `call("status", ...)` runs the named method in one node and returns its result. On a
+`Cluster`, it runs it in all nodes and returns the results by node ID.
+"""
 
 from __future__ import annotations
 

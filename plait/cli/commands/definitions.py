@@ -83,6 +83,7 @@ def apply(
         await _add_password_hashes(client, parsed)
         payload = zlib.compress(msgpack.encode(parsed.content))
         try:
+            # The 0 is a placeholder for the request's correlation id.
             report.update(await _request(client, ApplyDefinitions(0, dry_run, prune, force), payload))
         except trio.Cancelled:  # Ctrl-C or --timeout
             if not dry_run:

@@ -1,4 +1,8 @@
-"""Flag groups for message delivery options, queue delivery settings and consumer options."""
+"""Flag groups for message delivery options, queue delivery settings and consumer options.
+
+NOT_GIVEN stands for an omitted flag. None cannot do that for a `Duration`, where it means that the user passed
+"none".
+"""
 
 from __future__ import annotations
 

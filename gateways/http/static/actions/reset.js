@@ -27,6 +27,7 @@ const COLUMNS = [
 function requestBody({ to, value, topic, partitions }) {
   if (!/^[\d\s,]*$/.test(partitions)) throw new Error("List the partitions as numbers, such as 0, 2.");
   const number = to === "time" ? new Date(value).getTime() : Number(value);
+  // "earliest" and "latest" have no input, so `value` stays undefined for them.
   return { to, topic, value: value && number, partitions: partitions.match(/\d+/g)?.map(Number) };
 }
 
@@ -51,6 +52,7 @@ function Form({ path, target, onDone, onClose }) {
   const [to, setTo] = useState("earliest");
   const [preview, setPreview] = useState(null);
   // Counts changes to the form, so that a preview is discarded if the form changed while it was being fetched.
+  // The object is changed in place, so that the handler sees the current count after its `await`.
   const [edits] = useState({ count: 0 });
   const { submit, busy, error } = useSubmit(async (fields) => {
     const endpoint = [...path, "reset-offsets"];
