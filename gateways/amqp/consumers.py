@@ -107,7 +107,7 @@ class Consumer:
         frame_max = channel.session.frame_max
         delivery_tag = unacked.last_tag
         needs_ack = not self.no_ack
-        by_tag = unacked.by_tag
+        by_delivery_tag = unacked.by_tag
         delivered_ns = unacked.start_timeout(self) if needs_ack else 0
         encoded: list[bytes] = []
         for route, properties, body, offset in messages:
@@ -119,7 +119,7 @@ class Consumer:
             )
             encoded.append(frames.content(channel_number, properties, body, frame_max))
             if needs_ack:
-                by_tag[delivery_tag] = self, partition, lease_id, offset, delivered_ns
+                by_delivery_tag[delivery_tag] = self, partition, lease_id, offset, delivered_ns
         unacked.last_tag = delivery_tag
         if needs_ack:
             self.unacked += len(messages)
@@ -143,7 +143,7 @@ class Consumers(ChannelState):
     def __init__(self, channel: Channel) -> None:
         super().__init__(channel)
         self.unacked = Unacked(channel)
-        self.by_tag: dict[str, Consumer] = {}
+        self.by_tag: dict[str, Consumer] = {}  # by consumer tag
         self.prefetch = 0
         """The limit for each new consumer, or 0."""
         self.shared_prefetch = 0

@@ -28,19 +28,21 @@ async def offset_commit(request: Request) -> Response:
     body = request.body
     offsets = []
     needs_pacing = request.size_bytes >= PACED_REQUEST_BYTES
-    rows = [[_row(partition) for partition in topic.partitions] for topic in body.topics]
+    # Each partition's row starts without an error, and is updated in place.
+    rows_by_topic = [[_row(partition) for partition in topic.partitions] for topic in body.topics]
     try:
         request.broker.kafka_groups.authorize(body.group_id, "read")
-        for topic, view, results in zip(body.topics, await _find(request, body.topics), rows, strict=True):
-            for partition, result in zip(topic.partitions, results, strict=True):
+        views = await _find(request, body.topics)
+        for topic, view, rows in zip(body.topics, views, rows_by_topic, strict=True):
+            for partition, row in zip(topic.partitions, rows, strict=True):
                 if needs_pacing:
                     await request.pacer.admit()
                 number = partition.partition_index
                 metadata = partition.committed_metadata or ""
                 if isinstance(view, Code) or not 0 <= number < view.partitions:
-                    result["error_code"] = _partition_error(view)
+                    row["error_code"] = _partition_error(view)
                 elif len(metadata.encode()) > METADATA_BYTES_MAX:
-                    result["error_code"] = Code.OFFSET_METADATA_TOO_LARGE
+                    row["error_code"] = Code.OFFSET_METADATA_TOO_LARGE
                 else:
                     offset = partition.committed_offset
                     epoch = partition.committed_leader_epoch
@@ -51,12 +53,13 @@ async def offset_commit(request: Request) -> Response:
             ).wait()
     except PlaitError as error:
         code = _commit_error_code(request, error)
-        for results in rows:
-            for result in results:
-                # The group's error applies to every partition that was found. The others keep their own.
-                if result["error_code"] in (Code.NONE, Code.OFFSET_METADATA_TOO_LARGE):
-                    result["error_code"] = code
-    return {"topics": [_topic(request, topic, results) for topic, results in zip(body.topics, rows, strict=True)]}
+        for rows in rows_by_topic:
+            for row in rows:
+                # The group's error applies to every partition, except those whose lookup has already failed.
+                if row["error_code"] in (Code.NONE, Code.OFFSET_METADATA_TOO_LARGE):
+                    row["error_code"] = code
+    results = [_topic(request, topic, rows) for topic, rows in zip(body.topics, rows_by_topic, strict=True)]
+    return {"topics": results}
 
 
 def _commit_error_code(request: Request, error: PlaitError) -> Code:

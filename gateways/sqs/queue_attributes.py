@@ -66,20 +66,22 @@ class Attributes(Struct, frozen=True):
 
     def settings(self, queue: SqsQueue) -> dict[str, Any]:
         """Return the settings that give a queue these attributes. Raises AwsError."""
-        values = self.values
         after_change = stored_attributes(queue) | self.values
-        if values.get(_KMS_KEY):  # each kind of encryption replaces the other
-            values = {_SSE: "false"} | values  # a value in the request takes precedence
-        elif values.get(_SSE) == "true":
-            values = values | {_KMS_KEY: ""}  # removes the key
         if (
             after_change.get("FifoThroughputLimit") == "perMessageGroupId"
             and after_change["DeduplicationScope"] == "queue"
         ):
             raise invalid_value("FifoThroughputLimit", "perMessageGroupId needs DeduplicationScope messageGroup")
-        settings = queue.with_attributes(
-            {key: text or None for key, text in values.items() if key not in _SETTINGS}
-        )
+
+        # Turning on one kind of encryption turns off the other.
+        values = self.values
+        if values.get(_KMS_KEY):
+            values = {_SSE: "false"} | values  # a value in the request takes precedence
+        elif values.get(_SSE) == "true":
+            values = values | {_KMS_KEY: ""}  # removes the key
+
+        text_attributes = {name: text or None for name, text in values.items() if name not in _SETTINGS}
+        settings = queue.with_attributes(text_attributes)  # None removes an attribute
         settings |= {setting: int(values[name]) * 1_000 for name, setting in _SETTINGS.items() if name in values}
         if settings.get("lease_ms") == 0:
             settings["lease_ms"] = LEASE_MS_MIN  # the shortest lease stands for a visibility timeout of 0
@@ -116,8 +118,8 @@ def checked_values(queue: SqsQueue, given: Mapping[str, str]) -> dict[str, str]:
             raise AwsError(
                 "InvalidAttributeName", f"You can specify the {name} only when FifoQueue is set to true."
             )
-    # If FifoQueue is given, the loop has made sure that this is a FIFO queue, so it must be "true". It is removed
-    # and not stored, because the queue's name shows the type.
+    # FifoQueue is not stored, because the queue's name shows the type. The loop above has refused it for a
+    # standard queue. For a FIFO queue, any value but "true" would change the type.
     if values.pop("FifoQueue", "true") != "true":
         raise invalid_value("FifoQueue", "Modifying queue type is not supported")
     if values.get(_KMS_KEY) and values.get(_SSE) == "true":

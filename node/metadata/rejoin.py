@@ -68,7 +68,7 @@ class AddressExchange:
 
     def _learn_missing_addresses(self, joined: Joined) -> None:
         missing = {node: address for node, address in joined.addresses.items() if not self._peers.is_up(node)}
-        self._addresses.announce(missing)
+        self._addresses.announce(missing)  # records the addresses, and connects to them
 
     def stop(self) -> None:
         self._scope.cancel()
@@ -84,8 +84,9 @@ class AddressExchange:
             except ValueError:
                 raise Refusal("malformed", f"peer address {join.peer!r} is not HOST:PORT") from None
             self._addresses.announce({join.node: join.peer})
-        current = {node: at for node, at in self._addresses.announced.items() if self._peers.is_up(node)}
-        return Joined(VERSION_MAX, join.cluster, join.node, first_addresses(self._own | current))
+        working = {node: at for node, at in self._addresses.announced.items() if self._peers.is_up(node)}
+        addresses = first_addresses(self._own | working)  # as many as fit in the response
+        return Joined(VERSION_MAX, join.cluster, join.node, addresses)
 
 
 async def replace_initial_node(

@@ -162,8 +162,9 @@ class Transaction:
             self._unsent_acks.append(message)
             self._all_acks.append(message)
             self._to_join[message.lease.tracker.source, message.partition] = None
-        elif not any(acked is message for acked in self._unsent_acks):  # repeating an ack here is harmless
-            # The message was settled outside this transaction, so a commit could repeat its work.
+        elif not any(acked is message for acked in self._unsent_acks):
+            # A second ack within this transaction would be harmless. But the message was settled outside it, so a
+            # commit could repeat its work.
             self._failure = LeaseLost(
                 f"The message at offset {message.offset} of partition {message.partition} was already "
                 "settled, or was requeued by an aborted transaction, so this transaction cannot commit. "
@@ -194,8 +195,8 @@ class Transaction:
         Raises LeaseLost, StaleGeneration, TransactionAborted, ProducerFenced or a publish error if the transaction
         was aborted. Raises OutcomeUnknown if no broker reported the outcome before the deadline.
         """
-        # `_check_open` raises for misuse, such as a second commit, and for an earlier `_failure`. Only the latter
-        # must abort the transaction, so it is left to the second call, inside the `try`.
+        # `_check_open` is called twice, because it raises in two cases. Misuse, such as a second commit, must not
+        # abort anything, so it raises here. An earlier `_failure` must abort, so it raises inside the `try`.
         must_abort = not self._ended and self._failure is not None
         if not must_abort:
             self._check_open()
@@ -280,8 +281,8 @@ class Transaction:
         for accumulator in self._accumulators.values():
             accumulator.flush()
         if any(message.deliveries > 1 for message in self._unsent_acks):
-            # A message was redelivered, so an earlier attempt has failed, and the publishes may fail again. Find
-            # that out before the acks lock their messages: an abort requeues a locked message without any delay.
+            # A message was redelivered, so an earlier attempt has failed, and the publishes may fail again. Wait
+            # for them before `_lock_acks`. Once a message is locked, an abort requeues it without a retry delay.
             await self._wait_for_publishes()
         await self._lock_acks()
         await self._stage_offsets()
@@ -392,7 +393,7 @@ class Transaction:
                 generation,
                 request.name,
                 request.positions,
-                request.sought,
+                request.sought,  # identifies the last seek that the subscription has seen
             )
             # `_pinned` adds the topic's id, so that the broker refuses the offsets if the topic was recreated.
             await self._connection.request(partial(subscription._pinned, commit), Empty)

@@ -116,7 +116,8 @@ async def _hash(connection: Connection, password: str) -> str:
     sha256 = Salting(secrets.token_bytes(SALT_BYTES))
     sha512 = Salting(secrets.token_bytes(SALT_BYTES)) if connection.supports(FEATURE_SHA_512) else None
     hashed = await anyio.to_thread.run_sync(hash_pair, password, sha256, sha512)
-    # A hash can have keys for two spellings of the password, with and without SASLprep. Older brokers accept one.
+    # A hash can have keys for two spellings of the password, with and without SASLprep. A broker that lacks
+    # FEATURE_IDENTITY accepts only a hash for one spelling.
     return hashed if connection.supports(FEATURE_IDENTITY) else with_one_spelling(hashed)
 
 

@@ -70,9 +70,10 @@ async def take_survey(
     checkpoint = backup.checkpoint
     begun = checkpoint_numbers(target.markers, checkpoint.cluster_id)
     is_resumed = begun == {checkpoint.number}  # all earlier runs were restoring this same checkpoint
-    is_newest = not await archive.last_number(after=checkpoint.number)
-    # `loading` maps each name to a text that identifies the saved topic. It contains the number of the full
-    # backup that the topic's checkpoint builds on, so the cluster has reached at least that number.
+    later_number = await archive.last_number(after=checkpoint.number)  # 0 if there is no later checkpoint
+    is_newest = not later_number
+    # The values of `target.loading` identify the saved topics. Each includes the number of the full backup that
+    # its checkpoint builds on. The cluster has therefore reached at least the highest of these numbers.
     full_copies = checkpoint_numbers(target.loading.values(), checkpoint.cluster_id)
     survey = Survey(reached=max(full_copies, default=0))
     if not target.knows_origins:  # some node runs version 0.3, and cannot describe its imports
@@ -95,6 +96,7 @@ async def take_survey(
     # The names that are loading from the same saved topic as the one in this checkpoint.
     continued = Loader(cluster, backup, "cluster").continued(target.loading)
     for name, statuses in imports.items():
+        # First judge the queue or topic as a whole. Any one of its partitions can then still make it a misfit.
         if name in target.loading:
             fits = name in continued and len(statuses) <= backup.topics[name].settings["partitions"]
         elif any(status.export_id for status in statuses):
@@ -105,7 +107,7 @@ async def take_survey(
             if not status.export_id:  # its import has not begun
                 continue
             saved = backup.partitions.get((name, partition))
-            if saved is None or status.export_id != backup.export_id(saved):
+            if saved is None or status.export_id != backup.export_id(saved):  # it imports another partition
                 fits = False
             elif status.end > saved.end:  # it has messages from a later checkpoint
                 fits = False
@@ -141,8 +143,8 @@ def _can_reach(status: ImportStatus, wanted: Origin, *, is_resumed: bool, is_new
     It cannot if it has followed a later checkpoint, because it lacks the messages that were consumed in between.
     `is_final` means that its snapshot has begun to arrive.
     """
-    # Version 0.3 recorded no origin. Such an import must be from this checkpoint, or else be able to move on and
-    # have no later checkpoint that it could be from.
+    # Version 0.3 recorded no origin. Such an import fits if all earlier runs were restoring this checkpoint. It
+    # also fits if it can still move on, and the archive has no later checkpoint that it might have followed.
     if status.origin is None:
         return is_resumed or (is_newest and not status.is_final)
     return status.origin.leads_to(wanted, is_final=status.is_final)

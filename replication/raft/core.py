@@ -54,13 +54,14 @@ R = TypeVar("R")
 RETRY_AFTER_MS = 100
 """Retry delay suggested when a proposal or read is rejected with Overloaded."""
 HELD_MESSAGES_MAX = 1_024
-"""Messages that may wait for a write. Only a hung disk collects more, from retries, and those are dropped."""
+"""Maximum messages that wait for a write. Only retries during a disk hang exceed it, and those are dropped."""
 
 
 def _input(method: Callable[Concatenate[Any, int, P], R]) -> Callable[Concatenate[Any, int, P], R]:
     """Decorate a RaftCore event method to store `now_ns` before each call and notify `observer` after it.
 
-    The methods that run for every entry do the same without this wrapper, which costs as much as their own work.
+    `step`, `propose`, `persisted` and `applied` do both inline. They run for every entry, and this wrapper would
+    cost as much as their own work.
     """
 
     @wraps(method)
@@ -565,7 +566,10 @@ class RaftCore:
         return self._pending_writes[-1].term
 
     def reset_stable(self, index: int) -> None:
-        """Adjust the durable index after a snapshot at `index` replaced part or all of the log."""
+        """Adjust the durable index after a snapshot at `index` replaced part or all of the log.
+
+        The snapshot itself is durable. The log may have become shorter, so no index may point beyond its end.
+        """
         self.stable_index = max(index, min(self.stable_index, self.log.last_index))
         for write in self._pending_writes:
             write.last_index = min(write.last_index, self.log.last_index)

@@ -34,7 +34,7 @@ class ClusterAdmin(BrokerService):
     async def change_node(self, node_id: int, state: str) -> None:
         """Set a host's state: "active", "draining" (hand over its replicas) or "leaving" (drain, then remove)."""
         if state == "leaving" and self._missing_nodes():
-            await self._metadata.read_barrier()
+            await self._metadata.read_barrier()  # brings this node's catalogue up to date
             self._check_removal(self._catalogue.host_of(node_id))
         await self._metadata.change_node(node_id, state)
 
@@ -66,7 +66,7 @@ class ClusterAdmin(BrokerService):
         down = self._missing_nodes()
         node = catalogue.node(node_id)
         if node is None or node.state == "leaving" or node_id in down:
-            return
+            return  # only a running host that is about to begin leaving is checked
         # Plan where the replicas would go if this host were leaving.
         plans = ReplicaPlans(catalogue, lambda other_id: other_id not in down, leaving=node_id)
         for group, assignment in catalogue.assignments.items():

@@ -94,7 +94,7 @@ class HostAdmin(BrokerService):
         return [
             NamespaceInfo(name, counts[name, "queue"], counts[name, "topic"], "" if vhost == name else vhost)
             for name, vhost in names
-            if name
+            if name  # leaves out the default namespace
         ]
 
     @spawned("create namespace")
@@ -107,9 +107,9 @@ class HostAdmin(BrokerService):
         await self._metadata.read_barrier()
         host = self._hosts.of_namespace(name)
         if host is not None and host.state != "deleted":
-            return []
-        # Skip this check if a virtual host with another namespace has this name, so that the caller gets the
-        # command's AlreadyExists instead.
+            return []  # it is registered already
+        # A virtual host may have this name, but another namespace. The command then fails with AlreadyExists, and
+        # an error about adoption must not hide that.
         if not adopt and not self._hosts.named(name):
             check_new_namespace(self._catalogue, name)
         await self._submit(CreateVirtualHost(name, name, log_time_ms=0))
@@ -154,7 +154,8 @@ class HostAdmin(BrokerService):
         users = [user.name for user in self._catalogue.definitions.users.all() if user.namespace == namespace]
         if users:
             raise InUse(f"{refused}: it is the default namespace of {_listing(users)}")
-        # Older nodes cannot keep a deleted host's record, without which its escaped names would not be found.
+        # Escaped names are found only while the namespace has a record, and older nodes cannot keep the record of
+        # a deleted one. So below LEVEL_8, the queues with such names must be deleted first.
         if self._catalogue.features < LEVEL_8:
             escaped = [topic.name for topic in self.topics(ESCAPE + namespace)]
             if escaped:
@@ -222,8 +223,8 @@ class HostAdmin(BrokerService):
         rules = topic.settings.rules
         if rules.declared_in is not None:
             return rules.declared_in
-        # The queue has no record of it. Assume the default namespace if logins are required, or if a gateway other
-        # than AMQP made the queue. `attributes` has what a gateway's client declared.
+        # The queue's settings do not say. Assume the default namespace if logins are required, or if a gateway
+        # other than AMQP made the queue. `attributes` is set if the client of some gateway declared it.
         by_other_gateway = topic.declared.attributes and not rules.by_amqp
         return "" if by_other_gateway or self._catalogue.accounts.enabled else None
 

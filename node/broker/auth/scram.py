@@ -72,8 +72,9 @@ def _allow_repeated_nonce(scram: Any, client_final: str) -> None:
 
     This allows no replay: the message still has the server's nonce, and the proof covers the whole exchange.
     """
-    nonce = str(scram.nonce)
-    repeated = nonce.removesuffix(str(scram.s_nonce)) + nonce
+    nonce = str(scram.nonce)  # the client's nonce, followed by the server's
+    client_nonce = nonce.removesuffix(str(scram.s_nonce))
+    repeated = client_nonce + nonce
     if f",r={repeated}," in client_final:
         scram.nonce = type(scram.nonce)(repeated)
 

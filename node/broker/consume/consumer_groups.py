@@ -1,7 +1,8 @@
 """Consumer group operations: translates topic names to ids and calls the group's coordinator.
 
 These are the groups of native clients. A *seek epoch* identifies the latest reset of a group's offsets, so that a
-commit from before that can be refused.
+commit from before that can be refused. The *catalogue* is this node's copy of the cluster's metadata. There,
+`topic.groups` are not consumer groups, but the topic's Raft groups, one per partition.
 """
 
 from __future__ import annotations
@@ -57,7 +58,7 @@ class ConsumerGroups(BrokerService):
                 reason="group_topics",
             )
         if any(self._metadata.resolve(name) is None for name in topics):
-            await self._metadata.read_barrier()
+            await self._metadata.read_barrier()  # the topic may be new, so bring the catalogue up to date
         resolved_topics = [self._resolver.find(name, "topic") for name in topics]
         partition_counts = [(topic.topic_id, len(topic.groups)) for topic in resolved_topics]
         request = JoinGroupRpc(group, member, client, partition_counts, session_ms)

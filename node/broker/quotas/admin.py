@@ -107,17 +107,18 @@ class QuotaAdmin(BrokerService):
     async def reached(self, key: str) -> list[str]:
         """Return the quotas that a queue or topic has reached.
 
-        Each is the code "quota", a space and the cause, as node/broker/overview/stuck.py expects.
+        Each has the form "quota CAUSE", as node/broker/overview/stuck.py expects.
         """
         if not self._table.limits:
             return []
         reached_limits = self._usage.full  # maps each holder that has used up its stored bytes to its limit
-        causes = [
+        storage_causes = [
             holder.exceeded(STORED_BYTES, reached_limits[holder], "publishes are refused").message
             for holder in self._table.holders_of(key)
             if holder in reached_limits
         ]
-        return [f"quota {cause}" for cause in [*await self._ask_all(AskReached(key)), *causes]]
+        recent_causes = await self._ask_all(AskReached(key))  # what has lately slowed or refused its clients
+        return [f"quota {cause}" for cause in [*recent_causes, *storage_causes]]
 
     async def _ask_all(self, request: AskUse | AskReached) -> list[Any]:
         """Join the lists of this node and of the others that respond."""
@@ -149,4 +150,5 @@ class QuotaAdmin(BrokerService):
         raise BadRequest(f"unknown request {head!r:.60} on channel {CHANNEL}")
 
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
-        return resolved(([], [msgpack.encode(self._local(head))]))
+        encoded = msgpack.encode(self._local(head))
+        return resolved(([], [encoded]))  # a response is (head, payload parts)

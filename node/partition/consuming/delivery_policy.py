@@ -101,16 +101,17 @@ class DeliveryPolicy:
         if length.limit is None and not length.has_drops:
             return self._lease(dispatcher, publishes, state, settings)
         commands = length.pop_drops()
-        # New records do not count toward the length limit yet: consumers must first get the chance to take them.
-        # A record stops being new once it is offered or committed, provided that it can be leased.
+        # There are two evictions. The first, before leasing, runs only after a requeue. It does not count
+        # new records, because consumers must first get the chance to take them. A record is new if it is neither
+        # committed nor was offered by an earlier call, or if it cannot be leased yet.
         committed_end = state.next_offset
         offered_or_committed_end = max(self._offered_next, committed_end)
         first_new = min(offered_or_committed_end, publishes.leasable_next)
         commands += length.evict_requeued(end=first_new)
         leases, soft = self._lease(dispatcher, publishes, state, settings)
         self._offered_next = publishes.leasable_next
-        # `length.credit()` is how many more records the AMQP consumers can take (see `amqp_credit`). If they have
-        # just taken some and can take more, eviction waits for the next call.
+        # The second eviction follows the leasing. It waits for the next call if consumers have just taken records,
+        # and the AMQP consumers can take still more (`length.credit()`, see `amqp_credit`).
         if (leases or soft) and length.credit():
             return commands + leases, soft
         # Evict only among the records that consumers were offered. With soft leases, those are the committed ones.
@@ -147,7 +148,7 @@ class DeliveryPolicy:
                 # Only an attached consumer gets a soft lease. A pull request's lease, such as an SQS receipt, must
                 # survive a leader change.
                 is_soft = is_connection(consumer.consumer_id)
-            else:
+            else:  # Kafka's share consumers can get soft leases even without the setting
                 is_soft = _is_soft_share(grant, dispatcher, state)
             if is_soft:
                 shared = state.shared[consumer.subscription]
@@ -219,6 +220,7 @@ def _is_soft_share(grant: Grant, dispatcher: Dispatcher, state: PartitionState) 
     if state.is_queue or not is_share_owner(consumer.consumer_id) or not dispatcher.soft.is_open:
         return False
     shared = state.shared.get(consumer.subscription)
+    # The records must be committed, and the log never compacted: only a LEASE command skips removed records.
     if shared is None or last >= state.next_offset or state.compaction:
         return False
     # `uncommitted` has the offsets of aborted and of open transactions. Only a LEASE command skips those records.

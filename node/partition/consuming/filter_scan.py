@@ -90,7 +90,7 @@ class FilterScanner:
             return False
         # Scattered matches each take a range of the in-flight window. They may fill only half of it.
         ranges_max = window_max // 2
-        # `filtered_range_count` decides. `range_count` is an upper bound on it, and is quicker to get.
+        # Only the ranges below `filtered_until` count. The count of all ranges is quicker to get, so try it first.
         return window.range_count < ranges_max or window.filtered_range_count < ranges_max
 
     async def _run(self) -> None:

@@ -126,6 +126,7 @@ class _Appender(Actor):
             size_bytes += append_bytes + RECORD_OVERHEAD_BYTES
             self.waiting_bytes -= append_bytes
             taken.append(self.waiting.popleft())
+        # If other requests are in flight, the first attempt is linked to the last of them. A retry never is.
         unlinked = AppendRpc(
             owner.forwarder.incarnation, next(owner.request_numbers), [append for append, _, _ in taken]
         )
@@ -144,7 +145,7 @@ class _Appender(Actor):
             attempt = oldest.attempt
             if attempt is None or not attempt.done:
                 break
-            entry_ids = attempt.value
+            entry_ids = attempt.value  # there are none if the request has failed, or the leader has refused it
             delay_ns = None if entry_ids else self._resend_delay_ns(oldest, attempt.error)
             if delay_ns is not None:
                 oldest.attempt = None

@@ -38,7 +38,7 @@ from node.state.subscriptions import NO_FILTER, QUEUE_SUBSCRIPTION, TopicSubscri
 from node.state.transactions import Transactions
 from node.structures.ranges import normalize, subtract
 from plait.backup_protocol.operations import Origin
-from plait.backup_protocol.tiers import NO_TIER
+from plait.backup_protocol.tiers import NO_TIER, Tier
 from plait.wire.tenants import BY_SQS_GROUP
 from replication.machine.interface import STEP_ITEMS, Range, Steps, gather_steps, run_steps
 
@@ -97,7 +97,11 @@ def begin(state: Importable, _: int, log_time_ms: int, export_id: str, snapshot_
 def revise(
     state: Importable, _: int, log_time_ms: int, snapshot_bytes: int, dropped: Sequence[Sequence[int]], /
 ) -> None:
-    """Let an open import follow a later checkpoint of its source, which no longer needs the `dropped` offsets."""
+    """Let an open import follow a later checkpoint of its source.
+
+    `dropped` has the offsets whose batches this cluster need not store. Either the checkpoint no longer needs
+    them, or they can be read from the source's archive (see `_tier_to_keep`).
+    """
     progress = state.imported
     progress.snapshot_bytes = snapshot_bytes
     progress.drop(dropped)
@@ -122,13 +126,7 @@ def finish(state: Importable, _: int, log_time_ms: int) -> None:
     if isinstance(incoming, Exception):
         # The leader decoded the same snapshot before it proposed this command, so this replica is faulty.
         raise incoming
-    # The `tier` is the old records that the source had moved to its archive. The import may have left them out
-    # (`dropped`). If one of those is still needed, keep the tier, so that the partition reads it from the archive.
-    tier = incoming.tier
-    retained = incoming.retained_entries() if tier.spans else ()
-    lacks_batches = any(state.imported.dropped.count_within(first, last) for first, last in retained)
-    # Below `restored_end`, batches have the source's leader epochs, which readers must reset.
-    incoming.tier = replace(tier, restored_end=tier.end) if lacks_batches else NO_TIER
+    incoming.tier = _tier_to_keep(incoming, state.imported)
     incoming.imported = state.imported.finished(incoming.next_offset)
     incoming.log_time_ms = max(incoming.log_time_ms, log_time_ms)
     incoming.rewound = None
@@ -138,12 +136,27 @@ def finish(state: Importable, _: int, log_time_ms: int) -> None:
     incoming.outbox.target = state.outbox.target
     _match_subscriptions(incoming, state)
     for name, shared in incoming.shared.items():
+        # Use the delivery rules that this cluster's settings give.
         rules = state.shared[name].rules if name in state.shared else Rules()
         # Fairness by SQS group comes from the messages and not from a setting, so it must be carried over.
         if name == QUEUE_SUBSCRIPTION and shared.rules.fair_by == BY_SQS_GROUP:
             rules = rules._replace(fair_by=rules.fair_by or BY_SQS_GROUP)
         shared.set_rules(rules)
     state.adopt(incoming)
+
+
+def _tier_to_keep(incoming: Importable, progress: ImportProgress) -> Tier:
+    """Return the imported partition's *tier*: the old records that the source had moved to its archive.
+
+    The partition keeps reading from that archive only if the import has left out a record that is still needed.
+    """
+    tier = incoming.tier
+    needed_ranges = incoming.retained_entries() if tier.spans else ()
+    lacks_batches = any(progress.dropped.count_within(first, last) for first, last in needed_ranges)
+    if not lacks_batches:
+        return NO_TIER
+    # Below `restored_end`, batches have the source's leader epochs, which readers must reset.
+    return replace(tier, restored_end=tier.end)
 
 
 def _match_subscriptions(incoming: Importable, state: Importable) -> None:

@@ -45,7 +45,8 @@ async def list_(client: Client, *, options: Options = DEFAULT_OPTIONS) -> None:
         print_json(namespaces)
     elif namespaces:
         columns = ["name", "queues", "topics"]
-        if any("vhost" in namespace for namespace in namespaces):  # a vhost is listed only if its name differs
+        # The broker reports a namespace's "vhost" only if that differs from its name, which is the default.
+        if any("vhost" in namespace for namespace in namespaces):
             columns.append("vhost")
         print_table([{"vhost": namespace["name"]} | namespace for namespace in namespaces], columns)
     else:

@@ -1,4 +1,8 @@
-"""Global CLI options, the types of flag values, and parsers for times, headers and positions."""
+"""Global CLI options, the types of flag values, and parsers for times, headers and positions.
+
+In cyclopts, `name="*"` makes each field of a dataclass a flag of its own, and `negative=""` turns off a flag's
+automatic opposite, such as --no-json. Converters take (type, tokens).
+"""
 
 from __future__ import annotations
 

@@ -56,8 +56,10 @@ function Unbind({ target: { denied, ...binding }, onClose }) {
  * `bindings[i]`.
  */
 export function Bindings({ bindings, fixed, denied, unbind_denied }) {
+  // `button` makes one action's button, and `column` a table column of them. `outlet` shows the open dialog.
   const { button, column, outlet } = useActions();
   const noPath = []; // Both forms have their own API paths.
+  // The CSS class "push" aligns the button to the right.
   const add = button({ name: "Add binding", Form: Bind, id: "bind" }, noPath, { fixed, denied }, "push");
   const remove = column([{ name: "Unbind", Form: Unbind, id: "unbind", destructive: true }], noPath, IDENTITY);
   return html`

@@ -22,7 +22,10 @@ function messageLink({ partition, offset }) {
   return html`<a href=${href(path, { ...query, message: id })}>${id}</a>`;
 }
 
-/** False if the row's fields are its whole content, as in a Redis entry. A `packed` value only encodes them. */
+/**
+ * A message's `fields` are its headers, except in a Redis entry, where they are the content. So a message that has
+ * fields has no body if its value is missing, or is `packed`: merely an encoding of those fields.
+ */
 const hasBody = (row) => row.fields.length === 0 || (row.value && !row.packed);
 
 /** Python ends a traceback with the exception; other languages begin with it. */
@@ -32,8 +35,8 @@ function errorLine(error) {
 }
 
 /**
- * A column with `shows(row)` appears only if that is true for some row. Rows with an error do not ask for Headers
- * and Size, to leave room for the Error column.
+ * A column with `shows(row)` appears only if that is true for some row. If every row has an error, Headers and Size
+ * are hidden, to leave room for the Error column.
  */
 const COLUMNS = [
   { title: "Partition:offset", cell: messageLink },

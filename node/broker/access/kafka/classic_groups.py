@@ -33,7 +33,8 @@ class SessionClassicGroups(GuardedService):
         key = self._key(group)
         names = profile.topics
         if guard.is_granted(key, "group"):
-            # As in Kafka, an unreadable topic does not fail the join. It is only left out.
+            # With a right on the group, an unreadable topic is only left out, as in Kafka. Without that right, it
+            # makes `guard.key` below refuse the join.
             names = [name for name in names if guard.may(guard.names.qualify(name), "read")]
         profile = replace(profile, topics=[guard.key("read", name) for name in names])
         return self._if_readable(key, lambda: self._broker.classic_groups.join(key, member_id, is_new, profile))

@@ -4,6 +4,8 @@ A transactional id belongs to the user who initialized it, also between transact
 permission on the id to see, use or fence it.
 
 A `name` that comes with a partition `number` is a topic. Any other, including `key.name`, is a transactional id.
+A variable `key` identifies a transaction. The guard's `key` and `..._key` methods are unrelated: they check the
+user's rights on a name, and return that name with its namespace.
 """
 
 from __future__ import annotations
@@ -38,6 +40,7 @@ class SessionProducers(GuardedService):
     def join_partition(
         self, key: TransactionKey, name: str, number: int, is_added: bool = False
     ) -> Promise[bool] | None:
+        """Prepare a partition for a write. `is_added` says that the producer has sent AddPartitionsToTxn."""
         topic = self._guard.key("write", name)
         key, owner = self._remote_key(key)
         return self._broker.producers.join_partition(key, topic, number, owner, is_added)

@@ -85,7 +85,7 @@ class DeleteAccessKey(Request):
 
 @request(223, "PASSWORD_SALT", read_only=True)
 class PasswordSalt(Request):
-    """Get the `salt` and `iterations` for ROTATE_PASSWORD, and under `sha512` those of the second hash."""
+    """Get the `salt` and `iterations` for ROTATE_PASSWORD, and under `sha512` those for SCRAM-SHA-512."""
 
     name: str
 
