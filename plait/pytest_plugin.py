@@ -201,7 +201,7 @@ def _janitor(fixture: str) -> Iterator[tuple[Path, int]]:
             yield folder, group_id
     finally:
         _, errors = process.communicate("done")  # tells the helper to clean up, and waits for it
-    if not output_fields:
+    if not output_fields:  # nothing was yielded; the helper's error output is available only now
         pytest.fail(f"the {fixture} fixture could not create a directory in {parent}:\n{errors}", pytrace=False)
 
 

@@ -64,6 +64,7 @@ class Usage:
         for place in places:
             surveys = before.get(place, 0)
             was_overloaded = surveys >= SURVEYS_IN_A_ROW
+            # It takes the whole margin to become overloaded, but a place stays so until it is down to the limit.
             threshold = self._limit if was_overloaded else self._mean + self._margin
             if self.level(place) > threshold:
                 self._surveys_above[place] = surveys + 1

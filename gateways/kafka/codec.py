@@ -74,7 +74,7 @@ class EncodedArray:
         first, *others = self.parts
         parts[-1] += first
         if others:
-            parts += (*others, bytearray())
+            parts += (*others, bytearray())  # a new last buffer, so that later writes do not change this array's
 
 
 _READ_ERRORS = (IndexError, struct.error, UnicodeDecodeError)
@@ -514,7 +514,7 @@ def _encode_tags(tags: list[tuple[int, Field, _Write]], message: Mapping[str, An
     for tag, field, write in tags:
         value = message.get(field.name, field.default)
         if field.array and not field.nullable:
-            is_set = bool(value)
+            is_set = bool(value)  # None and any empty sequence both mean the default, an empty array
         else:
             is_set = value != field.default
         if is_set:

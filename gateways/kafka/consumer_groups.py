@@ -32,9 +32,11 @@ _REASONS = {
 
 async def consumer_group_heartbeat(request: Request) -> Response:
     body = request.body
+    # In version 0, the broker assigns a joining member's id. In later versions, the client chooses it.
     needs_id = request.version == 0 and body.member_epoch == JOIN_EPOCH and not body.member_id
     member_id = request.session.env.random.randbytes(16).hex() if needs_id else body.member_id
     try:
+        # A client omits the fields that have not changed since its last heartbeat. They are None here.
         heartbeat = Heartbeat(
             group=body.group_id,
             member=member_id,

@@ -32,7 +32,7 @@ async def create_topics(request: Request) -> Response:
     broker = request.broker
     topics = request.session.state(Topics)
     admin = AdminRequest(request, body.timeout_ms)
-    configs = TopicConfigs(None, broker.limits.max_record_bytes)
+    configs = TopicConfigs(None, broker.limits.max_record_bytes)  # without a topic, it gives the defaults
 
     async def create(topic: Any) -> Response:
         name = topic.name
@@ -57,7 +57,7 @@ async def create_topics(request: Request) -> Response:
                     "config_source": sources.get(key, DEFAULT_SOURCE),
                 }
                 for key in sorted(CONFIGS)
-                if key != INTERNAL_CONFIG or key in given
+                if key != INTERNAL_CONFIG or key in given  # as in Kafka, that config is shown only if it is set
             ],
         }
         if not broker.topology.rights(name, ["describe_configs"]):
@@ -167,7 +167,7 @@ async def create_partitions(request: Request) -> Response:
 
     async def grow(item: Any) -> None:
         topic = request.session.state(Topics).find(item.name, "alter")
-        broker.topology.check_settings(topic.kind, topic.name, {}, "alter")
+        broker.topology.check_settings(topic.kind, topic.name, {}, "alter")  # checks the right and the name
         _check_partitions(item.count, topic.partitions + 1)
         if item.assignments:
             if len(item.assignments) != item.count - topic.partitions:

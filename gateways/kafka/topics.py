@@ -19,7 +19,7 @@ REFRESH_S = 0.5
 METADATA_TOPIC = "__cluster_metadata"
 KAFKA_INTERNAL = ("__consumer_offsets", "__transaction_state", "__share_group_state", METADATA_TOPIC)
 """Names that cannot be created. Tools would find such a topic empty, and report no groups or transactions."""
-_NAME = re.compile(r"(?!\.\.?$)[A-Za-z0-9._-]{1,249}")
+_NAME = re.compile(r"(?!\.\.?$)[A-Za-z0-9._-]{1,249}")  # the lookahead excludes "." and ".."
 
 
 class Topics:
@@ -89,6 +89,7 @@ class Topics:
 
 
 def check_epoch(epoch: int, current_leader_epoch: int) -> None:
+    """Compare the real leader `epoch` with the one that the client has sent, which is -1 if it knows none."""
     if current_leader_epoch >= 0 and current_leader_epoch != epoch:
         code = Code.FENCED_LEADER_EPOCH if current_leader_epoch < epoch else Code.UNKNOWN_LEADER_EPOCH
         raise KafkaError(code, f"the leader epoch is {epoch}, not {current_leader_epoch}")

@@ -400,7 +400,9 @@ class Session:
         except Exception as error:  # this runs in the broker's task, which a gateway bug must not stop
             self.fail(error)
         if pause.deferred:
-            pause.extend(0)  # `pause` calls this again when it ends, after other connections have run
+            # Begin a pause of 0 ms, unless one is running. `pause` calls this method again when it ends, and other
+            # connections run in between.
+            pause.extend(0)
 
     def _request(self, head: list[Any], payload: memoryview) -> None:
         correlation = correlation_of(head)

@@ -94,7 +94,8 @@ class _StringQueue:
 
     async def _run(self) -> None:
         while self._waiting:
-            if self._waiting[0].request.may_block:  # outside MULTI, let the client catch up with its replies
+            is_outside_multi = self._waiting[0].request.may_block
+            if is_outside_multi:  # let the client catch up with its replies
                 await self._session.wait_for_reader()
             batch = list(islice(self._waiting, COMMANDS_PER_REQUEST))
             try:
@@ -105,7 +106,8 @@ class _StringQueue:
                 else:
                     await self._run_alone(self._waiting[0])
             except Exception as error:  # if the error is a bug, the session logs it
-                # Fail the commands of this request or, if none were chosen yet, all the candidates.
+                # Fail the commands in `batch`: those that were sent, or all the candidates if the error came
+                # before `_first_that_fit` had chosen among them.
                 for _ in batch:
                     self._waiting.popleft().reply.reject(error)
         self._is_running = False

@@ -114,7 +114,7 @@ class TransactionCoordinator(Actor):
         """Submit a command that fails with Overloaded while the previous transaction is still finishing."""
 
         def begun(epoch: ProducerEpoch | None) -> ProducerEpoch:
-            if epoch is None:
+            if epoch is None:  # the id's previous transaction is still finishing
                 raise finishing_error(command.name)
             return epoch
 
@@ -299,6 +299,8 @@ class TransactionCoordinator(Actor):
         if transaction is None or key not in self._unconfirmed or not transaction.is_decided:
             return
         if group == FINISH_RECORD:
+            # `_submit` calls `_record_finished`, which may have called this method. That does not recurse without
+            # end, because it empties its list first.
             self._submit(FinishTransaction(*key, self._wall_ms())).then(partial(self._on_notified, key, group))
             return
         committed = transaction.decision.committed
@@ -311,7 +313,8 @@ class TransactionCoordinator(Actor):
         unconfirmed = self._unconfirmed.get(key)
         if unconfirmed is None or not self._replica.ready:
             return
-        if done.error is not None and not isinstance(done.error, NotFound):  # skip deleted partitions
+        # NotFound means that the partition was deleted, which counts as its confirmation.
+        if done.error is not None and not isinstance(done.error, NotFound):
             self._retries.append((key, group))
             self._set_alarm(self.host.clock.monotonic_ns() + MARKER_RETRY_MS * NS_PER_MS)
             return

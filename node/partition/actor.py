@@ -246,10 +246,12 @@ class Partition(Actor):
             wall_ms = self._context.clock.wall_ms()
             log_time_ms = self.log_clock.log_time_ms(now_ns, wall_ms, self.state.log_time_ms)
             # If the log time is far from the wall time, it may need a correction. If it was set back earlier
-            # (`rewound`), that may have to be undone. Either suspends the leader role until the correcting entry
-            # is applied, so `self.leader` is checked again below.
+            # (`rewound`), that may have to be undone.
             may_need_correction = self.state.rewound is not None or abs(log_time_ms - wall_ms) > STEP_MS
             if may_need_correction:
+                # `correct_time` returns 0 if it proposes no entry. Otherwise it calls `role_changed` with
+                # ready=False, which clears `self.leader`, and then returns the entry's index. `apply` resumes the
+                # leader role at that index.
                 self._correction_index = correct_time(self, self._context, now_ns)
                 log_time_ms = self.log_time_ms(now_ns)
         if self.failure is not None or self.leader is None:
@@ -406,7 +408,9 @@ class Partition(Actor):
         has_new_records = self.state.next_offset != next_before or self.state.last_stable_offset != stable_before
         if leader is not None:
             leader.proposals.notify(completed)
-            if self.failure is None and self.leader is leader:  # a finished import replaces the leader
+            # `notify` runs callbacks, which can stop this `PartitionLeader`, or start a new one as a finished
+            # import does.
+            if self.failure is None and self.leader is leader:
                 leader.after_apply(has_new_records)
                 length = self.publishes.length
                 # If the queue is now over its length limit, the next turn evicts its oldest messages.
@@ -475,8 +479,9 @@ class Partition(Actor):
     def _not_serving_error(self, change: RoleChange) -> PlaitError:
         """Return the value for `failure`.
 
-        A NotLeader is a placeholder, which `refusal` replaces with one that names the current leader. A fenced
-        replica's error gives the cause, and is of another type if no other replica could serve.
+        Normally it is a NotLeader placeholder, which `refusal` replaces with one that names the current leader.
+        For a fenced replica, `leader_hints` builds an error with the cause: a NotLeader too, or Unavailable or
+        StorageDamaged if no other replica could serve. `refusal` returns those last two as they are.
         """
         if change.role is not Role.FENCED:
             return NotLeader(f"this node is not the leader of {self.name}; nothing was done; try again")

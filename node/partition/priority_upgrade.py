@@ -64,8 +64,8 @@ async def upgrade_priorities(
         offset = window.first_unsettled(offset)
         try:
             if not has_barrier:
-                # After this barrier, no later leader serves before its node knows the current feature level. So
-                # once the barrier is applied, all entries with scaled priorities are too, and no more can follow.
+                # The barrier makes later leaders wait for this version of the cluster's metadata, which includes
+                # feature level 8. So every entry with scaled priorities precedes the barrier in the log.
                 await submit([queues.settings_barrier(context.catalogue_version())]).wait()
                 has_barrier = True
             elif offset >= state.next_offset or bytes_since_scaled >= NEWER_BYTES_MAX:
@@ -74,6 +74,7 @@ async def upgrade_priorities(
                 entries = await _read_batches(log, offset)
                 scaled = [entry for entry in entries if _is_before_level_7(entry)]
                 if scaled:
+                    # `decode_in_thread` supplies the last argument, `max_bytes`.
                     exact = await decode_in_thread(context.tasks, partial(_exact_priorities, scaled, settings))
                     await submit(_corrections(window.attributes, exact)).wait()
                     bytes_since_scaled = 0

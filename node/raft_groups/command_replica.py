@@ -62,7 +62,7 @@ class CommandReplica(Actor):
         self._refusal = refusal
         self._on_role_change = on_role_change
         self.settled = trio.Event()  # set once the replica leads, or has failed for good (Role.FENCED)
-        self.failure = ""
+        self.failure = ""  # the reason that Raft gave with the last change to a role other than leader
         self.ready = False
         """Whether this replica is the leader and accepts commands."""
         self.before_submit: Callable[[Any], Any] = lambda command: command
@@ -138,6 +138,7 @@ class CommandReplica(Actor):
                 result = self._apply(entry)
             except PlaitError as error:
                 result = error
+            # Only an entry of the current term can be one that this replica's submitters wait for.
             if self._waiting and entry.term == self._term:
                 index, promise, _ = self._waiting[0]
                 if index == entry.index:

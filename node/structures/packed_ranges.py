@@ -116,8 +116,9 @@ class PackedRanges:
         low_block = bisect_right(self._starts, first) - 1
         low = bisect_left(self._blocks[low_block], first)
         high_block, high = self._edge_after(last + 1)
-        # Delete the edges within the range. An edge marks a change of membership, so each end of the range then
-        # needs one if the offset next to it differs from `is_member`.
+        # The edges from `first` to `last + 1` are deleted. An edge marks a change of membership, so each end of
+        # the range then needs a new one if the offset just outside it differs from `is_member`. For example,
+        # adding 5..7 to the edges [3, 6] deletes the 6. Offset 4 is in the set and 8 is not, which gives [3, 8].
         is_member_before = low % 2 == 1
         is_member_after = high % 2 == 1
         edges = array("q")

@@ -90,7 +90,8 @@ class Controls:
             original_on_change(result)
 
         def record_temporary(key: str, create: Callable[[], Awaitable[None]]) -> bool:
-            self._names.append(key)  # a temporary queue may never enter the catalogue, which `record_change` sees
+            # `record_change` sees only the cluster's metadata, which a temporary queue may never enter.
+            self._names.append(key)
             return original_defer(key, create)
 
         metadata.on_change = record_change

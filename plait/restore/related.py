@@ -36,7 +36,7 @@ def definitions_for(saved: list[Entry], existing: list[Entry], names: Mapping[st
 
     def is_needed(entry: Entry) -> bool:
         match entry:
-            case TopicEntry():
+            case TopicEntry():  # includes its subclass QueueEntry
                 return entry.name in names
             case SubscriptionEntry():
                 return entry.topic in names
@@ -66,6 +66,7 @@ def routing_for(saved: list[Entry], existing: list[Entry], names: Mapping[str, s
         elif isinstance(entry, ExchangeEntry) and entry.host in deleted_hosts:
             needed.add((entry.host, entry.name))
         elif isinstance(entry, QueueEntry) and entry.name in unrenamed:
+            # The queue needs its dead-letter exchange. If it has none, the name "" matches no saved exchange.
             host = host_of.get(namespace_of(entry.name), ROOT_HOST)
             needed.add((host, entry.settings.get("dead_letter_exchange", "")))
     needed -= {(entry.host, entry.name) for entry in existing if isinstance(entry, ExchangeEntry)}
@@ -76,7 +77,10 @@ def routing_for(saved: list[Entry], existing: list[Entry], names: Mapping[str, s
 
 
 def left_out(saved: list[Entry], present: list[Entry], names: Mapping[str, str]) -> list[str]:
-    """Describe the routing and policies that the namespaces of the restored queues had, and now lack."""
+    """Describe the routing and policies that the namespaces of the restored queues had, and now lack.
+
+    `present` has the cluster's definitions after the restore: the existing ones plus the restored ones.
+    """
     hosts = {namespace.host for namespace in _namespaces(saved, names)}
 
     def described(entries: Iterable[Entry]) -> set[str]:

@@ -434,6 +434,11 @@ class Peers:
                 self._unsaved[node] = saved
 
     async def _save(self, node: int, incarnation: Incarnation, saved: Promise[None]) -> None:
+        """Save the incarnation, and complete `saved`.
+
+        While the handshake still waits, a disk error refuses the connection. Once the handshake has gone ahead,
+        `_unsaved` has this promise, and the save is retried instead.
+        """
         while not saved.done:
             try:
                 await self.save_incarnation(node, incarnation)
@@ -461,7 +466,8 @@ class Peers:
         multiplied by their number, so that they add no more attempts than one node would.
         """
         shards = self.hosts.shards_beside(node)
-        if self.hosts.is_first_shard(node) or not self._up.isdisjoint(shards):  # or some shard of its host is up
+        # The usual rate applies to a first shard, and to any shard while some shard of its host is up.
+        if self.hosts.is_first_shard(node) or not self._up.isdisjoint(shards):
             return self.settings.backoff_max_ms
         return self.settings.backoff_max_ms * (len(shards) - 1)
 
@@ -631,6 +637,7 @@ class Peers:
             )
         link = self._links.get(node)
         if link is not None:
+            # If both nodes are dialing each other, this raises Refusal or cancels this node's own attempt.
             link.dialers[hello.kind].resolve_crossed_dial()
         elif self.members_only and not self._may_be_new(node):
             known = ", ".join(str(member) for member in sorted([*self._links, self.identity.node_id]))
@@ -687,7 +694,8 @@ class Peers:
                     del self._links[other]
                     link.stop()
                     self.hosts.set_late(other, is_late=False)
-                    if not any(quiesced.terms for quiesced in self._quiesced_by_node[other]):
+                    shares_idle_groups = any(quiesced.terms for quiesced in self._quiesced_by_node[other])
+                    if not shares_idle_groups:
                         del self._quiesced_by_node[other]
         if len(self._links) >= self.settings.peers_max:
             raise Refusal("too_many", f"this node has links to {len(self._links)} nodes, which is its limit")

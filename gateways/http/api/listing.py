@@ -14,6 +14,7 @@ from replication.runtime.pacing import paced, paced_sorted
 
 PAGE_ITEMS_MAX = 1_000
 _MISSING = object()
+"""The value of a field that the rows do not have. Unlike None, it is not sortable."""
 
 
 class ListQuery(Params, frozen=True):

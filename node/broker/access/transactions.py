@@ -149,6 +149,7 @@ class SessionTransactions(GuardedService):
         return spawn(self._broker.tasks, "broker/transaction", run())
 
     def _require(self, info: TransactionInfo, operation: str = "write") -> TransactionInfo:
+        # A transaction without a user has no owner, so everyone is checked as another user would be.
         if not self._guard.may_use_transaction(info.name, info.user or None, operation):
             name = self._guard.names.unqualify(info.name)
             self._guard.refuse(f"write permission on {name!r}, the id of another user's transaction")

@@ -125,8 +125,9 @@ def _is_covered(rule: Rule, denied: list[Rule]) -> bool:
         return False
     name, is_prefix = resource
     if is_prefix:
-        # Test a made-up name with the prefix. No real name has this character, so only a deny rule with a wildcard
-        # can match, and that rule then matches every name with the prefix.
+        # Test the prefix followed by a character that no real name has. For example, for the rule "a*", the name
+        # is "a" plus NUL. The deny rules "a*" and "*" match it, and they cover the whole prefix. "a" and "ab*" do
+        # not.
         name += "\0"
     return any(deny_rule.matches(name) for deny_rule in denied)
 

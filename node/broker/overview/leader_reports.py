@@ -62,7 +62,8 @@ class PartitionReport(NamedTuple):
     archived_bytes: int = 0
 
 
-# How many fields the nodes of older releases know. They refuse a report with more.
+# How many fields the nodes of older releases know. They refuse a report with more. The index of the first field
+# that a feature level lacks is the number of fields before it.
 LEVEL_6_GROUP_FIELDS = GroupReport._fields.index("committed_ms")
 LEVEL_7_FIELDS = PartitionReport._fields.index("archived_bytes")
 LEVEL_6_FIELDS = PartitionReport._fields.index("limits")
@@ -108,7 +109,7 @@ class LeaderReports:
         `offsets` maps a Raft group to the offsets of the records whose age is wanted.
         """
         reports = {}
-        await self._replicas.open_idle()
+        await self._replicas.open_idle()  # a queue that this node has not opened yet has no figures
         async for partition in paced(self._clock, self._replicas.all_partitions()):
             # `failure` is None only on a working leader.
             if partition.failure is not None or not self._leads(partition.group):

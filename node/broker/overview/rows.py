@@ -55,6 +55,8 @@ def build_destination(
             )
 
     all_reported = len(present) == len(reports)
+    # A topic's consumer groups are reported by their coordinators. The figures that groups contribute to need
+    # `has_all_rows`. For the others, it is enough that all partitions have reported.
     has_all_rows = all_reported and (is_queue or groups_complete)
     return Destination(
         name=topic.name,
@@ -155,6 +157,7 @@ def _group_subscription(
         lags.append(_lag(report, offset, group.members))
         read_up_to = min(max(offset, 0), report.end)  # a client can commit an offset outside the partition
         key = (topic.groups[partition], "stream", group.name)
+        # With `floor`, the records that retention has removed do not count as read.
         acked.append(acks.advance(key, read_up_to, floor=report.start))
     kind = "group" if group.members else "stream"  # a "stream" subscription has only committed offsets
     return _subscription(group.name, kind, reports, lags, codes + _idle_group_codes(group, lags, time_ms), acked)

@@ -88,6 +88,7 @@ class Movers:
 
     def _start_dead_letters(self, target: str) -> None:
         context = self._context
+        # With `pin_target`, the mover records in the log to which queue it is about to send dead letters.
         self._dead_letters = DeadLetterMover(
             self._origin,
             target,

@@ -123,6 +123,7 @@ class ScaleSuite:
         survivors = [node for node in cluster.nodes if node is not victim]
 
         def count_lost() -> float:
+            """Return how many leaderships the survivors have lost in total, or NaN if one does not report it."""
             pages = [scrape_all(node.http) or {} for node in survivors]
             return sum(page.get("plait_raft_leaderships_lost_total", float("nan")) for page in pages)
 

@@ -14,6 +14,8 @@ These terms are used below:
   differ, because a queue's records are grouped by priority and invalid records are removed.
 - A partition's `Sequencer` holds its closed batches, and decides when each is sent, retried or failed.
 - To "pump" a partition is to do whatever is due for it now: close, send or fail batches.
+
+The 0 that each request takes first is a placeholder for its correlation id, which the connection assigns.
 """
 
 from __future__ import annotations
@@ -236,7 +238,7 @@ class Accumulator:
         self.unreported_records = 0
         """Records that failed with an error that the producer has not raised yet."""
         self.drop_queued: Callable[[], int] = lambda: 0
-        """Discards and counts the records that a blocking producer has not yet added."""
+        """Discards the records that a blocking producer has queued but not yet added. Returns their number."""
         self._connection = connection
         self._now_s = connection.loop.time
         self._leaders = leaders
@@ -250,7 +252,10 @@ class Accumulator:
         """For each encoded, unacknowledged batch, the `OpenBatch` that it came from, which has its future."""
         self._space: Future[None] | None = None
         self._identity: tuple[int, int] | None = options.transaction
-        """The newest (producer id, epoch). Partitions share it, but each can adopt it only once."""
+        """The newest (producer id, epoch), which all partitions share.
+
+        If a partition that already uses it needs a new identity, the broker is asked for another one.
+        """
         self._cluster_id = connection.cluster_id
         self._identity_requested = False
         self._due: dict[PartitionBuffer, None] = {}
@@ -641,7 +646,7 @@ class Accumulator:
     def _skip_unavailable(self) -> None:
         """Move keyless records on to the next partition that has a leader."""
         unavailable = self._leaders.unavailable.get(self.name, ())
-        for _ in unavailable:  # bounds the search, in case no partition has a leader
+        for _ in unavailable:  # at most one step per unavailable partition, in case none has a leader
             if self._sticky_partition not in unavailable:
                 return
             self._sticky_partition = (self._sticky_partition + 1) % self.partitions
