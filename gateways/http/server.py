@@ -123,6 +123,7 @@ class _LenientStream:
         try:
             return await self._stream.receive_some(max_bytes)
         except TlsRequired as plaintext:
+            # The stream raises this only once. Reading again returns the client's bytes as they are.
             self.plaintext = plaintext
             return await self._stream.receive_some(max_bytes)
 

@@ -3,6 +3,8 @@
 The name TOPIC:NAME stands for a topic's shared subscription, which is consumed like a queue. PurgeQueue and
 DeleteQueue act on a queue or such a subscription, and never on a topic: `check_can_receive` refuses that.
 `cooldowns` imitates AWS's waits after those two actions, if `--sqs-cooldowns` is on.
+
+A lookup with `current=True` first brings this node's copy of the cluster's metadata up to date.
 """
 
 from __future__ import annotations
@@ -62,7 +64,7 @@ class GetQueueUrl(Params):
 class CreateQueue(Params):
     queue_name: str
     attributes: dict[str, str] = field(default_factory=dict)
-    tags: dict[str, str] = field(default_factory=dict, name="tags")
+    tags: dict[str, str] = field(default_factory=dict, name="tags")  # lower case on the wire, unlike the others
 
 
 class ListQueues(Params):

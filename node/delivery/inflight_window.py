@@ -15,6 +15,8 @@ Records from `end` on were never delivered, and need no state. Below `end`, each
 A "run" is a range of consecutive records in one state. A record is "free" if it is RETURNED or DELAYED. It is
 "reserved" once the leader has picked it for a lease or an eviction that the replicated state does not show yet. A
 "suspect" has lost its last lease to a crash or timeout, and may be a poison message.
+
+In a message group, records are delivered in order, so only the oldest, its "head", can be ready.
 """
 
 from __future__ import annotations
@@ -130,7 +132,9 @@ class InflightWindow:
         self.suspects = 0  # suspected poison messages, in any state
         self.leases = LeaseIndex()
         self._free_from = 0  # search hint: no record below this offset is returned or delayed
-        self._deadlines = SortedInts()  # (deadline, first offset) of each run, packed into one integer
+        # One key for each run whose lease or delay has a deadline: `deadline_ms << OFFSET_BITS | first offset`.
+        # The smallest key is therefore that of the run that is due first.
+        self._deadlines = SortedInts()
         # Returned records that are not reserved. Not replicated, so no command's result may depend on this set.
         self.ready = ReadyQueue()
 
@@ -160,7 +164,9 @@ class InflightWindow:
                 self.ready_bytes += self.attributes.sizes.bytes_within(low, high)
             if state.kind not in FREE:  # expiry is suspended until the record is requeued
                 self.attributes.expiry.suspend(low, high)
-            elif low == first:  # suspending the previous run may have stopped this run's timer too
+            elif low == first:
+                # If this run shares a timer with the previous one, suspending that run has stopped it. Resuming
+                # the first record restarts it for all that share it.
                 self.attributes.expiry.resume(low, low)
             yield
 
@@ -290,7 +296,7 @@ class InflightWindow:
                 if remaining <= 0 or budget <= 0:
                     break
                 if state.kind in (RETURNED, DELAYED):
-                    if not chosen:
+                    if not chosen:  # this is the oldest free run, so the next search can start here
                         self._free_from = low
                     high, cost = self.chunk(low, min(high, low + remaining - 1), budget)
                     chosen.append((low, high))
@@ -526,6 +532,7 @@ class InflightWindow:
                 self.lost_several.pop(state.consumer, None)
             if self.cancelled and not self.leases.records(state.consumer):
                 self.cancelled.pop(state.consumer, None)
+            # `attributes.records` counts the records with a priority or a message group, so 0 means no groups.
             if self.attributes.records and not is_sqs_owner(state.consumer):
                 self._unlock_groups(first, last)
         elif state.kind == RETURNED:

@@ -63,13 +63,13 @@ class MirroredPartition:
 
     async def finish(self, epoch: int) -> None:
         async with self._exclusive() as leader:
-            if epoch >= self._state.mirror.epoch:
+            if epoch >= self._state.mirror.epoch:  # a mirror that has been replaced is ignored
                 await self._apply(leader, mirrors.finish(epoch))
 
     async def plan_return(self, step: PlanStep) -> None:
         """Store the next step of a mirror that copies this partition back to the other broker."""
-        # An anchor pairs a record's offset here with its offset in the other broker, and follows each gap in the
-        # offsets. A gap may precede each record, and follow the last.
+        # An anchor pairs a record's offset here with its offset in the other broker. The plan has one after each
+        # gap in the offsets. At worst there is a gap before every record and one after the last, hence the + 1.
         if len(step.plan.anchors) > RECORDS_MAX + 1:
             raise BadRequest(f"a step has at most {RECORDS_MAX} records; nothing was stored")
         async with self._exclusive() as leader:
@@ -144,6 +144,7 @@ class MirroredPartition:
         proposals = []
         position = self._state.next_offset
         for batch in batches:
+            # Skip the missing offsets before the batch, and announce the missing ones inside it (`gaps`).
             proposals.append(
                 self._command_entry(position, mirrors.skip_to(batch.first), mirrors.expect_batch(batch.gaps))
             )
@@ -159,7 +160,8 @@ class MirroredPartition:
         return proposals
 
     async def _apply(self, leader: PartitionLeader, command: list[Any]) -> None:
-        leader.proposals.flush(self._partition.group)  # admitted batches have lower offsets, so they go first
+        # Clients' batches that already have their offsets may still be queued. They must precede this entry.
+        leader.proposals.flush(self._partition.group)
         entry = self._command_entry(self._partition.publishes.proposed_next, command)
         await leader.proposals.propose_now(self._partition.group, [entry]).wait()
 

@@ -83,7 +83,8 @@ class PlaitCluster:
         By default, this is the connected node's listener, with this connection's login and TLS files.
         """
         if given is None:
-            port = self.run(DescribeSite(user="")).ports.get(protocol)
+            site = self.run(DescribeSite(user=""))  # the ports do not depend on a user
+            port = site.ports.get(protocol)
             if port is None:
                 raise BadRequest(f"Plait does not serve {protocol}; start it with --{protocol} or --all-protocols")
             given = Endpoint(protocol, [(self._connection.host, port)], self._has_tls)

@@ -108,8 +108,8 @@ class Follower:
         Raises Damaged if the newest is incomplete, even if an earlier one was loaded in its place.
         """
         number = self._requested_number or await self._archive.last_number(after=self._loaded_number)
-        # Check for a promotion only after choosing the checkpoint. Then a promotion that this check misses begins
-        # after the checkpoint exists, and so cannot overlook it.
+        # The order matters: choose the checkpoint first, and then check for a promotion. A promotion may still
+        # begin just after this check. But the chosen checkpoint exists by then, so that promotion will find it.
         target = await self._cluster.run(DescribeTarget())
         if target.markers != [self._marker]:
             return False
@@ -126,6 +126,7 @@ class Follower:
         """Open the requested first checkpoint, or else a recent one that is readable."""
         if self._requested_number is not None:
             return await _open(self._archive, self._requested_number)
+        # With `sparse`, each step back is twice as long as the one before.
         async for number in newest_first(self._archive, sparse=True):
             with suppress(Damaged):
                 return await _open(self._archive, number)
@@ -141,7 +142,7 @@ class Follower:
             if number >= incomplete:
                 continue
             target = await self._cluster.run(DescribeTarget())
-            with suppress(Damaged):
+            with suppress(Damaged):  # if this one is incomplete too, the loop goes on to an earlier one
                 if target.markers == [self._marker]:  # no promotion has begun
                     await self._load(number, target, is_fallback=True)
                 return
@@ -283,7 +284,7 @@ async def _find_complete(
 
     The incomplete ones are added to `skipped`.
     """
-    if len(begun) == 1:
+    if len(begun) == 1:  # if interrupted promotions chose different checkpoints, none is preferred
         (number,) = begun
         try:
             return await _examine(restore, archive, number, is_named=False)

@@ -109,7 +109,7 @@ class PlaitBroker(Controls):
     def published(self, name: str) -> list[PublishedMessage]:
         """Return what this test has stored in a queue or topic, consumed or not. Raises NotFound."""
         journal = self._call("GET", "published", name)
-        if journal["forgotten"]:
+        if journal["forgotten"]:  # the broker's record of publishes has a size limit, and drops the oldest
             warnings.warn(
                 f"{name} has forgotten its first {plural(journal['forgotten'], 'message')}", stacklevel=2
             )

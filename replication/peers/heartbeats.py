@@ -188,7 +188,9 @@ class HeartbeatState:
         if heartbeat.needs_full:
             self._send_full = True
         woken = self._led.in_buckets(dict.fromkeys(heartbeat.wake)) if heartbeat.wake else []
-        return woken if self._needs_full else woken + self._reconcile(heartbeat)
+        if self._needs_full:  # after a missed heartbeat, the peer's summary is incomplete and cannot be compared
+            return woken
+        return woken + self._reconcile(heartbeat)
 
     def _reconcile(self, heartbeat: NodeHeartbeat) -> list[int]:
         """Compare the peer's summary of idle groups with this node's and return the groups to wake here."""

@@ -83,7 +83,10 @@ class RecoveredFiles(Struct):
 
     @property
     def echo(self) -> Echo:
-        """Ids of the groups in the last WAL blocks. The next block repeats them in case those are corrupted."""
+        """The ids of the groups that wrote to each of the last WAL blocks, the newest block first.
+
+        The next block repeats them. If one of those blocks is corrupted later, its groups are then still known.
+        """
         if self.last_block is not None:
             return self.last_block.echo
         groups_by_block: list[tuple[int, ...] | None] = []
@@ -240,7 +243,8 @@ def _chain(contents: list[_LogContent], flushed_through: int, result: RecoveredF
             _report_missing(chain[-1], result)
         chain.append(content)
         expected = content.header.previous_number if content.header is not None else None
-    # The oldest file must not link back to another file that has yet to be flushed.
+    # `expected` is now the file that the oldest one links back to. Its absence is normal if it was flushed, and so
+    # deleted. Otherwise it is missing, unless the link is to the oldest file itself.
     if expected is not None and expected > flushed_through and expected != chain[-1].number:
         _report_missing(chain[-1], result)
     return chain[::-1]
@@ -250,7 +254,7 @@ def _report_missing(content: _LogContent, result: RecoveredFiles) -> None:
     """Record that the file to which `content` links back is missing."""
     assert content.header is not None, "the header names the missing file"
     damage = Damage(wal.file_name(content.header.previous_number), 0, "a write-ahead log file is missing")
-    result.lost.append((content.number - 1, damage))
+    result.lost.append((content.number - 1, damage))  # this number places the damage just before `content`
 
 
 def _scan_wal_file(content: _LogContent, successor: _LogContent | None, result: RecoveredFiles) -> None:

@@ -104,6 +104,7 @@ class SnapshotInstall:
         if log.damage_kind == "lost":  # acknowledged entries may be gone, so none of the log is trusted
             return 0
         agreed = min(self._agreed_index, self.index, log.last_index)
+        # By Raft's log matching rule, the same term at the snapshot's index means that all entries up to it match.
         return self.index if log.term_at(self.index) == self.term else agreed
 
     def _present(self) -> list[Range]:
@@ -294,7 +295,7 @@ class SnapshotInstall:
             last_offset=offset,
             last_index=last_index,
             last_term=last_term,
-            truncated_ranges=self._truncated_ranges(through - 1),  # they must not hide this flush's own parts
+            truncated_ranges=self._truncated_ranges(through),
             damages=self._damages_left(),
             repaired=tuple(sorted({*log.repaired, *self._repaired})),
         )
@@ -312,17 +313,19 @@ class SnapshotInstall:
     def _truncated_ranges(self, through: int) -> tuple[TruncatedRange, ...]:
         """Return the index ranges to ignore in older segments because they were truncated or replaced.
 
-        A range begins after its `index`, and applies to the parts flushed from WAL files up to its `through`.
+        A range covers the entries after its `index`, up to its `last`. Without `last`, it has no end. It applies
+        only to the parts that were flushed from WAL files up to its `through`.
         """
+        previous_wal = through - 1  # the new ranges must not hide the parts that this flush writes
         cuts = list(self._log.truncated_ranges)
         if not self.keeps_suffix:
             # The new range hides all entries after the last matching index. An old range is still needed only if
             # it applies to later WAL files, or begins at an earlier index.
-            cuts = [cut for cut in cuts if cut.through > through or cut.index < self._matches_through]
-            cuts.append(TruncatedRange(through, self._matches_through))
+            cuts = [cut for cut in cuts if cut.through > previous_wal or cut.index < self._matches_through]
+            cuts.append(TruncatedRange(through=previous_wal, index=self._matches_through))
         damaged = [(damage.first_index, damage.last_index) for damage in self._known_damage]
         for first, last in within(damaged, 1, self._matches_through):  # the leader's entries replace these
-            cuts.append(TruncatedRange(through, first - 1, last))
+            cuts.append(TruncatedRange(through=previous_wal, index=first - 1, last=last))
         return tuple(cuts)
 
     def _damages_left(self) -> tuple[Damage, ...]:
@@ -389,14 +392,16 @@ class InstallCoordinator:
             raise InstallRefused("another snapshot is being installed")
         if index < log.snapshot_index or (index == log.snapshot_index and log.damage is None):
             raise InstallRefused(f"the log has a snapshot at {log.snapshot_index}, which is not before {index}")
-        # If damage hides the local term at `index`, the install would discard the later entries. Refuse that while
-        # they may match the leader's log, because this replica may have acknowledged them. They cannot match if
-        # their terms are older than the snapshot's, and a "lost" log is not trusted at all.
-        is_unverifiable = log.term_at(index) is None and agreed_index < index < log.last_index
-        if is_unverifiable and term <= log.last_term and log.damage_kind != "lost":
-            raise InstallRefused(
-                f"damage prevents checking whether the entries after {index} match the leader's log"
-            )
+        # The log is known to match the leader's only up to `agreed_index`. If it goes on beyond the snapshot, its
+        # term at `index` decides whether that suffix is kept. If damage hides the term, the suffix is discarded.
+        would_discard_suffix = log.term_at(index) is None and agreed_index < index < log.last_index
+        if would_discard_suffix:
+            # A matching suffix has no term older than the snapshot's. A "lost" log is not trusted at all.
+            suffix_may_match = term <= log.last_term and log.damage_kind != "lost"
+            if suffix_may_match:  # this replica may have acknowledged those entries
+                raise InstallRefused(
+                    f"damage prevents checking whether the entries after {index} match the leader's log"
+                )
         install = SnapshotInstall(self, log, index, term, agreed_index)
         log.install = install
         if previous is not None:

@@ -147,7 +147,8 @@ class ExclusiveQueues(Actor):
             for topic in pinned:
                 if now_ns - since_ns >= self._grace_ms(topic.settings) * 1_000_000:
                     self._delete(owner, topic, self._submit)
-        # If the limit was not reached, it has held no queue back. All have had their turn, so the round is over.
+        # With fewer than DELETES_MAX in flight, no queue was skipped for lack of room. So all have been tried, and
+        # a new round can begin.
         if len(self._in_flight) < DELETES_MAX:
             self._tried.clear()
         if (self._closed or self._unreachable) and not self.stopped:
@@ -170,6 +171,7 @@ class ExclusiveQueues(Actor):
 
     def _deleted(self, owner: str, topic_id: int, done: Promise[Any]) -> None:
         del self._in_flight[topic_id]  # the next round retries a failed deletion
+        # The caller of `end` waits for the owner's last queue to go, but not for the retry of a failed deletion.
         if done.error is not None or owner not in self._catalogue.exclusive_queues:
             self._wake(owner)
         elif not self._in_flight:

@@ -56,7 +56,10 @@ _STALLED = f"{STALLED_MS // 1000} s"
 _STALLS = frozenset({"prefetch_full", "blocked_group", "unacknowledged", "redelivering", "open_transaction"})
 """The reasons that do not apply while any partition makes progress."""
 _LIMITS = {"limit_reached": ":", "backpressure": ":", "quota": ";"}
-"""The codes that can occur once for each limit. Their cause is the limit's name, this character, and details."""
+"""The codes that can occur once for each limit.
+
+Their cause begins with the limit's name. This maps each code to the character that ends the name.
+"""
 _REASONS = (
     Stuck(
         "no_quorum",
@@ -278,5 +281,6 @@ def explain_stats(
         codes += stats.partition.get("limits", ())
         if shared is not None:
             codes += stats.stuck.get(shared, ())
+    # `attended` names the shared subscriptions that have a consumer in the partition, or were polled recently.
     with_consumers = [stats for stats in partitions if shared in stats.attended]
     return explain(codes, consumers=len(with_consumers))

@@ -114,7 +114,8 @@ def _parse_mappings(rules: list[str]) -> dict[str, str]:
 def _read_key_set(path: str) -> str:
     try:
         with open(expand_home(path), "rb") as file:
-            return json.dumps(json.loads(file.read(KEYS_BYTES_MAX)))  # also reads UTF-16
+            # Parsing and encoding it again checks the syntax, and also converts a file in UTF-16.
+            return json.dumps(json.loads(file.read(KEYS_BYTES_MAX)))
     except OSError as error:
         raise BadRequest(f"cannot read the keys from {path}: {error.strerror}") from None
     except (ValueError, RecursionError):

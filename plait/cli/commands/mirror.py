@@ -136,6 +136,7 @@ def to(
 @app.command
 def verify(url: Url, /, *, other: OtherBroker = DEFAULT_OTHER, options: Options = DEFAULT_OPTIONS) -> int:
     """Compare both brokers, and exit with 1 if they differ."""
+    # "from" is only a placeholder: each name is compared in the direction in which it was mirrored.
     return _with_job("from", url, DEFAULT_MODE, other, options, _verify)
 
 

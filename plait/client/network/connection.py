@@ -3,7 +3,8 @@
 After a NotLeader redirect (see failover.py), the connection starts no new requests, gives those in flight DRAIN_S
 to finish, and reconnects.
 
-The rest of the client runs as callbacks of the connection, with no task per consumer, producer or message.
+The rest of the client runs as callbacks of the connection, with no task per consumer, producer or message. The 0
+in a request such as `Ping(0)` is a placeholder for its correlation id, which `ConnectionCore` assigns.
 
 A broker can also suggest another host, because its own is slow or because the other is "nearer": in the client's
 rack. The connection then detaches its consumers (moving.py), and drains and reconnects likewise.
@@ -173,7 +174,7 @@ class Connection:
         # The error of a broker that refused the connection because it cannot reach a majority of its cluster.
         # `unavailable` reports it in preference to a mere failure to connect.
         self._no_majority: Unavailable | None = None
-        self._tags = 0
+        self._tags = 0  # the last consumer tag that was issued
         self._collectors: dict[Callable[[], None], None] = {}
         """The callbacks of `before_write`. Like the other dicts of None here, this is an ordered set."""
         self._unsent: deque[Callback] | None = None
@@ -717,6 +718,7 @@ class Connection:
             "carried out."
         )
         self.declarations.stop_sending()
+        # The callbacks below may post new requests. `post` puts those in `unsent`, and they are failed last.
         unsent = self._unsent = deque()
         for callback in core.lost():
             callback(lost)
@@ -729,6 +731,7 @@ class Connection:
             callback = unsent.popleft()
             callback(Unavailable("The connection was lost before the request was sent; nothing was done."))
         self._unsent = None
+        # If the outage lasts until the deadline, the calls that wait for the connection must wake and fail.
         if math.isfinite(self.deadline_s):
             self.timers.call_later(self.deadline_s, self._wake_waiters)
 

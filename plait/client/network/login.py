@@ -106,6 +106,7 @@ class Exchange:
 
         self._login = login
         self._password_bytes = password_bytes
+        # scramp gets an empty password, because it only builds the first message and parses the challenge.
         self._scram = ScramClient([MECHANISM], login.user, "")
         self.client_first: str = self._scram.get_client_first()
         self._server_final = b""

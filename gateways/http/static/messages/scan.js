@@ -63,7 +63,8 @@ export function useScan(urlOf, { after, scanned }, isLive, key) {
       while (isCurrent) {
         const page = await get({ order: "tail", after: cursor, limit: TAIL_MESSAGES });
         if (!page) return;
-        // Nobody can read a full page per poll, so a tail that falls behind skips to the end.
+        // Skip to the end if too many messages remain. After a full page, one more page of them is too many, as
+        // nobody reads that fast. After a short page, as when a search matches few, far more may remain.
         const isFullPage = page.messages.length === TAIL_MESSAGES;
         const isBehind = page.remaining > (isFullPage ? TAIL_MESSAGES : TAIL_BEHIND_MAX);
         const messages = [...page.messages.toReversed(), ...data.messages].slice(0, TAIL_MESSAGES);
