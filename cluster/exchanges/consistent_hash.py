@@ -123,7 +123,11 @@ def hashes_headers(arguments: Arguments) -> bool:
 
 
 def hashed_value(arguments: Arguments, headers: Mapping[str, bytes | None]) -> bytes | None:
-    """Return the header or property that the arguments name. Other protocols give a property as a header."""
+    """Return the header or property that the arguments name.
+
+    A message from AMQP has its properties encoded in the header "amqp.properties". For a message without that
+    header, a plain header with the property's name is used. The correlation id is read only from its own header.
+    """
     if HASH_HEADER in arguments:
         return headers.get(arguments[HASH_HEADER])
     name = arguments[HASH_PROPERTY]

@@ -146,7 +146,7 @@ def _attributes(name: str, value: Any) -> Any:
 
 
 def _is_attribute(key: object, value: object) -> bool:
-    is_number = isinstance(value, int) and -(2**63) <= value < 2**63
+    is_number = isinstance(value, int) and -(2**63) <= value < 2**63  # includes True and False
     return isinstance(key, str) and (is_number or isinstance(value, str))
 
 
@@ -507,6 +507,7 @@ def declared_feature(settings: type, names: Collection[object]) -> int:
 
 
 def feature_of_partitions(count: object) -> int:
+    # An invalid count needs no feature level. It is refused when the settings are validated.
     needs_level_7 = isinstance(count, int) and LEVEL_6_PARTITIONS_MAX < count <= PARTITIONS_MAX
     return LEVEL_7 if needs_level_7 else FIRST_FEATURE
 
@@ -546,7 +547,7 @@ def _unknown(kind: Kind, name: object) -> str:
         return f"a setting name must be a string, not {name!r}"
     other: Kind = "queue" if kind == "topic" else "topic"
     if name in known_settings(other):
-        is_local_retention = name.startswith("local_")  # so `kind` is "queue"
+        is_local_retention = name.startswith("local_")  # only topics have these, so `reason` describes a queue
         reason = ", which deletes each message when it is acknowledged" if is_local_retention else ""
         return f"setting {name} applies to a {other}, not to a {kind}{reason}"
     in_milliseconds = name.removesuffix("_s") + "_ms"  # for "lease" or "lease_s", suggest "lease_ms"

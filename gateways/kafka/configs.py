@@ -214,7 +214,7 @@ def values_of(given: Sequence[Any]) -> dict[str, str | None]:
 
 
 def _apply_operations(configs: TopicConfigs, operations: Sequence[Any]) -> Changes:
-    # This completes each SET. The loop replaces the values of APPEND and SUBTRACT, and adds each DELETE.
+    # Start with the values as given, which is all that a SET needs. The loop handles the other operations.
     changes = values_of([config for config in operations if config.config_operation != DELETE])
     for config in operations:
         name = config.name
@@ -223,7 +223,7 @@ def _apply_operations(configs: TopicConfigs, operations: Sequence[Any]) -> Chang
             if name in CONFIGS:  # tools also delete the configs of other Kafka versions
                 changes[name] = None
         elif operation in (APPEND, SUBTRACT):
-            current = configs.overrides().get(name, configs.default(name))
+            current = configs.overrides().get(name, configs.default(name))  # `default` refuses an unknown name
             if CONFIGS[name].kind is not Type.LIST:
                 raise KafkaError(Code.INVALID_CONFIG, f"config {name} is not a list; set it instead")
             old = [item.strip() for item in current.split(",")]
@@ -238,7 +238,7 @@ def _apply_operations(configs: TopicConfigs, operations: Sequence[Any]) -> Chang
 
 def _find_topic(request: Request, resource: Any, right: Right) -> TopicView:
     if resource.resource_type != TOPIC:
-        request.broker.topology.check_cluster(right)
+        request.broker.topology.check_cluster(right)  # a missing permission is reported before the wrong type
         unknown = f"only topics, groups and brokers have configs, not resource type {resource.resource_type}"
         raise KafkaError(Code.INVALID_REQUEST, _UNSUPPORTED.get(resource.resource_type, unknown))
     topics = request.session.state(Topics)

@@ -56,7 +56,7 @@ def _describe(request: Request, name: str, report: GroupReport | None) -> Respon
                 "member_id": member.member_id,
                 "group_instance_id": member.instance_id,
                 "client_id": member.client_id,
-                "client_host": f"/{member.client_host}",
+                "client_host": f"/{member.client_host}",  # Kafka's format, as in "/10.0.0.1"
                 "member_metadata": member.metadata,
                 "member_assignment": member.assignment,
             }
@@ -71,7 +71,7 @@ async def list_groups(request: Request) -> Response:
     states = {state.strip().lower() for state in request.body.states_filter}
     types = {kind.lower() for kind in request.body.types_filter}
     try:
-        reports = await request.broker.classic_groups.coordinated_here()
+        reports = await request.broker.classic_groups.coordinated_here()  # includes the non-classic groups
         shares = await request.broker.share_groups.coordinated_here() if not types or SHARE in types else []
     except PlaitError as error:
         if error.retriable or error.unknown:

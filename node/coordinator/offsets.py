@@ -270,7 +270,7 @@ class OffsetStore:
         elif isinstance(decoded, ForgetTopic):
             for subscription in self.subscriptions(decoded.topic_id):
                 self._forget(subscription, decoded.topic_id)
-        elif decoded.topic_id == EVERY_TOPIC:
+        elif decoded.topic_id == EVERY_TOPIC:  # this branch and the next handle ForgetSubscription
             for topic_id in list(self._topics.get(decoded.subscription, ())):
                 self._forget(decoded.subscription, topic_id)
         else:
@@ -289,6 +289,7 @@ class OffsetStore:
             # These partitions will have a value: all, except those whose offset a Kafka client deletes.
             kept = {number for number, offset in command.positions if offset >= 0 or not command.annotations}
             new += len(kept.difference(stored))
+            # A native commit has no annotations, so this loop skips it.
             for (number, _), annotation in zip(command.positions, command.annotations, strict=False):
                 _, metadata = annotation
                 if metadata:
@@ -406,7 +407,7 @@ class OffsetStore:
                     self._forget(name, topic_id)
 
     def cap_times(self, time_ms: int) -> None:
-        """Lower the times that decide on expiry to at most `time_ms`."""
+        """Lower the times that decide on expiry to at most `time_ms`, when the coordinator's time is set back."""
         self.last_log_time_ms = min(self.last_log_time_ms, time_ms)
         self._last_expiry_ms = min(self._last_expiry_ms, time_ms)
         for name, kafka in self._kafka.items():
@@ -595,4 +596,5 @@ def _snapshot(
 ) -> Steps[bytes]:
     sorted_names = yield from sorted_in_steps(names)
     rows = yield from pack_rows(view.rows(sorted_names))
-    return cbor2.dumps([SNAPSHOT_FORMAT if expiry else 3, log_time_ms, rows, seek_epochs, *expiry])
+    format_version = SNAPSHOT_FORMAT if expiry else 3  # format 3 has no expiry field
+    return cbor2.dumps([format_version, log_time_ms, rows, seek_epochs, *expiry])

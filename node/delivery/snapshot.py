@@ -56,7 +56,10 @@ def _snapshot(
 def restore_subscription(
     snapshot: Sequence[Any], filtered_until: int = HIGHEST_OFFSET
 ) -> Steps[SharedSubscription]:
-    """Rebuild a subscription from a snapshot, yielding between chunks. Raises NewerVersion if it is too new."""
+    """Rebuild a subscription from a snapshot, yielding between chunks. Raises NewerVersion if it is too new.
+
+    `filtered_until` is the first offset that has not been checked against the subscription's filter, if any.
+    """
     version, end, states, runs, *extras = snapshot
     if version > SNAPSHOT_FORMAT:
         raise NewerVersion(
@@ -68,7 +71,7 @@ def restore_subscription(
     if extras:
         encoded_attributes, rules, *_ = extras
         attributes = yield from AttributeIndex.restored(encoded_attributes)
-        subscription.window.attributes = attributes or NO_ATTRIBUTES
+        subscription.window.attributes = attributes or NO_ATTRIBUTES  # a shared object replaces an empty index
         subscription.set_rules(Rules(*rules))
     table: list[RecordState] = []
     for state in unpack_rows(states):
@@ -81,6 +84,7 @@ def restore_subscription(
     )
     yield from subscription.window.rebuild_indexes()
     if len(subscription.window.states) > WINDOW_RANGES_MAX:
-        # Fill the cache that `live_ranges` reads. Otherwise its first call would block the event loop.
+        # Cache where the runs begin and end now, in steps. With so many runs, computing that on first use would
+        # block the event loop.
         yield from subscription.window.states.edges_in_steps()
     return subscription

@@ -42,7 +42,10 @@ def combine_results(commands: int, waiter: Waiter) -> Waiter:
 def pack_entries(
     commands: Iterable[QueuedCommand], costs: Costs, cut: Cut = lambda subscription, item, budget: (item,)
 ) -> Iterator[list[QueuedCommand]]:
-    """Group commands, in order, into log entries that are each quick to apply, splitting large ones."""
+    """Group commands, in order, into log entries that are each quick to apply, splitting large ones.
+
+    The default `cut` leaves each item whole.
+    """
     entry: list[QueuedCommand] = []
     budget_left = ENTRY_RANGES_MAX
     for command, waiter in commands:
@@ -167,6 +170,8 @@ def _enqueue_steps(
     commands: list[QueuedCommand], step: list[Any], waiter: Waiter, runs: int, step_count: int
 ) -> None:
     """Enqueue a round of `step_count` steps, each of which processes up to `runs` offset ranges.
+
+    `step` is the step command without its last argument, which is `runs`.
 
     While work remains, the small first step is followed by rounds of 1, 2, 4, ... full steps.
     """

@@ -52,6 +52,7 @@ NO_OPTIONS = Delivery()
 _NO_HEADERS = b"\0"
 """The encoding of an empty list of headers."""
 _OPTION_NAME = re.compile("|".join(map(re.escape, sorted({*ONCE, GROUP, PRIORITY}))).encode())
+"""Matches the header name of any delivery option. ONCE has those for delays, TTLs and deduplication."""
 
 INLINE_PARSE_RECORDS = 250
 """Maximum records whose delivery options are parsed on the event loop."""
@@ -111,7 +112,8 @@ def parse_options(
     section_start = 0
     is_on_event_loop = max_decoded_bytes < DECODED_BYTES_MAX
     for body, section in sections(batch, header, max_decoded_bytes):
-        # Each run is (its first index in the section, its encoded headers).
+        # Each of `runs` is (its first index in the section, its encoded headers). With strict priorities, the
+        # headers must be read even if they have no option, to find the AMQP messages without a priority.
         if is_strict or _contains_option_name(as_bytes(body)):
             if is_on_event_loop and header.count > INLINE_PARSE_RECORDS:
                 return None

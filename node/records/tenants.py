@@ -23,6 +23,7 @@ _SQS_GROUP = SQS_GROUP.encode()
 
 
 def may_have_sqs_groups(batch: Buffer) -> bool:
+    """Search a batch's raw bytes for the name of the header with an SQS MessageGroupId, without parsing it."""
     return _SQS_GROUP in as_bytes(batch)
 
 

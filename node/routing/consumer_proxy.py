@@ -274,8 +274,9 @@ class ConsumerProxy:
                     raise
                 error = refusal
                 continue
+            # The consumer may have been detached again while it attached. The search then goes on.
             if self.session is not None or self._local is not None or self.closed:
-                return  # otherwise the consumer was detached again while attaching
+                return
 
     async def _attach_local(self) -> None:
         consumer = Consumer(
@@ -312,7 +313,11 @@ class ConsumerProxy:
 
 
 class _Session:
-    """The client side of a consumer session with a remote leader. Ends when the peer link breaks."""
+    """The client side of a consumer session with a remote leader. Ends when the peer link breaks.
+
+    One session carries all consumers that are attached to that node. `self.number` identifies the session. A
+    `number` in the methods after `__init__` identifies a consumer.
+    """
 
     def __init__(self, peers: Peers, node: int, number: int) -> None:
         self.node = node
@@ -343,7 +348,7 @@ class _Session:
         if consumer.options != DEFAULT_DISPATCH_OPTIONS:
             request.options = list(consumer.options)
         head, _ = await self._call(request).wait()
-        since_ms = ConsumerAttached.from_head(head).since_ms
+        since_ms = ConsumerAttached.from_head(head).since_ms  # None from an older node
         return consumer.options.since_ms if since_ms is None else since_ms
 
     def pause(self, number: int, paused: bool) -> None:

@@ -512,7 +512,7 @@ def _choices(hint: Any) -> tuple[str, ...]:
     alternatives = get_args(inner)
     if any(get_origin(alternative) is Annotated for alternative in alternatives):
         return ()  # a union with a bounded number, as in --shards, is not a plain choice
-    for candidate in (inner, *alternatives):
+    for candidate in (inner, *alternatives):  # the Literal is the type itself, or a member of its union
         if get_origin(candidate) is Literal:
             return get_args(candidate)
     return ()
@@ -681,7 +681,8 @@ def parse_address(text: str) -> tuple[str, int]:
 def http_address(http: str, native: tuple[str, int]) -> tuple[str, int] | None:
     """Return the HTTP listen address, or None if there is no HTTP listener. Raises SettingsError.
 
-    The default is the native port plus 2, or any free port if the native port is 0.
+    The default is the native port plus 2, or any free port if the native port is 0. If that sum is too high for a
+    port, there is no listener.
     """
     if http.lower() == OFF:
         return None

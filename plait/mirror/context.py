@@ -90,7 +90,8 @@ class Context:
         for local in self.plait.run(ListLocal()):
             key = local.name
             _, _, without_namespace = key.partition(".")
-            # Find the name whose `key_of` is this key. For the key of another namespace, there is no such name.
+            # Invert `key_of`, by trying each way in which it can build a key: from the bare name, with ESCAPE, or
+            # with the namespace. None of them fits a key of another namespace, which is thus skipped.
             for name in (key, key.removeprefix(ESCAPE), without_namespace):
                 if self.key_of(name) == key:
                     self.local[name] = local

@@ -110,6 +110,7 @@ class Connection:
 
     async def _read(self, handler: FrameHandler) -> None:
         def on_data(data: bytes) -> bool:
+            """Handle received bytes. Return False to stop receiving, because frames are left for later."""
             self.received_ns = self._clock.monotonic_ns()
             self.bytes_received += len(data)
             self._reader.feed(data)
@@ -121,8 +122,9 @@ class Connection:
         while True:
             while not self._handle_frames(handler, self._clock.monotonic_ns()):
                 await trio.lowlevel.checkpoint()
-            # This returns True when `on_data` has left frames for later, and False at the end of the stream.
-            if not await self._stream.receive_each(on_data):
+            # This calls `on_data` for each read, until that returns False or the stream ends.
+            is_open = await self._stream.receive_each(on_data)
+            if not is_open:
                 return
 
     def _handle_frames(self, handler: FrameHandler, began_ns: int) -> bool:
@@ -143,7 +145,7 @@ class Connection:
                     break
                 budget -= len(frame)
                 self.bytes_sent += len(frame)
-                if budget < 0:
+                if budget < 0:  # the writer task sends this whole frame
                     self._unsent = frame
                     self._wake.set()
                     return

@@ -82,7 +82,7 @@ class LinkOwner(DialerOwner, Protocol):
         """Notify groups that their messages to the node may have been lost."""
 
     def wake(self, node: int, groups: Sequence[int]) -> None:
-        """Resume heartbeats and timers in these idle Raft groups, on which the node disagrees."""
+        """Resume heartbeats and timers in these Raft groups. The two nodes disagree on whether they are idle."""
 
     def handle_request(self, node: int, channel: str, head: list[Any], payload: memoryview) -> Promise[Response]:
         """Dispatch an incoming request to its channel's handler."""
@@ -103,7 +103,7 @@ class PeerLink(Actor):
         self.address: tuple[str, int] | None = None
         self.connections: dict[str, Connection | None] = dict.fromkeys(KINDS)
         self.bulk_connections = 0
-        """How many bulk connections were opened so far. Requests keep their order only within one."""
+        """How many bulk connections either node has opened so far. Requests keep their order only within one."""
         self._owner = owner
         self._settings = owner.settings
         self._clock = owner.environment.clock
@@ -210,6 +210,7 @@ class PeerLink(Actor):
         return self.connections[CONTROL] is not None and oldest_heartbeat_ns <= since_ns
 
     def expect_silence(self) -> None:
+        """Tolerate silence for `busy_ms`, because the peer has announced that it is busy."""
         self._busy_until_ns = self._clock.monotonic_ns() + self._settings.busy_ms * NS_PER_MS
 
     def interrupted_ns(self) -> int:
@@ -233,7 +234,10 @@ class PeerLink(Actor):
         return late_ns >= (settings.silence_ms - settings.beat_ms) * NS_PER_MS
 
     def adopt(self, connection: Connection, identity: Identity, process: int) -> None:
-        """Replace the control or bulk connection. Raises Refusal for a removed peer or rolled-back disk."""
+        """Replace the control or bulk connection. Raises Refusal for a removed peer or rolled-back disk.
+
+        `process` is a random id of the peer's process. It reveals a restart even if the incarnation is unchanged.
+        """
         if self.stopped:
             raise Refusal(NODE_REMOVED, f"node {self.node} was removed from this cluster")
         check_incarnation(identity, self._owner.last_incarnation(self.node))
@@ -344,7 +348,8 @@ class PeerLink(Actor):
             return None
         owner = self._owner
         if heartbeat and owner.hosts.is_on and not self._peer_wants_heartbeats:
-            # Send the heartbeat alone. It makes a quiet peer resume its own, which a large append would delay.
+            # The peer may be quiet, and resumes its heartbeats only when this one arrives. So send it in a frame
+            # of its own, where no large append delays it.
             batch = []
         else:
             batch = self._send_queue.take()

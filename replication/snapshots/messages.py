@@ -37,6 +37,7 @@ class FetchEntries(Message):
     group: int
     index: int
     offset: int
+    """Where to continue. After the first request, this is the `next_offset` of the previous chunk."""
     size_bytes: int
     skip: list[list[int]]
     """The [first, last] log indexes of each range that the receiver already has."""

@@ -36,7 +36,7 @@ class NewSegment:
         """
         self._job = job
         self._is_paced = job is not None and job.is_paced
-        self.salt = environment.random.getrandbits(64)
+        self.salt = environment.random.getrandbits(64)  # seeds the file's checksums
         self.number = segment_files.new_number()
         self.parts: list[Part] = []
         self.kept_payloads: Collection[EntryId] = ()  # the entries whose payloads `keep` has left in place
@@ -93,7 +93,7 @@ class NewSegment:
         if job is None or writer is None:
             return
         while self._file is not None:  # until the segment is abandoned
-            self._is_paced = job.is_paced
+            self._is_paced = job.is_paced  # it can change, as when the job becomes urgent
             step_bytes = job.write_bytes
             if not self._is_paced or writer.buffered_bytes < step_bytes:
                 return  # a later call writes the rest

@@ -62,8 +62,9 @@ class Get(Struct):
 
 async def publish(call: Call, vhost: str, exchange: str) -> Json:
     """Publish one message, and answer once every queue that it is routed to has committed it."""
-    scope = await call.scope(vhost)
+    scope = await call.scope(vhost)  # the user's session in the virtual host
     try:
+        # `real_name` turns the URL's alias of the default exchange into "".
         scope.broker.exchanges.authorize(real_name(exchange), call.body(Route).routing_key)
     except PermissionDenied as error:  # RabbitMQ answers with 400 here, and not with 401
         raise BadRequest(error.message) from None
@@ -129,6 +130,7 @@ async def get(call: Call, vhost: str, queue: str) -> list[Json]:
                 rows.append(_row(scope, record, queue, deliveries, request) | {"message_count": remaining})
             if not leased:
                 break
+        # A client that has disconnected will never see the messages, so they are given back.
         action = "release" if call.client_left else _ACTIONS[request.ackmode]
     except PlaitError as error:
         raise explain_consume(scope, queue, error) from None

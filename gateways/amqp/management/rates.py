@@ -79,7 +79,7 @@ class Rates:
         """Return the figures of each available queue and topic, by key. The caller decides who may see them."""
         async with self._lock:
             overview = await self._overviews.get().wait()
-            if overview is not self._overview:
+            if overview is not self._overview:  # overviews are cached, so sample each one only once
                 self.latest = await self._compare(overview)
                 self._overview = overview
                 self.unavailable = {

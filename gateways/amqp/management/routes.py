@@ -56,6 +56,8 @@ async def _empty_list(call: Call, *names: str) -> list[object]:
     return []
 
 
+# The first route that matches is used, so "users/bulk-delete" must come before "users/*". A handler that is listed
+# for two methods checks the method itself. `_empty_list` serves the lists of things that Plait does not have.
 ROUTES: dict[str, Methods] = {
     "overview": {"GET": cluster.overview},
     "cluster-name": {"GET": cluster.name},
@@ -116,7 +118,9 @@ ROUTES: dict[str, Methods] = {
     **_lists("user-limits", _empty_list),
     **{name: {"GET": _empty_list} for name in ("global-parameters", "deprecated-features", "extensions")},
     "deprecated-features/used": {"GET": _empty_list},
-    **{f"{owner}topic-permissions": {"GET": _empty_list} for owner in ("", "users/*/", "vhosts/*/")},
+    "topic-permissions": {"GET": _empty_list},
+    "users/*/topic-permissions": {"GET": _empty_list},
+    "vhosts/*/topic-permissions": {"GET": _empty_list},
 }
 UNSUPPORTED = {
     "federation": "federation",

@@ -53,8 +53,8 @@ class ConsolePolicy(Struct, frozen=True):
         """
         is_from_page = b"origin" in headers or b"sec-fetch-site" in headers
         has_browser_agent = headers.get(b"user-agent", b"").startswith(b"Mozilla/")
-        # Even a browser that sends no Sec-Fetch headers sends Accept-Language, which a page cannot remove.
-        # Scrapers in Node.js send Accept-Language too, but they can be told apart by their Sec-Fetch-Mode.
+        # A browser that sends no Sec-Fetch headers still sends Accept-Language, which a page cannot remove.
+        # A scraper in Node.js sends that too, but together with Sec-Fetch-Mode, so that combination is exempt.
         has_browser_language = b"accept-language" in headers and b"sec-fetch-mode" not in headers
         if has_browser_language or has_browser_agent or is_from_page:
             self._check_host(headers, login_required=False)
@@ -90,6 +90,7 @@ def check_origin(headers: Headers) -> None:
     is_foreign = False
     if origin is not None:
         _, _, origin_host = origin.lower().partition(b"://")
+        # Without a Host header, "?" makes the comparison fail even for the empty host of `Origin: null`.
         is_foreign = origin_host != headers.get(b"host", b"?").lower()
     if is_foreign or headers.get(b"sec-fetch-site", b"none") not in (b"none", b"same-origin"):
         message = "requests from other web pages are not allowed; a proxy must pass the Host header unchanged"

@@ -73,7 +73,7 @@ def _matches(rule: str, group: str) -> bool:
     patterns for each ACL that it adds.
     """
     resource = resource_of(rule)
-    if resource is None or rule == "*":
+    if resource is None or rule == "*":  # `resource_of` returns "*" as a plain name, but it matches every group
         return any(compiled.matches(group) for compiled in compile_rules(rule))
     name, is_prefix = resource
     return group.startswith(name) if is_prefix else group == name

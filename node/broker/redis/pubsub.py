@@ -169,7 +169,7 @@ class PubSub(BrokerService):
         match parse(head, PublishToChannel, CountSubscribers):
             case PublishToChannel(namespace, SubscriptionKind.CHANNEL | SubscriptionKind.SHARD as kind, channel):
                 is_wanted = self.interest.has_any(bit_of(namespace, channel), bit_of(namespace, None))
-                if not is_wanted and self._catalogue.features >= LEVEL_9:
+                if not is_wanted and self._catalogue.features >= LEVEL_9:  # older nodes use no bitmaps
                     return resolved(Deliveries(count=0).to_response(self.interest.bitmap_for(node)))
                 count = self._deliver(namespace, SubscriptionKind(kind), channel, bytes(payload))
                 return resolved(Deliveries(count).to_response())

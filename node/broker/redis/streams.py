@@ -92,7 +92,7 @@ class Streams(BrokerService):
             except PlaitError as error:
                 return rejected(error)
 
-        return self._resolver.retry_if_stale(send)
+        return self._resolver.retry_if_stale(send)  # if the name is unknown, updates the catalogue and retries
 
     def append(self, name: str, append: Append, meter: EntryMeter | None = None) -> Promise[int]:
         """Add an entry, and resolve to its ID. Raises PlaitError.
@@ -142,6 +142,7 @@ class Streams(BrokerService):
 
 def may_exhaust_ids(entry_id: int | None) -> bool:
     """Return whether an ID has the highest possible time. Any lower ID leaves room for 2**64 entries."""
+    # Setting all sequence bits leaves only the time to be compared.
     return entry_id is not None and (entry_id | SEQUENCE_MAX) == ID_MAX
 
 

@@ -1,4 +1,7 @@
-"""Coordinator RPCs for Kafka clients' offsets and for Kafka's consumer protocol."""
+"""Coordinator RPCs for Kafka clients' offsets and for Kafka's consumer protocol.
+
+`@rpc` gives a request its number on the wire. `since` is the feature level that the cluster needs for it.
+"""
 
 from __future__ import annotations
 
@@ -45,7 +48,8 @@ class CommitGroupOffsetsRpc(CoordinatorRpc[None]):
 
     def execute(self, coordinator: Coordinator) -> Promise[None]:
         commits = encode_commits(self.group, self.offsets, coordinator.wall_ms())
-        now_ms = coordinator.expiry_time_ms()  # a commit also expires other groups' unused offsets by this time
+        # Applying a commit also deletes the offsets of groups that have long been unused, as of `now_ms`.
+        now_ms = coordinator.expiry_time_ms()
         command = CommitGroupOffsets(
             self.group,
             self.member,
@@ -56,6 +60,7 @@ class CommitGroupOffsetsRpc(CoordinatorRpc[None]):
             supersedes=coordinator.has_level_7(),  # replaces the offsets that open transactions sent earlier
         )
         committed = coordinator.replica.submit(encode_group_offsets(command))
+        # As in Kafka, an accepted commit counts as a heartbeat of a classic group's member.
         committed.then(partial(coordinator.classic.on_commit, self.group, self.member))
         return committed
 
@@ -86,6 +91,7 @@ class ConsumerHeartbeatRpc(CoordinatorRpc[MemberStatus]):
     def execute(self, coordinator: Coordinator) -> Promise[MemberStatus]:
         heartbeat = replace(self.heartbeat, log_time_ms=coordinator.wall_ms())
         replica = coordinator.replica
+        # From up-to-date state, get the member's status, or None if the heartbeat would change the group.
         unchanged = replica.when_current(lambda: status_if_unchanged(coordinator.state.groups, heartbeat))
         promise = unchanged.and_then(
             lambda status: replica.submit(encode_heartbeat(heartbeat)) if status is None else resolved(status)

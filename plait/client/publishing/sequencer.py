@@ -34,6 +34,7 @@ LAST_TRY_S = 1.0
 """A rejected batch is not retried this close to its deadline, because a timeout would leave its outcome unknown.
 """
 
+# Byte positions in a RecordBatch's header. _IDENTITY packs the producer id, the epoch and the base sequence.
 _IDENTITY = struct.Struct(">qhi")
 _IDENTITY_AT = 43
 _CRC = struct.Struct(">I")
@@ -184,16 +185,19 @@ class Sequencer:
     def on_error(self, batch: Batch, error: PlaitError, now_s: float) -> list[Outcome]:
         """Handle an error response by scheduling a retry or failing the batch."""
         self._in_flight.remove(batch)
-        final = self._final_error(batch, error, now_s)
+        final = self._final_error(batch, error, now_s)  # None if the error allows a retry
         if final is not None or batch.failed:  # it fails now, or has already timed out; it is not resent
             self._has_sequence_gap = self._has_sequence_gap or batch.sequence is not None
-            if not isinstance(error, SequenceOutOfOrder):  # the other batches are not to blame for this gap
+            # The later batches will be refused because of this batch's gap. That must not use up their attempts.
+            if not isinstance(error, SequenceOutOfOrder):
                 self._reset_identity_counts()
         else:
             batch.last_error = error
             self._retries.append(batch)
         self._requeue_retries()
-        return [] if final is None or batch.failed else [Outcome(batch, None, final)]
+        if final is None or batch.failed:  # it is retried, or `expire` has already reported its failure
+            return []
+        return [Outcome(batch, None, final)]
 
     def retry_with(self, batch: Batch, data: bytes, count: int) -> None:
         """Retry a rejected batch with fewer records, ahead of later batches. `maybe_stored` must be false."""

@@ -4,7 +4,7 @@ For each set of pages, one thread asks the source for the current IDs ("identiti
 means that the topic was recreated, and its records must not be appended to the copy of the old one.
 
 The pages then go to several writers, which work at the same time. A partition always has the same writer, which
-stores its pages in order, and none after one that failed.
+stores its pages in order, and none after one that failed. A `Task` is the mirror's work on one topic.
 """
 
 from __future__ import annotations
@@ -67,7 +67,8 @@ class _Writer:
             previous.result()  # raises if the previous pages failed
         for task in {task for task, _ in pages}:
             if identities.result().get(task.name) != task.item.identity:
-                # The guard stores the error in `task.problem`, so `store_pages` skips this task's pages.
+                # The guard catches this error and stores it in `task.problem`. `store_pages` then skips this
+                # task's pages, and stores the others.
                 with self._link.guard(task):
                     raise recreated_error(self._link.context, task)
         store_pages(self._link.context, pages)

@@ -100,7 +100,8 @@ def retain_records(
     compressed = bytearray()
     for chunk in compress_chunks(header.compression, retained(all_parts)):
         compressed += chunk
-        if len(compressed) > ENCODED_RECORD_BYTES_MAX:  # the producer compressed far better
+        # Even with fewer records, the batch can grow, if its producer compressed far better than Plait does.
+        if len(compressed) > ENCODED_RECORD_BYTES_MAX:
             raise BatchInvalid(f"rewritten, the batch at offset {header.base_offset} would be too large")
     return None if count == header.count else _with_header(header, bytes(compressed), count)
 
@@ -188,7 +189,7 @@ def batches_of_runs(runs: Sequence[RecordRun], leader_epoch: int) -> list[bytes]
             attributes=TIMESTAMP_APPEND if last.append_time else 0,
             last_offset_delta=last.last_offset - last.base_offset,
             base_timestamp_ms=last.base_timestamp_ms,
-            max_timestamp_ms=last.base_timestamp_ms,
+            max_timestamp_ms=last.base_timestamp_ms,  # exact with `append_time`; the records are not searched
             producer_id=-1,
             producer_epoch=-1,
             base_sequence=-1,

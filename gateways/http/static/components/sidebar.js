@@ -48,7 +48,8 @@ function Namespaces({ names, current, section }) {
 }
 
 export function Sidebar({ session, route: { path, query } }) {
-  // The only nested page, topics/NAME/subscriptions/NAME, belongs to the section "subscriptions".
+  // The section is the path's first segment. The only nested page, topics/NAME/subscriptions/NAME, instead
+  // belongs to the section in its third segment.
   const section = path[2] ?? path[0] ?? "overview";
   const denied = useDenied(); // Maps each section that the user may not open to the reason.
   const link = ([name, title]) => html`
