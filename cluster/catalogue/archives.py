@@ -50,8 +50,8 @@ class Archives:
     def _confirm(self, command: RecordCheckpoint) -> None:
         """Confirm a checkpoint.
 
-        If the archive has moved to a new URL, the old URL gets no more checkpoints. Its report's interval is then
-        set to 0, so that it is never shown as late.
+        A history's `node_url` is the URL at which the nodes use the archive. If that has changed, the old URL gets
+        no more checkpoints. Its report's interval is then set to 0, so that it is never shown as late.
         """
         before = self._histories.histories.get(command.archive_id)
         self._histories.confirm(command.archive_id, command.checkpoint_id, command.damaged_objects)
@@ -65,7 +65,9 @@ class Archives:
     def _record(self, report: RecordArchive) -> None:
         """Store a report. If it lacks a checkpoint or an interval, the previous report's value is kept."""
         before = self._reports.pop((report.url, report.role), None)
-        if before is None:  # the first report: until there is a checkpoint, the age counts from now
+        if before is None:
+            # This is the first report, so it stands in for the previous one. `time_ms` is the time of the last
+            # checkpoint, from which the age counts. Until there is one, the age counts from now.
             before = replace(report, time_ms=report.log_time_ms)
         has_checkpoint = report.checkpoint != 0
         if has_checkpoint:

@@ -58,7 +58,8 @@ def check_namespace(namespace: str) -> str:
     if namespace == "":
         return namespace
     _check("namespace", namespace, _NAMESPACE, "letters, digits, '_' and '-'", NAMESPACE_CHARACTERS_MAX)
-    if qualified(namespace, "").startswith(INTERNAL_PREFIX):
+    prefix = qualified(namespace, "")  # such as "shop."
+    if prefix.startswith(INTERNAL_PREFIX):
         raise NameInvalid(f"namespace {namespace!r} is reserved; choose another one")
     return namespace
 

@@ -35,7 +35,8 @@ class Keys:
         return self._session.broker.keys.peek(self.name(key))
 
     async def refresh(self) -> None:
-        await move_to_task()  # a handler may have started without a task, which this wait needs
+        """Bring this node's copy of the cluster's metadata up to date."""
+        await move_to_task()  # a command's handler may start outside a Trio task, but this wait needs one
         await self._session.broker.keys.refresh()
 
     def cached(self, key: bytes) -> TopicView | None:

@@ -67,7 +67,7 @@ class _Plan:
         """The fields of `Append` after the record's key, value and headers."""
         self._keys = session.node.keys
         self._version = self._keys.changed
-        """An object that is replaced whenever the cluster's metadata changes, which outdates the plan."""
+        """`_keys.changed` becomes a new object whenever the cluster's metadata changes. That outdates the plan."""
 
     def parse(self, args: list[bytes]) -> Append | None:
         """Return a command's entry, or None if the plan does not apply to it."""
@@ -92,7 +92,7 @@ class Adder:
         """
         self._plan: _Plan | None = None
         self._planned_for: tuple[BrokerSession, int] | None = None
-        """The user and the database of the plan."""
+        """The broker session (which stands for the logged-in user) and the database that the plan was made for."""
 
     def add(self, request: Request) -> Reply:
         """Return a Promise if later commands may start at once, and otherwise a coroutine."""
@@ -230,12 +230,13 @@ def _parse_add(args: list[bytes]) -> tuple[Append, bool, int]:
     """Return the entry, whether a missing stream is created, and the position of the first field."""
     # The usual form is XADD key * field value ..., which has an odd number of arguments.
     if args[2] == b"*" and len(args) % 2:
-        return Append(*to_record(args[3:])), True, 3
+        fields_at = 3
+        return Append(*to_record(args[fields_at:])), True, fields_at
     options = parse_options(args, is_add=True)
     # The ID follows the options. If it is missing, so are the fields, which is reported below.
     requested = args[options.end] if options.end < len(args) else b"*"
     fields = args[options.end + 1 :]
-    any_sequence = requested.endswith(b"-*")
+    any_sequence = requested.endswith(b"-*")  # an ID such as 1700-* leaves the sequence number to the server
     if any_sequence and requested.count(b"-") > 1:
         raise RedisError(INVALID_ID)
     entry_id = None if requested == b"*" else parse_id(requested.removesuffix(b"-*"))

@@ -1,7 +1,7 @@
 """TagQueue, UntagQueue and ListQueueTags.
 
 Each tag is stored in the `attributes` of the queue's settings, under ATTRIBUTE_PREFIX + "tag." + its key.
-`with_attributes` adds the first of these prefixes itself.
+`with_attributes` adds ATTRIBUTE_PREFIX itself, so only `tags_of`, which reads the tags, has to spell it out.
 """
 
 from __future__ import annotations

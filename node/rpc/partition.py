@@ -86,7 +86,7 @@ class FindOffsetRpc(MailboxRpc[Located]):
         if isinstance(self.at, str) or self.at >= 0:
             return Locate(self.at, promise=promise)
         kind, value = pending.read_pending_start(self.at)
-        if kind == pending.OFFSET:
+        if kind == pending.OFFSET:  # that offset, clamped to the partition's start and end
             return Locate("start", promise=promise, lowest=value)
         by_log_time = kind == pending.LOG_TIME
         return Locate(value, promise=promise, by_log_time=by_log_time)
@@ -236,7 +236,7 @@ class SettingsBarrierRpc(Rpc[None]):
     version: int
 
     def handle(self, replicas: LocalReplicas, group: int, promise: Promise[None]) -> None:
-        # A node without a replica skips both `if`s, and `post` then rejects the request.
+        # If this node has no replica of the partition, nothing happens until `post`, which rejects the request.
         if replicas.partition_of(group) is not None and replicas.catalogue_version < self.version:
             promise.reject(
                 Unavailable(f"this node has not applied catalogue version {self.version} yet; try again")

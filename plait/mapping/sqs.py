@@ -100,7 +100,9 @@ def headers_of(message: Message) -> list[tuple[str, bytes | None]]:
     headers: list[tuple[str, bytes | None]] = []
     types: dict[str, str] = {}
     for name, (data_type, value) in message.attributes.items():
-        headers.append((SQS_ESCAPED + name if _is_reserved(name) else name, value))
+        # A name that would mean something to the broker gets a prefix, as in "sqs.attribute.plait.delay".
+        header = SQS_ESCAPED + name if _is_reserved(name) else name
+        headers.append((header, value))
         if data_type != "String":
             types[name] = data_type
     if types:
@@ -134,6 +136,7 @@ def message_of(record: Record, fallback_id: str) -> Message:
         body = b64encode(body)
         attributes[ENCODING_ATTRIBUTE] = Attribute("String", b"base64")
     is_from_sqs = MESSAGE_ID in headers
+    # A message from another protocol has no `sqs.*` headers, and shows Plait's own group and deduplication id.
     return Message(
         _text(headers.get(MESSAGE_ID)) or fallback_id,
         body,

@@ -80,7 +80,8 @@ class _Chore:
         began_s = time.monotonic()
         if began_s >= self.due_s:
             self.work()
-            self.due_s = began_s + max(self.interval_s, (time.monotonic() - began_s) / self.share)
+            took_s = time.monotonic() - began_s
+            self.due_s = began_s + max(self.interval_s, took_s / self.share)
 
 
 class _Run:
@@ -189,6 +190,7 @@ class _Run:
                 "Plait lacks it; if it was not deleted, check that --gateway reaches the same namespace"
             )
         task.key = context.key_of(task.name)
+        # After a reconnect, `task.run` is this mirror's previous run, from which the new one takes over.
         claim = ClaimName(Claim(task.key, self._job.route, context.run, task.item.identity, replaces=task.run))
         task.attempted_run = context.run  # the claim may succeed even if its response is lost
         claimed = context.plait.run(claim)
@@ -216,6 +218,7 @@ class _Run:
                 if is_source_unchanged:
                     self._context.notice(f"{task.name}: waiting for messages {level.lag_cause}")
             goal = self._goals.setdefault(task, level.ends)
+            # Partitions that were added after the first measurement have no goal, so `zip` leaves them out.
             has_reached_goal = all(position >= end for position, end in zip(level.positions, goal, strict=False))
             # An SQS position only counts copied messages. Newer ones can bring it to the goal while older ones are
             # still delayed, so the goal does not count while there is a `lag_cause`.

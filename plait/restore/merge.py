@@ -45,7 +45,8 @@ class Merge:
         self._restore = restore
         self._name = name
         self._into = _live_queue(restore, into)
-        # The name may begin with a virtual host in place of its namespace. Take the likeliest stored name.
+        # The user may write VIRTUAL_HOST.NAME for the stored NAMESPACE.NAME. `meanings` lists the stored names
+        # that may be meant, the likeliest first.
         full_name = meanings(name, restore.existing)[0]
         self.staging = _staging_name(full_name, self._into)
 
@@ -53,14 +54,14 @@ class Merge:
         """Stage the messages, unless an earlier run has, and move them. Return the queue's name in the backup."""
         restore = self._restore
         queue = self._saved_queue(backup)
-        restore.resumed = self.staging in restore.existing_topics
+        restore.resumed = self.staging in restore.existing_topics  # this run continues an earlier one
         if restore.resumed and self.staging not in restore.target.loading:  # an earlier run has filled it
             await self._check_staged(backup)
         else:
             await self._stage(backup, queue)
         restore.has_written = True
         await self._move()
-        await advance(restore.cluster, "resumed", [self.staging])  # from now on it can expire
+        await advance(restore.cluster, step="resumed", names=[self.staging])  # resumes the queue's paused expiry
         return queue.name
 
     def _saved_queue(self, backup: Backup) -> QueueEntry:

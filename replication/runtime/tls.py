@@ -212,7 +212,8 @@ class TlsStream(Stream):
         try:
             await self._handshake()
         except trio.Cancelled:
-            # A half-done handshake cannot be resumed. Only a wait for bytes that may be plaintext does no harm.
+            # A half-done handshake cannot be resumed, so the stream fails. The exception is a port that allows
+            # plaintext and was still waiting for the first bytes: nothing was read, so a later call can try again.
             if self._codec is not None or self._network.requires_tls:
                 self._failure = "the handshake did not finish in time"
                 if trio.current_time() - began_s >= STALLED_S:
@@ -253,7 +254,8 @@ class TlsStream(Stream):
         self._unread = first_bytes
         if first_bytes and network.requires_tls:
             report = partial(self._report, "the other side sent plaintext, but this port requires TLS")
-            raise TlsRequired(report)  # the caller decides whether to call `report`
+            # The stream still works as plaintext. The caller calls `report` if it refuses the connection.
+            raise TlsRequired(report)
         return None
 
     async def _send_alert(self, codec: TlsCodec) -> None:

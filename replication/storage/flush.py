@@ -53,7 +53,8 @@ CHUNK_BYTES = 1 << 20
 CHUNK_ENTRIES = 1024
 """Maximum entries encoded per thread call. Kept small because encoding holds the GIL."""
 KEEP_PERCENT_MIN = 10
-"""Share of a WAL file's usual size below which large payloads are copied, because that costs little."""
+"""A WAL file is kept as a segment only if large payloads fill this share of a full file. Fewer are cheap to copy.
+"""
 RETRY_MS = 1_000
 """Delay before retrying a flush on a full disk."""
 THREAD_QUEUE = "flush"
@@ -117,6 +118,7 @@ class Flusher:
         self._touched = touched
         """The logs that wrote to each WAL file, by file number and then by group."""
         self._free_space = free_space
+        """Tries to free some reserved disk space, and returns whether it has."""
         self._save_manifest = save_manifest
         self._work = trio.Event()
         self.idle = trio.Event()
@@ -300,7 +302,7 @@ class Flusher:
         )
         if kept is None:
             return set()
-        is_linked = await offload(partial(new.keep, kept))
+        is_linked = await offload(partial(new.keep, kept))  # starts the segment as a hard link to the WAL file
         if not is_linked:
             return set()
         groups = {group for group, _, _ in kept.payloads}
@@ -342,6 +344,7 @@ class Flusher:
 
     def _add_file(self, number: int | None, new: NewSegment) -> None:
         if number is not None:
+            # No log refers to the file until the flush commits. The set `fresh` keeps the cleaner away from it.
             self._segment_files.fresh[number] = None
             self._segment_files.add(number, new.salt, new.parts)
 
@@ -412,7 +415,7 @@ class Flusher:
                 rows.append((row, state))
             else:
                 old = [number for number in old if number != row.number]  # unreadable, so keep that file
-        moved = {row.group for row, _ in rows}
+        moved = {row.group for row, _ in rows}  # these get a whole row in this file, and so need none in `ends`
         return files.write(through, salt, rows, [row for row in ends if row.group not in moved]), old
 
     # ---- after the commit
@@ -436,7 +439,9 @@ class Flusher:
                 log.install_parts(item.parts)  # even for a deleted log, because a crash may undo the deletion
                 if item.snapshot_damage is not None:
                     log.record_damage(item.snapshot_damage)
-            outdated = item.live_version != log.live_version  # the live offsets changed during the flush
+            # Adopt the captured live offsets, unless the log's have changed during the flush. Those of an
+            # installed snapshot always apply.
+            outdated = item.live_version != log.live_version
             if item.install is not None or (item.live is not None and not outdated):
                 log.live = item.live
             log.truncated_ranges = [

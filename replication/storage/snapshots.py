@@ -153,7 +153,8 @@ class SnapshotFiles:
         rows = decode_rows(directory, header.rows, number)
         self._add_rows(number, rows[: header.rows], size_bytes)
         self._unread.add(number)
-        for later in rows[header.rows :]:  # the copies that only give a log's new end
+        # The remaining rows are copies that only give a log's new end. Apply each to the row that it is a copy of.
+        for later in rows[header.rows :]:
             row = self.newest.get(later.group)
             if row is not None and (row.index, row.hard_state) == (later.index, later.hard_state):
                 row.extend(later)
@@ -212,6 +213,7 @@ class SnapshotFiles:
         def must_keep(row: SnapshotRow) -> bool:
             if not row.deleted:
                 return True
+            # The row is a tombstone. Any unreadable file may hold data of the deleted group too.
             return bool(self.unreadable) or row.group in groups_with_data()
 
         # Copy nothing while a file is unreadable. It may have a newer row, which the copy would seem to replace.

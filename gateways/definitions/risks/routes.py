@@ -151,7 +151,7 @@ def _sample_keys(pattern: str) -> Iterator[str]:
 def _compare_sns_attributes(before: State, after: State, binding: Binding) -> Iterator[str]:
     """Yield the harmful changes to the SNS subscription that a binding stands for, as phrases after "would"."""
     owner = binding.host, binding.source, binding.destination
-    defaults = {RAW: "true", SCOPE: ATTRIBUTES_SCOPE}
+    defaults = {RAW: "true", SCOPE: ATTRIBUTES_SCOPE}  # how a binding without these attributes behaves
     old = {**defaults, **before.tables.exchanges.attributes.get(owner)}
     new = {**defaults, **after.tables.exchanges.attributes.get(owner)}
     if FILTER in new:  # removing a filter loses nothing
@@ -237,8 +237,9 @@ class DeadLetterRoutes:
 
         namespace, name = exchange_owner(catalogue, queue.name)
         keys = [settings.dead_letter_routing_key or ""]
-        if settings.dead_letter_routing_key is None:  # a dead letter keeps its original routing key
-            # That is the queue's name if it came through the default exchange, or else matches a binding's key.
+        if settings.dead_letter_routing_key is None:
+            # Each dead letter keeps the routing key with which it reached this queue. That key is the queue's name
+            # if the message came through the default exchange, and otherwise matches one of the queue's bindings.
             keys = [
                 name,
                 *(binding.routing_key for binding in self._state.tables.exchanges.bindings.to_queue(queue.name)),

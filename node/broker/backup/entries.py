@@ -85,7 +85,7 @@ class BackupEntries(BrokerService):
             if count % ENTRIES_PER_STEP == 0:
                 await trio.lowlevel.checkpoint()
         # An older `plait backup` expects the Redis strings among the definitions.
-        first_bucket = 0 if with_strings else NO_NEXT_PAGE
+        first_bucket = 0 if with_strings else NO_NEXT_PAGE  # NO_NEXT_PAGE skips the loop
         page = Page(b"", part=first_bucket, after="")
         while page.part != NO_NEXT_PAGE:
             page = await self._export_strings(page.part, page.after)
@@ -112,7 +112,8 @@ class BackupEntries(BrokerService):
                 topic = self._catalogue.topic_by_id(topic_id)
                 if topic is not None:
                     rows = [(row.partition, row.offset, row.leader_epoch, row.metadata) for row in offsets]
-                    # Offsets expire only in a group that no native client has committed to.
+                    # A commit by one of Plait's own (native) clients stops a group's offsets from expiring. So
+                    # `not group.expires` shows that there was one.
                     entries.append(
                         OffsetsEntry(group.name, topic.name, rows, native=not group.expires, kafka=group.is_kafka)
                     )
@@ -125,7 +126,9 @@ class BackupEntries(BrokerService):
     @spawned("restore-entry")
     async def restore(self, payload: bytes) -> None:
         """Restore one entry. Safe to repeat."""
-        check_features(FEATURES, self._catalogue.features)  # fails a restore before it has changed anything
+        # Require this version's highest feature level for every entry, so that a restore fails at its first entry
+        # and not halfway.
+        check_features(FEATURES, self._catalogue.features)
         entry = decode_entry(payload)
         match entry:
             case OffsetsEntry():
@@ -138,7 +141,9 @@ class BackupEntries(BrokerService):
                 await self._metadata.read_barrier()
                 topic = self._catalogue.topic(name)
                 if topic is not None:  # an earlier attempt may have expired it
-                    expire = ChangeKeys("expire", [name], b"", "at", deadline_ms, topic_id=topic.topic_id)
+                    expire = ChangeKeys(
+                        "expire", [name], deadline="at", deadline_ms=deadline_ms, topic_id=topic.topic_id
+                    )
                     await self._keys.change(expire).wait()
             case _:  # any other definition, such as a queue or a user
                 nodes_to_avoid = self._metadata.unreachable_nodes()

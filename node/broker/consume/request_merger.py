@@ -117,7 +117,7 @@ class RequestMerger(Actor):
         waiting = [(options, promise) for options, promise in requests if not promise.abandoned]
         waited_ms = (self.host.clock.monotonic_ns() - started_ns) // NS_PER_MS
         first_options, _ = requests[0]
-        *shares, rest = received.split(len(waiting), first_options.max_records)
+        *shares, rest = received.split(len(waiting), first_options.max_records)  # one share for each caller
         rest.release()
         for (options, promise), share in zip(waiting, shares, strict=True):
             if not share.runs:

@@ -123,7 +123,7 @@ class TemporaryQueues(BrokerService):
 
     def defer(self, key: str, create: Callable[[], Awaitable[None]]) -> bool:
         """Call `create` later, and again while it fails. Return False if the caller must create the queue now."""
-        # A deferred creation must not fail later, so defer only while the cluster is far from its limit of topics.
+        # A deferred creation must not fail later, so defer only while the cluster has at most half of TOPICS_MAX.
         is_full = len(self._deferred) >= DEFERRED_MAX or 2 * self._catalogue.topic_count > TOPICS_MAX
         if is_full or not node_of_queue(key):
             return False
@@ -202,7 +202,10 @@ class TemporaryQueues(BrokerService):
         return not self._peers.is_up(node) and (self._peers.has_exited(node) or silent_ns > SILENT_MS * NS_PER_MS)
 
     def deliver(self, queue: str, value: bytes | None, key: bytes | None, headers: bytes) -> bool:
-        """Pass a message to the consumer, if the queue's partition would do nothing else with it."""
+        """Pass a message to the consumer, if the queue's partition would do nothing else with it.
+
+        Here `queue` is the queue's key, and `key` is the message's. Return False if the message must be stored.
+        """
         receive = self.receivers.get(queue)
         if receive is None or _NEEDS_PARTITION.search(headers):
             return False

@@ -24,7 +24,7 @@ class Subscription(Struct, frozen=True):
     delayed: int | None
     consumers: int | None
     consumed: int | None
-    """Records that have left the backlog in any way. It grows except after a seek."""
+    """The number of records that have left the backlog in any way. Only a seek can lower it."""
     oldest_age_ms: int | None
     partition_backlogs: list[int | None]
     complete: bool
@@ -89,7 +89,7 @@ class Group(Struct, frozen=True):
     lag: int | None
     offsets: list[GroupOffset]
     stuck: list[Stuck] = []
-    """The reasons of its subscriptions, one for each code."""
+    """Why its subscriptions are stuck, with one reason for each `Stuck.code`."""
 
 
 class Traffic(NamedTuple):
@@ -129,7 +129,7 @@ class ConsumerInfo(Struct, frozen=True):
     prefetch: int | None
     """None for receive requests."""
     ids: list[str]
-    """The owners that its leases name: one for each partition, or for each request."""
+    """The ids under which it holds leases: one for each partition, or for each receive request."""
 
 
 class ConnectionInfo(Struct, frozen=True):
@@ -169,7 +169,7 @@ def largest(figures: Iterable[int | None]) -> int | None:
     values = list(figures)
     if None in values:
         return None
-    return max(filter(None, values), default=0)
+    return max(filter(None, values), default=0)  # no None is left, but the type checker needs the filter
 
 
 def stable_kind(kind: str) -> str:

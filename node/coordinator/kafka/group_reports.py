@@ -84,7 +84,8 @@ def report_group(
             members=[],
         )
     group = classic.group(name) or ClassicGroup()  # a name with only offsets counts as an empty classic group
-    if group.state == EMPTY and not topic_ids and now_ms >= group.emptied_ms + EMPTY_GROUP_MS:
+    is_unused = group.state == EMPTY and not topic_ids  # it has neither members nor offsets
+    if is_unused and now_ms >= group.emptied_ms + EMPTY_GROUP_MS:
         return None
     members = _report_members(group) if with_members else []
     protocol = group.protocol if group.state == STABLE else ""

@@ -158,8 +158,9 @@ class Browser:
         while cursor is not None:
             await _yield_if_due(page)
             shared = self._shared(query.subscription)
+            # A span is the next range of offsets with one delivery state and priority, or None at the end. It is
+            # looked up even for a finished page, so that the last page gets no cursor.
             span = next_span(shared, query, cursor, self._state.next_offset, page)
-            # The next span is looked up even for a finished page, so that the last page gets no cursor.
             if span is None:
                 cursor = None
             elif page.is_finished:
@@ -185,7 +186,8 @@ class Browser:
             return offset
         except StorageDamaged:
             shared = self._shared(subscription)
-            # Records from `window.end` on were never delivered. An earlier one has a run until it is settled.
+            # Records from `window.end` on were never delivered. For an earlier one, `window.runs` has a delivery
+            # state until it is settled.
             is_unsettled = offset >= shared.window.end or shared.window.runs(offset, offset)
             if is_unsettled:
                 raise

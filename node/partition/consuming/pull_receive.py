@@ -131,8 +131,8 @@ class _Waiting(Struct):
             if count:
                 state = self.shared.window.states.get(run.first_offset) or UNDELIVERED
                 # A record that is close to its delivery limit may be a poison message, so it is delivered alone.
-                # `isolation_ms` keeps the other partitions from adding to the response. A `batch_records_max` of
-                # 0 means that this request is exempt.
+                # Setting `isolation_ms` keeps the other partitions from adding records to the same response.
+                # `receive` leaves the consumer's `batch_records_max` at 0 if this rule does not apply to it.
                 may_be_poison = leased.deliveries > 1 and self.consumer.batch_records_max != 0
                 if may_be_poison and not leased.isolation_ms:
                     failures = leased.deliveries - 1 - state.excused  # the earlier deliveries that count
@@ -257,8 +257,8 @@ class ReceiveHandler:
             available = self._dispatcher.available(request.subscription, self._state.next_offset)
             available = min(available, self._policy.allowance()) if available else 0
             timed_out = now_ms >= waiting.deadline_ms
-            # A request for 0 records only waits to hear that there are some. Wake one such request per record, but
-            # let one that has timed out report them even if others were already woken for them.
+            # A request for 0 records only asks to be told when there are some. Tell only as many such requests as
+            # there are records. One that has timed out is answered anyway, so it is told regardless of the others.
             claimed_by_woken = 0 if timed_out else woken[request.subscription]
             if request.max_records == 0 and available > claimed_by_woken:
                 woken[request.subscription] += 1
@@ -382,7 +382,7 @@ class ReceiveHandler:
             self._schedule_turn()
 
     def _remember(self, owner: str, attempt: int) -> None:
-        """Refuse `owner`'s attempts below `attempt` from now on."""
+        """Refuse `owner`'s attempts below `attempt` from now on. Attempt 0 is the first, so it needs no entry."""
         if attempt:
             self._attempts[owner] = attempt
             if len(self._attempts) > ATTEMPTS_REMEMBERED:

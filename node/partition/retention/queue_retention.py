@@ -40,7 +40,7 @@ class QueueRetention:
         max_age_ms = self._max_age_ms()
         if max_age_ms is None or self._is_purging:
             return None
-        due_ms = self._state.time_index.trim_due_ms(max_age_ms, None)
+        due_ms = self._state.time_index.trim_due_ms(max_age_ms, retention_bytes=None)
         return None if due_ms is None else max(due_ms, self._not_before_ms)
 
     def check(self, log_time_ms: int) -> None:
@@ -50,7 +50,7 @@ class QueueRetention:
             return
         self._not_before_ms = log_time_ms + CHECK_INTERVAL_MS
         time_index = self._state.time_index
-        before = time_index.trim_point(log_time_ms, max_age_ms, None)
+        before = time_index.trim_point(log_time_ms, max_age_ms, retention_bytes=None)  # earlier ones are too old
         youngest_age_ms = log_time_ms - time_index.stored_by_ms(before - 1)
         assert youngest_age_ms >= max_age_ms, "retention must not discard a message early"
         first = self._first_unlocked(before)
@@ -64,7 +64,8 @@ class QueueRetention:
     def _first_unlocked(self, before: int) -> int:
         """Return the first unsettled offset that a purge can remove, or one at or after `before` if there is none.
 
-        This skips the old records that a purge spares, which would start a useless purge at every check.
+        A purge spares pending dead letters and HELD records. If only those are too old, every check would start a
+        purge that removes nothing, so they are skipped here.
         """
         window = self._state.shared[QUEUE_SUBSCRIPTION].window
         for first, _, state in window.states:

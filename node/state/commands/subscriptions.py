@@ -4,7 +4,8 @@ A subscription that is recreated under the same name gets a higher id. Commands 
 never changes or deletes the newer subscription.
 
 A shared subscription consumes a topic like a queue. Its `shared` has the delivery state of its records, and its
-`outbox` has the dead letters that have yet to reach its dead-letter queue.
+`outbox` has the dead letters that have yet to reach its dead-letter queue. If it has a filter, the leader checks
+the records in order, and `filtered_until` is the first offset that is still unchecked.
 
 Each handler takes (state, lease id, log time, *arguments), and `since` is its feature level; see declaration.py.
 """
@@ -47,7 +48,7 @@ def create(
     if subscription is not None and subscription.subscription_id >= subscription_id:
         return False
     if subscription is not None:
-        state.discards.delete(name, subscription.shared, state.next_offset)
+        state.discards.delete(name, subscription.shared, state.next_offset)  # counts its backlog as discarded
     start = _clamp(state, offset)
     shared = SharedSubscription(start)
     state.shared[name] = shared
@@ -140,7 +141,8 @@ def apply_filter(
     if subscription is None or subscription.filtered_until != first:
         return False  # a seek or trim happened after the leader scanned these records
     for low, high in unmatched:
-        # Drop leased ones too: a lease meant for a deleted subscription of this name may have taken them.
+        # Unchecked records are normally not leased yet. But a late lease command that was meant for a deleted
+        # subscription of the same name may have taken them, so drop leased ones too.
         subscription.shared.drop(log_time_ms, first=low, last=high, leased=True)
     subscription.shared.window.advance_filter(end)
     return True

@@ -48,7 +48,7 @@ class ClusterTargets:
     scale_mib: float = 300
     """Memory per node with 10,000 idle queues, each of which has been used."""
     scale_restart_s: float = 3
-    """CPU time of a node with those queues to restart after an interrupted stop."""
+    """CPU time that a node with those queues needs to restart, after it was killed during a graceful stop."""
     scale_waiting_s: float = 3
     """Time from killing a node until one of its queues accepts a publish that was waiting."""
     scale_all_s: float = 10

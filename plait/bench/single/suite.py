@@ -95,7 +95,7 @@ class Suite:
         """Measure startup time with an empty data directory, and idle memory."""
         self.close()
         seconds = []
-        for number in range(WORKLOAD.starts + 1):
+        for number in range(WORKLOAD.starts + 1):  # one extra, because the first is not counted
             broker = BrokerProcess(self._folder / f"start-{number}")
             seconds.append(broker.start())
             if number == WORKLOAD.starts:
@@ -212,7 +212,9 @@ class Suite:
 
     def _records(self, records: int) -> int:
         """Apply --scale to a record count, and round it to a multiple of the number of distinct payloads."""
-        return max(WORKLOAD.values, round(records * self._scale / WORKLOAD.values) * WORKLOAD.values)
+        payloads = WORKLOAD.values
+        multiple = max(1, round(records * self._scale / payloads))
+        return multiple * payloads
 
     def _name(self, what: str) -> str:
         return f"bench-{what}-{time.time_ns()}"

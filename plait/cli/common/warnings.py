@@ -15,7 +15,7 @@ from plait.config.exit_codes import print_error
 DAMAGED = "damaged"
 """Replaces a figure that would omit the messages of a damaged partition."""
 SEARCH_S = 3.0
-"""Time limit for finding the subscriptions that use a dead-letter queue. An unavailable topic would block."""
+"""Time limit for the search for users of a dead-letter queue, which an unavailable topic would otherwise stall."""
 
 
 class WarningPrinter(logging.Handler):

@@ -74,9 +74,9 @@ class Replies:
         self._requests += 1
         correlation_id = str(self._requests)
         namespace = self._connection.namespace
-        if namespace:  # the responder needs it to find the reply queue, whose name is relative to it
+        if namespace:  # the reply queue's name is relative to this namespace, so tell the responder which it is
             message.headers = (*header_pairs(message.headers, {}), (NAMESPACE_HEADER, namespace.encode()))
-        prefix = "" if namespace else namespace_prefix(queue.name)
+        prefix = "" if namespace else namespace_prefix(queue.name)  # "shop." for "shop.rpc"; see the class
         reply_queue = self._queues.get(prefix)
         if reply_queue is None:
             reply_queue = self._queues[prefix] = _ReplyQueue(self._connection, self._open_queue, prefix)

@@ -115,12 +115,16 @@ function Details({ path, user }) {
     ["Password", LOGINS[user.login]],
     ["Default namespace", text(user.default_namespace)],
   ];
+  // The target is empty, because this button adds a row. "push" is a CSS class.
+  const addButton = button({ name: "Set permissions", Form: Grant }, endpoint, {}, "push");
+  const actionsColumn = column(rowActions, endpoint, ["namespace"]); // A row is identified by its namespace.
+  // `outlet` shows the open dialog, and the result of the last action.
   return html`
     ${outlet}
     <${Card} title="Account"><${Facts} items=${facts} /><//>
-    <${Card} title="Permissions" tools=${button({ name: "Set permissions", Form: Grant }, endpoint, {}, "push")}>
+    <${Card} title="Permissions" tools=${addButton}>
       <${Table}
-        columns=${[...PERMISSION_COLUMNS, column(rowActions, endpoint, ["namespace"])]}
+        columns=${[...PERMISSION_COLUMNS, actionsColumn]}
         rows=${user.permissions}
         empty=${user.administrator ? "An administrator may do everything." : "This user has no permissions yet."}
       />
