@@ -7,7 +7,8 @@ leaves. A partition is never assigned to two members at once.
 A member's generation identifies the last change to its assignment. An offset commit is valid for partitions that
 the member has owned since the commit's generation or earlier.
 
-A *native* member uses Plait's own protocol. Kafka calls a member's generation its *epoch*.
+A *native* member uses Plait's own protocol. Kafka calls a member's generation its *epoch*. In the
+methods of `GroupMembership`, `name` is a group's name. Topics are given by id.
 
 This state has no timers. The leader detects expired sessions and proposes LeaveGroup.
 """
@@ -171,7 +172,7 @@ class GroupMembership:
     ) -> tuple[MemberAssignment, ChangedMembers]:
         """Add or update a member and rebalance. Raises LimitReached without changing the state.
 
-        The member takes over the partitions of the member `replaces`, if given.
+        `replaces` is "", or the id of an existing member whose place and partitions the joining one takes over.
         """
         self._check_join(command, kafka, replaces or command.member)
         self.before_change(command.group)
@@ -181,7 +182,7 @@ class GroupMembership:
             self._groups[command.group] = group
         replaces_another = replaces not in ("", command.member)
         if replaces_another:
-            # If a member already has the new id, remove it, so that the replaced member can take that id.
+            # The replaced member lives on under the joining member's id. First remove any member that has this id.
             self.leave(LeaveGroup(command.group, command.member, expired=False, log_time_ms=command.log_time_ms))
             group.rename(replaces, command.member)
         topics = tuple(sorted({topic for topic, _ in command.topics}))
@@ -364,6 +365,10 @@ class GroupMembership:
     # Internals
 
     def _check_join(self, command: JoinGroup, kafka: KafkaProfile | None, replaces: str) -> None:
+        """Raise LimitReached if a join exceeds a limit.
+
+        `replaces` is the id whose current member, if any, no longer counts. Usually, it is the joining one's own.
+        """
         group = self._groups.get(command.group, Group())
         previous = group.members.get(replaces)
         new_members = 1 if previous is None else 0
@@ -494,6 +499,7 @@ class GroupMembership:
             self._groups[name] = group
             for member, client, topics, session_ms, joined_ms, generation, held, *kafka in members:
                 restored = Member(client, tuple(topics), session_ms, joined_ms, generation, _decode_triples(held))
+                # Only the row of a Kafka member has a further element, which is its profile.
                 restored.kafka = msgspec.convert(kafka[0], KafkaProfile) if kafka else None
                 self._profiles_bytes += _size_bytes(restored.kafka)
                 group.members[member] = restored

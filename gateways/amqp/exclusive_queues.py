@@ -74,7 +74,7 @@ class ExclusiveOwner(SessionState):
         except Exception as error:
             if isinstance(error, PlaitError) and error.retriable:
                 raise  # the broker calls this method again
-            # The declaration is already confirmed, so the only way to report the failure is to close.
+            # The declaration is already confirmed, so only closing the connection can report the failure.
             self.session.fail(error, methods.QueueDeclare)
         if queue.consumer is not None and name in self._deferred:
             try:

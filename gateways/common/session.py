@@ -16,7 +16,7 @@ class Driver(Protocol):
         """Return the client's IP address."""
 
     def certificate_names(self) -> tuple[str, ...]:
-        """Return the names that the user of the client's certificate may have, if any."""
+        """Return the candidate user names from the client's TLS certificate, if any."""
 
     def output_ready(self) -> None:
         """Signal that the write buffer is no longer empty."""

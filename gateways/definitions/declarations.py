@@ -81,7 +81,11 @@ class Declarations:
         return settings_to_mapping(settings_from(self._kind, given, self._record_limit_bytes))
 
     def body(self, settings: Table) -> Table:
-        """Return the shortest body that gives these settings, whether it creates the item or changes it."""
+        """Return the shortest body that gives these settings, whether it creates the item or changes it.
+
+        First rebuild the protocols' sections from the attributes. Then list each setting and attribute that
+        differs from what those sections and the defaults imply.
+        """
         attributes = {
             key: value for key, value in (settings["attributes"] or {}).items() if key not in _REQUEST_ATTRIBUTES
         }
@@ -95,12 +99,13 @@ class Declarations:
         implied = _DEFAULTS[self._kind] | {"attributes": {}}  # what the body gives so far
         with suppress(PlaitError, KafkaError, AwsError):  # native clients can store any attribute
             protocols = self._protocols(attributes)
-            # Work out what the sections would give. `settings` only supplies `auto_delete` and `dead_letter`.
+            # Work out what the sections would give. Of `settings`, this reads `auto_delete` and `dead_letter`.
             declared = self._declared(settings | protocols, queue_type=None)
             # Use the protocols' sections only if applying them would add no attribute.
             if declared["attributes"].keys() <= attributes.keys():
                 body = protocols
-                # `declared` has `auto_delete` only because `settings` supplied it. If true, the body must list it.
+                # No section implies `auto_delete`: `declared` has only copied it from `settings`. Reset it, so
+                # that the loop below lists a true value.
                 implied |= declared | {"auto_delete": False}
         implied["partitions"] = None  # always list it: an existing item would otherwise keep its own number
 
@@ -176,8 +181,8 @@ class Declarations:
         tagged = with_tags(sqs_queue(self._name, QueueSettings()), as_texts(given.get("tags")))
         queue = sqs_queue(self._name, QueueSettings(**tagged))
         values = checked_values(queue, {name: text for name, text in as_texts(given).items() if name != "tags"})
-        # A non-empty `redrive` makes `Attributes.settings` mark the queue as having a RedrivePolicy. Its value is
-        # only a placeholder: `settings` later overrides it with the body's own `dead_letter`.
+        # A non-empty `redrive` makes `Attributes.settings` mark the queue as having a RedrivePolicy. The None is
+        # only a placeholder, which `Declarations.settings` overrides with the body's own `dead_letter`.
         redrive = {"dead_letter": None} if has_dead_letter else {}
         return {"max_age_ms": RETENTION_S_DEFAULT * 1_000} | Attributes(values, redrive).settings(queue)
 

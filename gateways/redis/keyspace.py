@@ -6,8 +6,8 @@ needs the configure right, and deleting a string the write right.
 
 DEL, EXISTS and TYPE each have two paths. Normally `submit` batches their `Operation` with the connection's other
 commands on strings, and a lambda turns its outcome into the reply. If a key names a topic or queue, or if there
-are very many keys, `submit` calls the command's `alone` function instead. The operation "stat" looks strings up
-without reading their values.
+are very many keys, `submit` instead runs the command on its own, by calling its `alone` function. The operation
+"stat" looks strings up without reading their values.
 """
 
 from __future__ import annotations
@@ -54,7 +54,8 @@ def delete(request: Request) -> Reply:
     names = Keys(request.session).names(request.args[1:])
 
     async def alone() -> Reply:
-        # `peek` finds only topics and queues, so a name without a state may be a string.
+        # `peek` finds only topics and queues, so a name without a state may be a string. Delete those and the
+        # streams, and ignore queues and other topics.
         states = {name: request.broker.keys.peek(name) for name in names}
         keys = [
             _Key(b"", name, state) for name, state in states.items() if not state or type_of(state) == "stream"
@@ -113,7 +114,7 @@ async def dbsize(request: Request) -> Reply:
     if cached.version is not version:
         counts: Counter[int] = Counter()
         for number, (name, state) in enumerate(broker.keys.topics_from(0), 1):
-            database, key = key_of(name)
+            database, key = key_of(name)  # `key` is None for a name that no Redis key maps to
             if key is not None and type_of(state) == "stream":
                 counts[database] += 1
             if number % KEYS_PER_STEP == 0:
@@ -188,7 +189,7 @@ async def _page(request: Request, databases: Container[int], cursor: int, count:
     def in_databases() -> Iterator[_Key]:
         """Yield the keys collected in `states` that belong to the wanted databases."""
         for name, state in states:
-            database, key = key_of(name)
+            database, key = key_of(name)  # `key` is None for a name that no Redis key maps to
             if key is not None and database in databases:
                 yield _Key(key, name, state)
 

@@ -86,6 +86,7 @@ class Namespace:
         While "shop" is not registered, the key "shop.orders" may be from "shop" or from the default namespace.
         """
         key = self.qualify(name)
+        # A key is clear if it has no dot, has AMQP's reserved prefix, or begins with a registered namespace.
         is_clear = "." not in key or key.startswith("amq.") or collides(key, self._is_registered)
         return None if is_clear else self.name
 

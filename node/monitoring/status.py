@@ -155,7 +155,7 @@ class StatusService:
             return self._cached
 
     async def _count(self) -> dict[str, Any]:
-        await self._replicas.open_idle()
+        await self._replicas.open_idle()  # a queue has no stats until it is opened
         replicas = ReplicaSum()
         partitions = PartitionSum()
         lagging: list[Group] = []
@@ -165,7 +165,8 @@ class StatusService:
             is_under_replicated = replicas.count(group, now_ns)
             if is_under_replicated and len(lagging) < LAGGING_PARTITIONS:
                 lagging.append(group)
-            # A group is `ready` if this node leads it and can serve.
+            # A group is `ready` if this node leads it and can serve. If it is under-replicated, it counts as led
+            # only while a quorum of its replicas is up.
             if group.ready and not is_under_replicated:
                 led[group.group] = caught_up(group, lagging=())
             elif group.ready and group.has_quorum(self._peers.is_up):

@@ -157,7 +157,8 @@ def _discarded(partitions: Sequence[PartitionStats], subscription: str) -> dict[
     """Sum the discard counters of a queue or shared subscription over its partitions."""
     total: Counter[str] = Counter()
     for stats in partitions:
-        total.update(stats.partition.get("discarded"))  # only a queue has this field; None adds nothing
+        # A queue has only the first field, and a topic at most the second. Updating with None adds nothing.
+        total.update(stats.partition.get("discarded"))
         total.update(stats.partition.get("subscription_discarded", {}).get(subscription))
     return dict(sorted(total.items()))
 
@@ -171,7 +172,7 @@ def _dead_letter_fields(partition: Partition) -> dict[str, Any]:
 
 
 def _subscription_fields(partition: Partition) -> dict[str, Any]:
-    """Describe each shared subscription's offset, records lost to retention, and pending dead letters."""
+    """Describe each shared subscription's lowest unsettled offset, losses to retention, and dead letters."""
     subscriptions = partition.state.topic_subscriptions
     return {
         "subscriptions": {

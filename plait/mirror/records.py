@@ -36,18 +36,19 @@ def build_batches(records: Sequence[Record], may_compress: bool = False) -> Iter
     runs: list[tuple[int, int]] = []
     first = 0  # where the current run starts
     end = 0  # the offset after the current run
-    limit = 0  # a batch spans at most BATCH_RECORDS_MAX offsets, gaps included, so this offset needs a new one
+    # A batch spans at most BATCH_RECORDS_MAX offsets, gaps included.
+    limit = 0  # the first offset that is too high for the current batch
     for record in records:
         value = record.value
         is_full = builder.size_bytes + len(value or b"") > BATCH_BYTES or builder.count == RECORDS_MAX
         if builder.count and (is_full or record.offset >= limit):
             yield CopiedBatch(_encode(builder, may_compress), [*runs, (first, end)])
             builder = BatchBuilder()
-        if not builder.count:
+        if not builder.count:  # this record begins a batch
             runs = []
             first = record.offset
             limit = first + BATCH_RECORDS_MAX
-        elif record.offset != end:
+        elif record.offset != end:  # after a gap, it begins a run
             runs.append((first, end))
             first = record.offset
         end = record.offset + 1

@@ -22,6 +22,9 @@ def meanings(name: str, definitions: Iterable[Entry]) -> list[str]:
     A stored name is NAMESPACE.NAME, and each AMQP virtual host has a namespace. The operator may write
     VIRTUAL_HOST.NAME instead, because the namespace of a deleted virtual host can no longer be looked up. The
     result has the longest matching virtual host first, and the unchanged name last.
+
+    For example, if the virtual host "eu/shop" has the namespace "eu-shop", then "eu/shop.orders" gives
+    ["eu-shop.orders", "eu/shop.orders"].
     """
     namespaces = {}  # by virtual host
     for entry in definitions:

@@ -1,5 +1,8 @@
 """Outgoing peer connections, with exponential backoff.
 
+Two nodes share a *control* connection for Raft messages and heartbeats, and a *bulk* connection for RPCs. Each of
+these kinds has its own `Dialer`.
+
 In a handshake, the dialer sends HELLO, the acceptor WELCOME, and the dialer CONFIRM.
 
 Either node dials when it has no connection. These rules leave exactly one connection if both dial at once:

@@ -103,13 +103,14 @@ class Poller:
 
     def _run_or_queue(self, work: Work, done: Done) -> None:
         """Run the work on the event loop if recent work was fast and little else waits, or else in the thread."""
+        # Very fast writes prefer the event loop, and slow ones the thread. In between, the waiting input decides.
         mean_s = self._mean_write_s
         prefers_event_loop = mean_s < HANDOFF_S
         if not prefers_event_loop and mean_s < FAST_S_MAX:
             ready_sockets = len(self._selector.select(0))
             prefers_event_loop = ready_sockets < 2  # blocking then delays at most one waiting connection
         if prefers_event_loop and not self._trio_is_busy():
-            self._may_block = False
+            self._may_block = False  # for the rest of this turn
             done(self._timed(work))
         else:
             self._queue(work, done)

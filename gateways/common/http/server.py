@@ -20,7 +20,10 @@ SAMPLER_RESTART_MS = 60_000
 
 
 class HttpListener(Listener):
-    """Implements `session.Application`, together with its subclass."""
+    """Accepts HTTP connections. A subclass supplies `handle`, `refusal` and `body_bytes_max`.
+
+    Those make it the `Application` (session.py) to which each `HttpSession` passes its requests.
+    """
 
     tls_scheme = "https://"
     handshake = "HTTP request"
@@ -37,7 +40,7 @@ class HttpListener(Listener):
     def refusal(self, status: int, message: str, headers: Headers) -> HttpResponse: ...
 
     async def run_with_sampler(self, sampler: Callable[[], Awaitable[None]]) -> None:
-        """Serve, and restart `sampler` if it fails."""
+        """Serve, while `sampler` collects statistics in the background. Restart it if it fails."""
 
         async def keep_sampling() -> None:
             while True:

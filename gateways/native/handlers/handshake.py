@@ -93,7 +93,7 @@ def _welcome_after(session: Session, request: core.Hello, login: Awaitable[None]
         try:
             await login
             _welcome(session, request)
-            session.on_replied()
+            session.on_replied()  # resumes reading
         except PlaitError as error:
             session.end(error)
         except Exception as error:  # a bug must close only this connection
@@ -105,6 +105,7 @@ def _welcome_after(session: Session, request: core.Hello, login: Awaitable[None]
 
 
 def _admit_anonymous(session: Session, knows_login: bool) -> None:
+    """Go on without a login, or raise if the cluster requires one. `knows_login` is False for an older SDK."""
     try:
         session.login.skip()
     except AuthenticationFailed:
@@ -142,6 +143,7 @@ def _welcome(session: Session, request: core.Hello) -> None:
     session.publishing.leader_hints = request.options.get(OPTION_LEADERS) is True
     session.accepts_pending = request.options.get(OPTION_PENDING) is True
     broker = session.node
+    # WELCOME's map of `limits` also carries the broker's features, and facts about this connection.
     limits: dict[str, Any] = {
         "max_frame_bytes": session.max_frame_bytes,
         "max_record_bytes": broker.limits.max_record_bytes,

@@ -67,6 +67,7 @@ def password_salt(session: Session, request: users.PasswordSalt, _: memoryview) 
 
 
 def _describe_saltings(saltings: dict[str, Salting]) -> dict[str, object]:
+    """Put the salt and iterations of SCRAM-SHA-256 (MECHANISM) at the top level, and nest those of SHA-512."""
     return asdict(saltings[MECHANISM]) | {"sha512": asdict(saltings[SHA_512])}
 
 

@@ -88,6 +88,7 @@ class Denials:
                     self._guard.key("read", topic)
 
         read_keys = self._session.subscriptions.read_keys
+        # For each topic, this has {"reset": why it is refused}, or {} if it is allowed.
         reset_refusals = [self._refusals(reset=partial(read_keys, topic, name)) for topic in topics]
         denied = self._refusals(delete=check_delete)
         # Offsets can be reset for a single topic, so the action is refused only if every topic refuses it.

@@ -216,7 +216,8 @@ class Cuts(BrokerService):
 
     def _check_restored(self) -> None:
         """Raise InUse if any restore into this cluster is incomplete."""
-        for marker in self._catalogue.restore_markers:  # topics that exist only during a restore
+        # The markers are topics that exist only during a restore. The error names the first one, if there is any.
+        for marker in self._catalogue.restore_markers:
             backup = marker.removeprefix(MARKER_PREFIX)
             raise InUse(f"the restore of backup {backup} into this cluster is incomplete; finish it first")
 
@@ -231,7 +232,7 @@ class Cuts(BrokerService):
         for state in paused.values():
             transactions.update(state.committed)
         committed = sorted(transactions)
-        self._local.begin(cut_id, committed, after_pause=False)
+        self._local.begin(cut_id, committed, after_pause=False)  # only the other nodes have paused
         calls = self._ask(list(paused), BeginCut(cut_id), committed)
         # The nodes that are left out may have paused all the same, so let them resume.
         self._ask([node for node in others if node not in paused], KeepCut(cut_id, keeps=False))
@@ -291,8 +292,8 @@ class Cuts(BrokerService):
     def _is_unused(self, group: int, reports: dict[int, Report]) -> bool:
         """Return whether a Raft group without a leader is certainly empty, so that the backup misses nothing.
 
-        That holds if it still has the replicas that it was created with, and a majority of them has stored no
-        request.
+        That holds if it still has the replicas that it was created with, a majority of them has reported, and
+        none of those has stored a client's request.
         """
         assignment = self._catalogue.assignment(group)
         if assignment is None or not assignment.settled or not all(map(assignment.is_initial, assignment.voters)):

@@ -26,7 +26,7 @@ CACHE_NS_PER_QUEUE = 200_000
 """How long a result outlives a change of the catalogue, so that many creates do not repeat the search."""
 
 Route = tuple[str, str, str | None]
-"""The namespace, name and routing key of a dead-letter exchange."""
+"""Where a queue sends its dead letters: (namespace, exchange, routing key or None if each keeps its own)."""
 
 
 class DeadLetterQueues:
@@ -90,8 +90,10 @@ class _Search:
     ) -> set[str]:
         """Return the queues to which an exchange may route the dead letters of another queue.
 
-        A queue's own dead letters do not count. If several queues share a route, each target has a source other
-        than itself. If a route has only one source, that queue is left out of its targets.
+        `sources` has the queues that dead-letter along each route, and `targets` the queues that it leads to.
+
+        A route from A that leads back to A does not make A a dead-letter queue. But if B uses that route too, A
+        gets the dead letters of B. So a source is left out of a route's targets only if it is the only source.
         """
         routed: set[str] = set()
         # Many routes can have the same large set of targets, so each distinct set is added only once.
@@ -118,14 +120,14 @@ class _Search:
             has_target = route or settings.dead_letter
             return MAY_DELAY if dead_letters_on_expiry and has_target else ""
 
-        passes_on = bool(settings.dead_letter)
+        passes_on = bool(settings.dead_letter)  # whether its own dead letters go on to another queue
         if route and not passes_on:
             # A route that leads back to this queue does not count. That happens when a policy for all queues
             # gives the dead-letter queue itself a dead-letter exchange too.
             passes_on = bool(targets[route]) and queue.name not in targets[route]
         if not passes_on:
             return DEAD_LETTERS
-        return RETRY_DELAY if dead_letters_on_expiry else ""
+        return RETRY_DELAY if dead_letters_on_expiry else ""  # unless they expire, they need a consumer
 
     def _route(self, queue: Topic) -> Route | None:
         settings = queue.settings

@@ -7,8 +7,8 @@ Before a node confirms a subscription that sets a new bit, it makes its peers fo
 forgets a copy when the connection on which it arrived is lost. So a publish that begins after a subscription was
 confirmed reaches the subscriber.
 
-A *link* leads to one peer. Its `bulk_connections` counts the connections that it has opened for requests, and so
-identifies the current one.
+A *link* leads to one peer. The two nodes share one connection for their requests in both directions. The link's
+`bulk_connections` rises, on both sides, whenever that connection is replaced, and so identifies the current one.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ class Interest:
         for node in sorted(self._informed):
             revoked = spawn(self._peers.environment.tasks, "pubsub interest", self._revoke(node))
             self._revoking[revoked] = None
-            revoked.then(self._revoking.pop)
+            revoked.then(self._revoking.pop)  # `then` passes the finished promise, which is the key to remove
         self._informed.clear()
 
     def remove(self, bit: int) -> None:

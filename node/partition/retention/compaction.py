@@ -282,6 +282,7 @@ class LogCleaner:
         compacted = self._state.compaction
         times: list[int] = []  # one for each reason to start a pass; the earliest counts
         # Earlier passes have compacted the log up to `compacted.until`. The records from there on are dirty.
+        # `compacted.passes` lists those passes, oldest first, as (offset reached, log time).
         first = max(compacted.until, state.start_offset)
         lag_ms = self._settings.compact_lag_ms
         if self._rules is not None:
@@ -296,12 +297,11 @@ class LogCleaner:
                 last_pass_ms = 0
                 if compacted.passes:
                     _, last_pass_ms = compacted.passes[-1]
-                times.append(
-                    max(last_pass_ms + PASS_INTERVAL_MAX_MS, state.time_index.stored_by_ms(first) + lag_ms)
-                )
+                first_cleanable_ms = state.time_index.stored_by_ms(first) + lag_ms
+                times.append(max(last_pass_ms + PASS_INTERVAL_MAX_MS, first_cleanable_ms))
                 if lag_ms:  # records become cleanable as they age, so check again
                     times.append(log_time_ms + max(lag_ms // _CHECKS_PER_LAG, PASS_INTERVAL_MS))
-        if compacted.tombstones:  # a pass is also due when the oldest of them may be removed
+        if compacted.tombstones:  # a pass is also due when the oldest remaining tombstone may be removed
             for until, pass_ms in compacted.passes:
                 if until > self._tombstones_removed_before:  # the oldest pass whose tombstones remain
                     times.append(pass_ms + self._settings.tombstone_ms)
@@ -355,6 +355,7 @@ class LogCleaner:
         # Always keep the last record, so that readers can reach the end of the log.
         last_offset = state.last_stable_offset - 1
         offset_map, until = await self._build_offset_map(term, self._cleanable_end(log_time_ms))
+        # Sweep the log from its start to `until`, which is as far as the offset map reaches.
         offset = state.start_offset
         tombstones = 0
         skipped = 0  # the ranges that the gap limit has kept from being removed
@@ -362,6 +363,7 @@ class LogCleaner:
             offset = chunk.end
             swept = await self._run_throttled(offset_map.sweep, chunk, until, min(expired_before, last_offset))
             tombstones += swept.tombstones
+            # Remove an aborted batch only if all of it lies before both the last record and `until`.
             aborted = [(low, high) for low, high in chunk.aborted if high < min(last_offset, until)]
             obsolete = normalize((*swept.removable, *aborted))
             removable = self._within_gap_limit(obsolete, chunk.kept)

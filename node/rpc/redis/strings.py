@@ -1,4 +1,8 @@
-"""RPCs to the leader of the Raft group that stores all Redis strings."""
+"""RPCs to the leader of the Raft group that stores all Redis strings.
+
+`@rpc` takes the request's number on the wire, and in `since` the cluster feature level that it needs.
+`when_current` runs a read once everything that was committed before the request has been applied.
+"""
 
 from __future__ import annotations
 

@@ -4,6 +4,7 @@ Rule: overflow never removes a leased record, and a purge does so only on reques
 discard is counted by reason in `dropped_now`.
 
 Each handler takes (state, lease id, log time, *arguments), and `since` is its feature level; see declaration.py.
+`cost` estimates the work of applying a command, in offset ranges. One log entry has a budget of ENTRY_RANGES_MAX.
 """
 
 from __future__ import annotations
@@ -106,9 +107,11 @@ def drop(
 ) -> None:
     """Drop the oldest unleased records below `before` until the queue is within `limits`.
 
-    With `limits`, `records` only estimates the command's cost. Log entries from before feature level 5 have no
-    `limits`, and drop a fixed number, `records`. Those entries may also drop records at or above `before` that
-    have a delay, TTL, priority or group.
+    The command has two forms:
+
+    - With `limits`, the number to drop is worked out here. `records` only estimates the command's cost.
+    - Log entries from before feature level 5 have no `limits`, and drop the fixed number `records`. They may also
+      drop records at or above `before` that have a delay, TTL, priority or group.
     """
     shared = state.shared[subscription]
     surplus, before = _surplus(state, subscription, records, before, limits)

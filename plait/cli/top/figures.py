@@ -49,7 +49,7 @@ class Figures:
                 row = row | dict.fromkeys(("acked", "backlog", "leased", "consumers", "oldest_age_ms"))
             key = row["kind"], row["topic"], row["name"]
             before = previous.get(key)
-            # The broker has sent the same cached figures again, so keep the earlier rates.
+            # If the broker has sent the same cached figures again, keep the earlier rates.
             if before is not None and before["time_ms"] == row["time_ms"]:
                 self._rows[key] = before
                 continue

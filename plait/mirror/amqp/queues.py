@@ -3,7 +3,8 @@
 A message that the target cannot take yet is held. Requeueing it would change the order, and count toward a
 delivery limit.
 
-The source is RabbitMQ and the target is Plait ("inbound"), or the reverse.
+The source is RabbitMQ and the target is Plait ("inbound"), or the reverse. A `Task` is the mirror's work on one
+queue, and a `Level` is a measurement of it: how many messages have moved, and how many still wait.
 """
 
 from __future__ import annotations
@@ -91,7 +92,8 @@ class QueueMover:
     def step(self, pool: Executor) -> None:
         """Send the held messages to the target, and acknowledge those that it has confirmed.
 
-        A thread of the pool stores one batch in Plait while the next is received.
+        If the target is Plait, a thread of the pool stores one batch while the next is received, and a later step
+        acknowledges it. If the target is RabbitMQ, this publishes and acknowledges at once.
         """
         if self._publisher is None:
             self._translate()
