@@ -77,6 +77,8 @@ def _envelope(packed: bytes, key: bytes | None, queue: str) -> Envelope:
     published, removed_expiration = _published_properties(headers)
     properties = published or encode_properties(_converted_properties(headers, key))
     deaths = read_counts(pairs)
+    # `added` has the x-death headers of a dead letter, and is otherwise empty. They report its original
+    # expiration, but one of 0 is stored as a TTL of 1 ms, so only the removed property reveals it.
     added = death_headers(deaths, had_zero_ttl=removed_expiration == b"0")
     if added:
         properties = with_headers(properties, added)

@@ -36,7 +36,7 @@ Items = dict[Place, Item]
 
 def items_of(state: State) -> Items:
     items = {}
-    for entry in entries_of(state.catalogue, with_loading=False):
+    for entry in entries_of(state.catalogue, with_loading=False):  # without topics that are still being restored
         for place, body in _bodies(state, entry):
             items[place] = Item(entry, _plain(body))
     return items
@@ -45,7 +45,7 @@ def items_of(state: State) -> Items:
 def export_file(state: State) -> tuple[Table, list[str]]:
     """Return the file and warnings. Empty sections are included, because `--prune` skips a missing section."""
     file = _empty_sections(schema.IN_NAMESPACE + schema.IN_CLUSTER)
-    unregistered = set()  # namespaces that clients use, but that nobody has created
+    unregistered = set()  # namespaces that clients use, but that nobody has created ("registered")
     # Sorting by place puts each item after the one that contains it. So a registered namespace is already in
     # `file` when the loop reaches its items.
     for place, item in sorted(items_of(state).items()):
@@ -150,7 +150,7 @@ def _issuer(entry: entries.IssuerEntry) -> schema.Issuer:
         audience_claim=issuer.audience_claim,
         expand_claim=issuer.expand_claim if can_expand(issuer.user_claim) else None,
         kubernetes=issuer.kubernetes,
-        claim_is_user=not issuer.users,
+        claim_is_user=not issuer.users,  # without a mapping to users, the claim itself is the user name
     )
 
 

@@ -113,7 +113,7 @@ class SqsQueue:
 
 def lookup(session: BrokerSession, name: str) -> SqsQueue | None:
     """Find a queue in this node's catalogue, which may be stale. Raises PermissionDenied."""
-    view = session.topology.topic(name, "use")
+    view = session.topology.topic(name, "use")  # the right "use" follows from any permission on the queue
     return _queue(session, view) if view is not None and view.kind == "queue" else None
 
 

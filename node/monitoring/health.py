@@ -56,7 +56,10 @@ class Health:
 
     async def of_host(self) -> tuple[list[str], list[str]]:
         """Return the liveness and readiness failures of this node and of the host's other shards."""
-        not_live, not_ready = await self.of_shards() if self.of_shards is not None else ([], [])
+        not_live: list[str] = []
+        not_ready: list[str] = []
+        if self.of_shards is not None:
+            not_live, not_ready = await self.of_shards()
         return self.liveness_failures() + not_live, self.readiness_failures() + not_ready
 
     def liveness_failures(self) -> list[str]:

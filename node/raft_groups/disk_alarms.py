@@ -147,7 +147,7 @@ class DiskAlarms:
     def _on_acknowledged(self, node: int, report: DiskReport, done: Promise[ReceivedResponse]) -> None:
         if done.error is None:  # otherwise `update` sends the report again
             self._acknowledged[node] = report
-            self._known_to_all = None
+            self._known_to_all = None  # makes `update` check the peers again, since this report may be an old one
             self._sent_ns.pop(node, None)
 
     def _on_report(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:

@@ -62,6 +62,7 @@ def _end_in_partition(partition: ReplayedPartition, committed: set[tuple[int, in
         if is_undecided and not commits:
             partition.aborted_records += transaction.published
         state.transactions.end(state.log_time_ms, producer_id, serial, commits, transaction.until_ms)
+    # The state machine does this after every command: move any new dead letters to their outboxes.
     for name, shared in state.shared.items():
         if shared.new_dead_letters:
             state.collect_dead_letters(name, state.log_time_ms)
@@ -159,6 +160,7 @@ def requeue_leases(state: PartitionState) -> None:
             if record.kind == LEASED:
                 # `excused` is the number of deliveries that do not count toward the limit.
                 excused = record._replace(excused=record.excused + 1)
+                # The offsets first..last leave the leased state, and enter the state of a returned record.
                 window.leave(first, last, record)
                 window.enter(first, last, returned(excused, state.log_time_ms))
 

@@ -12,6 +12,9 @@ For each checkpoint, the writer:
 
 A *series* is a full copy and the checkpoints that build on it. An `interval_ms` of 0 means a one-off backup.
 
+`History.last` is the last readable checkpoint. It is also the *parent* of the next one, unless a damaged one lies
+in between.
+
 The *upkeep* runs between checkpoints. It deletes expired objects, and *scrubs* the others: checks their contents.
 """
 
@@ -254,7 +257,7 @@ class Writer:
             cluster_id=cut.cluster_id,
             plait_version=__version__,
             series=self._base.series if self._base else number,
-            reported=cut.checkpoints,
+            reported=cut.checkpoints,  # the cluster's own count, by which a later rollback of its disks shows
             interval_ms=self._settings.interval_ms,
             pause_ms=round(cut.pause_ms, 1),
             messages=sum(saved.count for saved in index.values() if saved.part.kind == "messages"),
@@ -262,7 +265,8 @@ class Writer:
             uploaded_bytes=sum(pack.size_bytes for pack in self._packs.uploaded),
             omitted=cut.omitted,
             deltas=deltas,
-            lent=last.lent if last and not claim else {},  # only for a downgrade to version 0.3
+            # Only version 0.3 reads `lent`, to keep tier packs. It is carried over while a downgrade is possible.
+            lent=last.lent if last and not claim else {},
             archive_id=claim.archive_id if claim else "",
             id=claim.checkpoint_id if claim else "",
             parent_id=last.id if last else "",

@@ -2,6 +2,9 @@
 
 The async client runs in a background thread. `call` wraps one of its methods so that it blocks, and `make` also
 wraps the method's result in a blocking class.
+
+`source` is the async client's module. From `Wrapped`, a `Client` inherits `_inner`, the async client, and
+`_portal`, which runs calls in the background thread.
 """
 
 from __future__ import annotations

@@ -221,10 +221,12 @@ class PartitionScan:
                     return _without_dropped(window) if has_dropped else window
                 window.decoded_records += 1
                 window.decoded_bytes += size_bytes
-                if offset < self._low:  # the batch begins before the offsets to scan
+                if offset < self._low:  # outside the scan, and decoded only because its batch overlaps it
                     continue
                 if window.record_count == 0:  # this is the window's first record
-                    window.first = min(first, offset)  # a batch can begin before the requested offset
+                    # Going backward, `first` can lie above `low`, in the middle of a batch. The batch's earlier
+                    # records are decoded anyway, so the window grows to include them.
+                    window.first = min(first, offset)
                     window.first_ms = record.timestamp_ms
                 if search.matches(record):
                     matches.append(Match(Found(self.partition, record, delivery), window.record_count))

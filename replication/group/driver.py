@@ -165,7 +165,7 @@ class Group(Actor):
         self._retired = False  # the node is shutting down, so the replica must not become leader
         self._raft_log = ReplicaLog(log, self._on_synced)
         self.core: RaftCore | None = None
-        self._reported_role = RoleState(0, Role.FOLLOWER, 0, ready=False)
+        self._reported_role = RoleState(term=0, role=Role.FOLLOWER, leader=0, ready=False)
         self.prepare_entry: Prepare | None = None
         """Returns steps that make a costly entry quick to apply, or None for an ordinary entry."""
         self._catching_up = False  # whether the `_catch_up` task is applying entries from this replica's log
@@ -587,7 +587,7 @@ class Group(Actor):
         return deadline_ns
 
     def _on_synced(self, io: int, error: Exception | None) -> None:
-        """Handle the completion of log write `io`. This may be called while the Raft core is appending."""
+        """Handle the completion of the log write numbered `io`. The Raft core may be appending at this moment."""
         if self._raft_log.writing:  # the core is not re-entrant
             call = (RaftCore.persisted, io) if error is None else (RaftCore.fence, _write_failure(error))
             self.post(call, always=True)
@@ -615,7 +615,7 @@ class Group(Actor):
         )
         if role_changed or needs_alarm or self._can_apply(core):
             self.post(_POLL, always=True)
-        elif core.spare_due is not None:  # entries are held back from one follower until a deadline
+        elif core.spare_due is not None:  # the leader holds entries back from a spare follower until a deadline
             self._set_alarm()
 
     def _dispatch_output(self, core: RaftCore) -> bool:
@@ -649,7 +649,7 @@ class Group(Actor):
         same = core.role is reported.role and core.term == reported.term and core.ready == reported.ready
         if same or self.failure:
             return
-        current = RoleState(core.term, core.role, 0, core.ready)
+        current = RoleState(core.term, core.role, 0, core.ready)  # the 0 is `leader`, which is not compared
         if reported.role is Role.LEADER and (current.role is not Role.LEADER or current.term != reported.term):
             self._pending.on_leadership_lost()
         self._reported_role = current
@@ -778,7 +778,8 @@ class Group(Actor):
             return
         if self._throttle.delay_ms() is None:  # no disk budget is in force
             return
-        # Appends to this follower are paused, so the messages sent to it since then count as snapshot offers.
+        # The leader numbers its messages to a follower. `paused_sequence` is the number of the last append before
+        # it paused them for the snapshot, so the later messages count as snapshot offers.
         offers = offer.sequence - progress.paused_sequence
         is_late = self._transport.essential and offers > ESSENTIAL_OFFERS
         if is_late or is_needed(core, progress):

@@ -246,6 +246,7 @@ class GroupLog:
             payload_bytes = encoded.payload_bytes
             last_index = self._extend(entries)
             self.tail.append(entries)
+            # An EntryBatch is a list of entries that also keeps its encoded form and payload size.
             self._newest = entries if type(entries) is EntryBatch else None
         records = len(entries)
         if hard_state is not None:
@@ -390,9 +391,9 @@ class GroupLog:
             if extent is None:
                 self._check_hidden_damage()
                 return self._select_live(self.tail.from_offset(offset, max_bytes), next_offset=None, skip=skip)
-            if extent.first > self.snapshot_index:
+            if extent.first > self.snapshot_index:  # the rest of the log is newer than the snapshot
                 return [], None
-            if _inside(skip, extent):
+            if _inside(skip, extent):  # no entry of this extent is wanted, so continue after it
                 return [], extent.max_offset + 1
             truncations = self.truncation_count
             read = await self._read_extent(extent, offset, max_bytes)
@@ -501,7 +502,9 @@ class GroupLog:
         added = list(parts)
         for part in added:
             for cut in self.truncated_ranges:
-                if part.origin <= cut.through:  # WAL file numbers: the part predates the truncation
+                # `origin` is the number of the last WAL file that went into the part. A part that predates a
+                # truncation may still hold the entries that it removed: those after `cut.index`, to `cut.last`.
+                if part.origin <= cut.through:
                     part.hide(cut.index + 1, cut.last)
         self._segments.changed = True
         self.extents = self.extents.plus(added)

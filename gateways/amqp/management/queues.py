@@ -197,7 +197,11 @@ def _row(
     node_names = call.node_names
     active_consumer_id = own_figures.traffic.active_consumer
     if active_consumer_id is not None:
-        tags = (consumer["consumer_tag"] for _, _, consumer in consumers if active_consumer_id in consumer["ids"])
+        tags = (
+            details["consumer_tag"]
+            for _connection, _channel, details in consumers
+            if active_consumer_id in details["ids"]
+        )
         row["single_active_consumer_tag"] = next(tags, None)
     return row | {
         "state": "running",

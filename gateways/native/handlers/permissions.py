@@ -21,6 +21,7 @@ from plait.wire.native.requests.permissions import (
 
 @handles(GrantPermissions, RevokePermissions)
 def change(session: Session, request: GrantPermissions, _: memoryview) -> None:
+    """Grant or revoke read, write and configure. `change_rights` also handles view, group and create."""
     permissions = session.broker.permissions
     grant = Grant(request.namespace, request.read, request.write, request.configure)
     if isinstance(request, RevokePermissions):

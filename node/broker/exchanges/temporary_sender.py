@@ -118,12 +118,13 @@ class TemporarySender(BrokerService):
         payload = msgpack.encode([(message.body, message.key, message.headers) for message in sent])
         self._number += 1
         number = self._number
-        # How many messages the consumer took. It stays None if the node is lost, and its temporary queues with it.
+        # How many messages the consumer took. It stays None if the node is lost, which ends its temporary queues.
         taken: int | None = None
         unanswered = self._unanswered.setdefault(node, {})
         unanswered[number] = None
         while not self._queues.is_lost(node):  # a retry has the same number, so the node delivers nothing twice
             with suppress(PlaitError):
+                # `oldest_unanswered` tells the node that no request with a lower number will be retried.
                 request = DeliverDirectly(queue, number, oldest_unanswered=next(iter(unanswered)))
                 head, _ = await self._peers.call(node, CHANNEL, request.to_head(), [payload]).wait()
                 taken = DeliveredDirectly.from_head(head).count

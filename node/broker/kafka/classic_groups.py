@@ -99,16 +99,18 @@ class ClassicGroupService(BrokerService):
         # A client lists all groups by asking every node. During a coordinator's election, no node would report its
         # groups. So first probe the coordinators that have a replica here: a probe waits for the new leader. Also
         # probe those whose nodes are down, so that the request fails instead of omitting their groups.
-        groups = coordinator_groups(self._catalogue)  # Raft groups, not consumer groups
-        unavailable = [groups[index] for index in self._metadata.outages.unavailable(groups)]
+        raft_groups = coordinator_groups(self._catalogue)  # one for each coordinator
+        unavailable = [raft_groups[index] for index in self._metadata.outages.unavailable(raft_groups)]
         asked = [
-            group for group in groups if group in unavailable or self._replicas.coordinator(group) is not None
+            raft_group
+            for raft_group in raft_groups
+            if raft_group in unavailable or self._replicas.coordinator(raft_group) is not None
         ]
         probe = ReportGroupsRpc("probe")  # any group's name will do; an empty one would report all groups
-        pending = {group: self._rpc.call(group, probe) for group in asked}
+        pending = {raft_group: self._rpc.call(raft_group, probe) for raft_group in asked}
         reports: list[GroupReport] = []
         for raft_group, promise in pending.items():
-            await promise.wait()
+            await promise.wait()  # only a failure matters; the probe's report is not used
             local = self._replicas.coordinator(raft_group)
             if local is not None and local.replica.ready:
                 reports += await self._report_all(local)

@@ -136,7 +136,7 @@ class StreamGroupService:
         self._numbers = count(1)
 
     def next_request(self) -> ForwardId:
-        """Return a request id that is unique in the cluster."""
+        """Return a request id that is unique in the cluster. The *incarnation* identifies this run of the node."""
         return self._incarnation, next(self._numbers)
 
     def open(
@@ -202,7 +202,10 @@ class StreamGroupHandle:
                 return int(total)
 
     async def read(self, read: GroupRead) -> tuple[list[Delivery], Wakeup]:
-        """Deliver new entries without waiting. If there are none, the caller can pass the `Wakeup` to `wait`."""
+        """Deliver new entries without waiting.
+
+        The `Wakeup` says when another read could find more. A blocking read that got nothing passes it to `wait`.
+        """
         read = read._replace(consumer=_checked_name(read.consumer), limit=min(read.limit, COMMAND_ENTRIES_MAX))
         request = rpc.ReadGroupRpc(self._next_request(), _checked_name(self._name), read)
         result, entries, wakeup = await self._send(request).wait()

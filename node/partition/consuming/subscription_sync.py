@@ -153,7 +153,8 @@ class SubscriptionSync:
         # `configure` stores the version of the settings together with the dead-letter target.
         if outbox.target.version < subscription.settings_version:
             return True
-        return bool(outbox) and not outbox.target.queue
+        has_dead_letters = bool(outbox)
+        return has_dead_letters and not outbox.target.queue
 
     def _create(self, subscription: Subscription) -> Promise[bool]:
         subscription_id = subscription.subscription_id
@@ -289,6 +290,7 @@ class SubscriptionSync:
             # Consumers may have attached before the local catalogue had the subscription.
             self._scanners[subscription_id].poll(self._dispatcher.consumer_count(subscription.name) > 0)
 
+        # Either the catalogue or the replicated state may be the one that names a dead-letter queue.
         dead_letter_queue = target or subscribed.outbox.target.queue
         if dead_letter_queue and subscription_id not in self._movers:
             epoch = 0  # the producer epoch of the last batch sent, for the command that confirms its move
@@ -323,6 +325,7 @@ class SubscriptionSync:
         return self._submit(subscriptions.dead_lettered(name, subscription_id, first, last))
 
     def _drop_undecodable(self, name: str, item: LeaseItem) -> None:
+        # Both commands settle the records. Only the newer one counts them as discarded.
         build = leases.drop_undecodable if self._context.features() >= LEVEL_6 else leases.ack
         self._submit(build(name, [item]))  # if this fails, the lease expires and the drop is retried
 

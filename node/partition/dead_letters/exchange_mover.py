@@ -123,8 +123,9 @@ class ExchangeMover:
             return False
         if key != ROUTING:
             return key in outbox.routed.pending
-        # The "head" is the outbox's next batch. `former` is the dead-letter queue that was set before the
-        # exchange. The head may have been sent there already, so wait until that queue has stored or refused it.
+        # The rest decides whether to route the outbox's next batch, its "head". `former` names a dead-letter queue
+        # that the exchange has replaced. The head may have been sent there already, so routing waits until that
+        # queue has stored or refused it.
         if outbox.former:
             return False
         has_room = outbox.routed.copies < PENDING_COPIES_MAX
@@ -226,7 +227,7 @@ class ExchangeMover:
             store = partial(self._store, to, term, sequence, batch.route, entries)
             total = sum(entry.records for entry in entries)
             stored = await self._store_what_fits(store, sequence, total)
-            if stored < total:
+            if stored < total:  # confirm only the first `stored` records; the rest of the batch is sent later
                 command = dead_letters.routed(target, batch.number, name, [sequence, stored])
             else:
                 command = dead_letters.routed(target, batch.number, name)
@@ -274,6 +275,7 @@ class ExchangeMover:
         while offset <= entry.last:
             for record in await read_records(self._source, offset, entry.last):
                 state = self._state.delivery_state(offset)
+                # The queues that have dead-lettered the record since a consumer last received it.
                 unseen = unseen_queues(self._source, record, origin, state)
                 headers = rerouted(with_death(record, entry, origin, state, unseen), route)
                 counts = death_counts(record.headers, route, origin.queue, reason, entry.log_time_ms)

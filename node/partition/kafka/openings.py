@@ -39,7 +39,10 @@ class Openings:
         self._state = state
         self._allowed: dict[int, _Opening] = {}  # by producer id
         self.commands: list[QueuedCommand] = []
-        """The commands that open transactions. The leader proposes them before the admitted batches."""
+        """Each (command that opens a transaction, callback for its result).
+
+        The leader proposes these commands before the admitted batches.
+        """
 
     def allow(self, log_time_ms: int, producer_id: int, serial: int, until_ms: int) -> bool:
         """Record the coordinator's permission. Return False if the partition would refuse the transaction."""
@@ -59,7 +62,11 @@ class Openings:
         return refusal is None
 
     def open(self, log_time_ms: int, producer_id: int, epoch: int) -> bool:
-        """Queue the command that opens a batch's transaction, if that is allowed. It is idempotent."""
+        """Queue the command that opens a batch's transaction. Return False if that is not allowed.
+
+        The permission is kept until the command has finished, so a further batch may queue the command again.
+        That is harmless, because the command is idempotent.
+        """
         if not self.is_allowed(log_time_ms, producer_id, epoch):
             return False
         opening = self._allowed[producer_id]

@@ -1,6 +1,8 @@
 """RPCs that read a topic partition at either isolation level, and delete its records.
 
 Rule: TrimRpc deletes no record at or after the requested offset, and none of an open transaction.
+
+`@rpc` takes a request's wire number, its encoding, and the feature level that it needs (`since`); see base.py.
 """
 
 from __future__ import annotations
@@ -91,4 +93,5 @@ class TrimRpc(PartitionRpc[int]):
 
         # Raft's ReadIndex comes first, so that `trim` sees everything that is committed.
         trimmed = partition.read_index().and_then(trim)
-        trimmed.map(lambda _: state.start_offset).then(promise.complete_from)
+        new_start = trimmed.map(lambda _: state.start_offset)
+        new_start.then(promise.complete_from)  # passes the offset, or any error, to the caller

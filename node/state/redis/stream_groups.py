@@ -121,10 +121,10 @@ class StreamGroups:
         state = cls()
         state.version, results, groups = snapshot or (0, [], [])
         state._results = RequestResults.restored(results) if results else None
-        for name, last_id, entries_read, consumers, pending, *later in groups:
+        for name, last_id, entries_read, consumers, pending, *optional_sequence in groups:
             group = StreamGroup(last_id, entries_read)
             state.groups[name] = group
-            group.sequence = later[0] if later else 0  # `_encode` leaves out a sequence of 0
+            group.sequence = optional_sequence[0] if optional_sequence else 0  # `_encode` leaves out a 0
             group.consumers = {consumer: StreamConsumer(*times) for consumer, *times in consumers}
             for number, (entry_id, *entry) in enumerate(unpack_rows(pending)):
                 group.pending.put(entry_id, PendingEntry(*entry))

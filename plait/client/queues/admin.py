@@ -153,9 +153,8 @@ async def purge(connection: Connection, queue: Description, leased: bool) -> int
     supports_ids = connection.supports(FEATURE_ID)
 
     def build_request() -> Purge:
-        return Purge(
-            0, queue.name, end_offsets, leased, _topic_id(connection, queue.details) if supports_ids else 0
-        )
+        topic_id = _topic_id(connection, queue.details) if supports_ids else 0  # with 0, no id is checked
+        return Purge(0, queue.name, end_offsets, leased, topic_id)
 
     response = await connection.request(build_request, Described, idempotent=supports_ids)
     records = int(response.description["records"])

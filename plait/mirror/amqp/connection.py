@@ -54,7 +54,7 @@ class AmqpConnection:
 
     @cached_property
     def _client(self) -> Any:
-        # This changes pika for the whole process, in which only the mirror runs.
+        # Make pika decode all properties with our class. This affects the whole process, which only mirrors.
         pika.spec.props[EncodedProperties.INDEX] = EncodedProperties
         try:
             with warnings.catch_warnings(action="ignore"):
@@ -128,7 +128,8 @@ class AmqpConnection:
 
         A response on the consumers' connection would wait behind all prefetched messages.
         """
-        has_consumers = self._has_heartbeats  # no other connection has heartbeats
+        # The mirror turns heartbeats on only for the connection on which it consumes.
+        has_consumers = self._has_heartbeats
         return AmqpConnection(self._endpoint, self._resources) if has_consumers else self
 
     def inspect(self, name: str) -> Any:

@@ -140,7 +140,7 @@ class Groups:
             self._sync_group(group, commits, current.get(group, {}))
 
     def _sync_group(self, group: str, wanted: dict[Partition, Commit], current: dict[Partition, Commit]) -> None:
-        request = {}
+        request = {}  # the commits to write to the target
         for partition, commit in wanted.items():
             in_target = current.get(partition)
             if in_target == commit:

@@ -5,6 +5,8 @@ The base class, `Link`, says what each public method must do.
 A `Task` is the work on one stream, and a `Level` measures how far it is copied. `guard(task)` catches a permanent
 error and stores it in `task.problem`, which stops only that task. A stream's "name" is that of its topic in Plait,
 which encodes its database and its Redis key. To "finish" a stream is to cut over to its copy.
+
+`task.previous` is the record that an earlier run of the mirror left for the stream, or None.
 """
 
 from __future__ import annotations
@@ -151,7 +153,8 @@ class RedisLink(Link):
                 state = None
                 if with_readers:  # an active consumer shows as a change of the groups or of the length
                     groups = read_groups(self._source, copier.key, self._keep_copying)
-                    state = (groups, copier.check().length)
+                    source_info = copier.check()  # raises if the source was recreated
+                    state = (groups, source_info.length)
                 levels[task] = replace(copier.measure(), reader_state=state)
         return levels
 

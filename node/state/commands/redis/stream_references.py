@@ -126,7 +126,7 @@ def plan_trim(state: State, trim: Trim, position: TrimPosition, end: int) -> Tri
     # If there may be more pending entries before `end`, this step ends after the last one that it has seen.
     following = None
     if len(ids) == STEP_ENTRIES and max(pending) + 1 < end:  # `max(pending)` is the highest offset
-        end = max(position.offset, max(pending) + 1)
+        end = max(position.offset, max(pending) + 1)  # never before the offset at which this step began
         following = TrimPosition(ids[-1] + 1, end)
 
     # Choose the oldest entries until the budget is used up. With ACKED, skip the pending ones.
