@@ -178,7 +178,7 @@ class Replicas:
         if result is None:
             await self._reconcile_all()
             return
-        value = result.value
+        value = result.value  # what the command affected, such as a topic or a node
         match result.command:
             case CreateTopic() | ResizeTopic() | ChangeTopic() | MoveStrings() if isinstance(value, Topic):
                 await self._open(value)
@@ -343,6 +343,7 @@ class Replicas:
         check = None
         if partition is not None and partition.failure is None:
             # Count the publish for the node at which it entered the cluster, so that leaders can follow clients.
+            # A large batch counts as several requests.
             entry_node = publish.via_node or publish.entry_node
             if not entry_node:  # the client is connected to this node
                 entry_node = self.groups.node_id
@@ -351,7 +352,8 @@ class Replicas:
         if partition is None or check is None:  # the batch needs no check, or will be refused as not led here
             post(self, group_id, publish, publish.promise)
             return
-        records_visited = 0  # the number of records that the check always visits
+        # The validator starts a thread at once if a check must visit many records. This one need not visit any.
+        records_visited = 0
         validated = validator.validate(client, len(publish.batch), records_visited, check)
         validated.then(partial(self._on_validated, group_id, partition.group.term, publish))
 
@@ -515,7 +517,7 @@ class Replicas:
             return
 
         def on_role_change() -> None:
-            if opened.group is not None:
+            if opened.group is not None:  # `opened` is the replica that is created below
                 context.on_leadership(opened.group, opened.ready)
 
         log = self.groups.log_of(group_id, replica.replica)

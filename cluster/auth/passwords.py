@@ -80,6 +80,7 @@ def _parse_verifier(password_hash: str, mechanism: str) -> Verifier | None:
         return None
     iterations, *base64_fields = parsed.groups()
     try:
+        # The last two fields are None if there is only one spelling.
         salt, *keys = [b64decode(field, validate=True) for field in base64_fields if field]
     except binascii.Error:
         return None

@@ -92,7 +92,8 @@ class Exchanges:
     def get(self, host: str, name: str) -> Exchange | None:
         """Look up an exchange. The virtual host must exist."""
         if name in PREDECLARED:
-            exchange = Exchange(host, name, PREDECLARED[name], internal=name == "amq.rabbitmq.trace")
+            is_internal = name == "amq.rabbitmq.trace"
+            exchange = Exchange(host, name, PREDECLARED[name], internal=is_internal)
         else:
             declared = self._declared.get((host, name))
             if declared is None:
@@ -230,7 +231,7 @@ class Exchanges:
 
     def drop_queue(self, name: str) -> None:
         """Remove the bindings to a deleted queue or topic. SNS subscriptions stay, as they do in AWS."""
-        to_remove = self.bindings.keyed_to(name)
+        to_remove = self.bindings.keyed_to(name)  # a new dict of the bindings to the queue, by binding key
         plain = {key: binding for key, binding in to_remove.items() if binding.is_plain}
         for key, binding in plain.items():
             is_sns_subscription = bool(self.attributes.get((binding.host, binding.source, name)))

@@ -56,6 +56,7 @@ def place_new_groups(new: NewGroups) -> Steps[list[Assignment]]:
         for node in all_candidates:
             new.loads[node].lot = draw_lot(new.groups[0], node)  # breaks ties between equally loaded nodes
     is_partitioned = len(new.existing) + len(new.groups) > 1
+    # A single partition with a replica on every host leaves nothing to spread.
     can_be_uneven = has_spare_hosts or is_partitioned
     if new.is_spread and not new.home and can_be_uneven:  # only `_place_in_turn` takes `home` into account
         placed = yield from spread_topic(candidates, new.loads, host_of, new.existing, voters, learners)

@@ -53,7 +53,7 @@ def _one_of(*choices: object) -> _Values:
     listing = ", ".join(map(str, choices))
     return _Values(
         f"one of {listing}",
-        lambda value: type(value) is type(choices[0]) and value in choices,
+        lambda value: type(value) is type(choices[0]) and value in choices,  # so that True does not pass for 1
         {"enum": [*choices]},
     )
 

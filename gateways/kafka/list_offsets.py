@@ -39,7 +39,8 @@ async def list_offsets(request: Request) -> Response:
     uncommitted = reads_uncommitted(request.body)
 
     async def serve(name: str, partition: int, wanted: Any, epoch: int) -> Response:
-        at = wanted.timestamp  # a time in ms; a negative one is replaced by the name of its lookup
+        # `at` says what to look up: a time in ms, or the name that a negative timestamp stands for, such as "end".
+        at = wanted.timestamp
         if at < 0:
             if at not in _SPECIAL_TIMESTAMPS:
                 raise KafkaError(Code.UNSUPPORTED_VERSION)
@@ -56,7 +57,7 @@ async def list_offsets(request: Request) -> Response:
             is_high_watermark = at == "end" and uncommitted
             return {"offset": located.offset, "leader_epoch": epoch if is_high_watermark else -1}
         match = located.match
-        if match is None:
+        if match is None:  # no record qualifies, so the response keeps its default fields
             return {}
         return {"offset": located.offset, "timestamp": match.timestamp_ms, "leader_epoch": match.leader_epoch}
 
@@ -129,9 +130,9 @@ async def _each_partition(request: Request, name_field: str, number_field: str, 
                 seen.add(identity)
                 work.append((topic, requested, result))
 
-    # A request with a worker for each partition is short, and needs no pacing. A larger one could block the event
-    # loop. A cost of ITEMS_PER_CHECK makes the pacer check the time before every partition. The workers share the
-    # pacer, so with a lower cost only the one that hit the check would pause, while the others ran on.
+    # A request with up to PARTITIONS_AT_ONCE partitions is short, but a larger one could block the event loop.
+    # The pacer can pause its caller once per ITEMS_PER_CHECK of cost. The workers share it, so each partition is
+    # charged that full cost. Otherwise only the worker that reached the total would pause, and the others run on.
     needs_pacing = len(work) > PARTITIONS_AT_ONCE
     cost = ITEMS_PER_CHECK if needs_pacing else 0
 

@@ -149,6 +149,7 @@ class SessionConsumers:
         if consumer is None or consumer.promise is None:
             raise Unavailable(f"there is no consumer with tag {request.tag} now; nothing was claimed; try again")
 
+        # Resolves to (lease id, [(first offset, last offset, deliveries), ...]). The client gets only the offsets.
         claimed: Promise[tuple[int, list[tuple[int, int, int]]]] = Promise()
 
         def attached(attaching: Promise[Attachment]) -> None:

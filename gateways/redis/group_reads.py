@@ -81,7 +81,7 @@ async def read_group(request: Request) -> Reply:
 
     # Nothing was found, so block. Of the equal reads on this node, only the one with the lock waits for entries.
     await move_to_task()
-    request.waits = True
+    request.waits = True  # tells the session that this read can no longer miss an entry that is added later
     locks = request.session.shared(_BlockedReads).locks
     identity = (request.broker.names.name, request.session.database, name, read.min_idle_ms, *streams)
     lock = locks.setdefault(identity, trio.StrictFIFOLock())
@@ -151,7 +151,7 @@ async def _wait(sources: list[_Source], timeout_s: float) -> bool:
 
 def _parse(args: list[bytes]) -> tuple[bytes, GroupRead, int | None, list[bytes]]:
     """Return the group's name, the read's options, BLOCK's milliseconds, and the keys followed by their IDs."""
-    names: list[bytes] = []
+    names: list[bytes] = []  # the group's and the consumer's, from the GROUP option
     limit = 0
     no_ack = False
     at = 1

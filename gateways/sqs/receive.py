@@ -61,7 +61,8 @@ def _receive(request: Request, params: ReceiveMessage, queue: SqsQueue) -> Pendi
     wait_s = queue.wait_s if params.wait_time_seconds is None else params.wait_time_seconds
     options = ReceiveOptions(
         request_id=COUNTED_REQUEST + request_id,  # with this prefix, every timeout counts toward maxReceiveCount
-        attempt=request.env.clock.wall_ms() if attempt_id else 0,  # the time, since each retry needs a higher one
+        # Each retry of a request needs a higher attempt number than the last, so the time serves as that number.
+        attempt=request.env.clock.wall_ms() if attempt_id else 0,
         max_records=params.max_number_of_messages,
         lease_ms=visibility_ms or BRIEF_LEASE_MS,
         wait_ms=wait_s * 1_000,
@@ -84,7 +85,8 @@ def _receive(request: Request, params: ReceiveMessage, queue: SqsQueue) -> Pendi
         if not received.runs:
             return {}
         messages = _messages(request, params, queue, received)
-        result = {"Messages": _by_group(list(messages)) if queue.fifo else [message for _, _, message in messages]}
+        entries = _by_group(list(messages)) if queue.fifo else [entry for _group_id, _is_retry, entry in messages]
+        result = {"Messages": entries}
         if visibility_ms and not attempt_id:
             return result
         # Two cases remain. A visibility timeout of 0 requeues the messages now. A request with an attempt id may
@@ -196,7 +198,7 @@ def _system_attributes(
     if deaths:  # the message has been dead-lettered
         attributes["DeadLetterQueueSourceArn"] = request.arn(SQS, deaths[0].queue)
         attributes["ApproximateReceiveCount"] = str(deliveries + sum(death.deliveries for death in deaths))
-        if queue.fifo:
+        if queue.fifo:  # a FIFO dead letter reports its id for deduplication, and when it was dead-lettered
             attributes["MessageDeduplicationId"] = message.message_id
             attributes["SentTimestamp"] = str(deaths[0].time_ms)
     return {name: value for name, value in attributes.items() if value}

@@ -41,7 +41,7 @@ class Endpoint(Struct, frozen=True):
 
 
 class Topology(BrokerService):
-    """Answers without contacting another node, except where it returns a promise (`Broker.topology`)."""
+    """The service at `Broker.topology`. Only the methods that return a promise contact another node."""
 
     def __init__(
         self,
@@ -56,6 +56,7 @@ class Topology(BrokerService):
         self.listeners_opened = announcements.listeners_opened
         self.is_up = announcements.is_up
         self.replicas = context.metadata.leader_hints.nodes_of
+        """Returns a Raft group's node ids. The inherited `_replicas` is unrelated: it has this node's replicas."""
         self.skippable = context.metadata.outages.skippable  # finds unavailable groups that a request may skip
         self._groups = groups
         self._is_healthy = is_healthy
@@ -158,7 +159,7 @@ class Topology(BrokerService):
 
     def read_replica(self, group: int, rack: str, offset: int, listener: str) -> int:
         """As the leader, return the follower's node from which a client in `rack` should read, or else 0."""
-        partition = self._replicas.partition_of(group)
+        partition = self._replicas.partition_of(group)  # this node's replica, whose `failure` is None if it leads
         if partition is None or partition.failure is not None or self._catalogue.features < LEVEL_9:
             return 0
         if not partition.state.start_offset <= offset <= partition.state.next_offset:

@@ -6,6 +6,8 @@ leased, locked by a transaction, or already being dead-lettered.
 A subscription's `window` stores the states of its unsettled records, from offset `floor` to `end`. Records from
 `end` on were never delivered, and have no stored state. The state kind RETURNED covers every record that is ready
 for delivery, even its first. Before a record changes state, `window.leave` removes it from the old one's indexes.
+
+`window.oldest_free` returns the offset ranges of the oldest records that overflow may remove.
 """
 
 from __future__ import annotations

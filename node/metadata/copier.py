@@ -155,8 +155,8 @@ class CatalogueCopier:
         """Apply a peer's snapshot or command. Return False if this node leads the catalogue."""
         if self._raft_leader() == self._peers.identity.node_id:
             return False  # a leader returns each command's result to its submitter, so it must apply them itself
-        # Raft may have applied the same commands during the poll. `change` skips everything up to `copied_index`,
-        # so bring that up to date first.
+        # Commands reach the catalogue both from Raft and from polls, and either way those up to `copied_index` are
+        # skipped. Raft may have applied some during this poll, so raise the index before `change` repeats them.
         self.copied_index = self._catalogue.applied_index
         change()
         self.copied_index = self._catalogue.applied_index  # so that Raft later skips what `change` has applied

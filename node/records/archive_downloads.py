@@ -42,7 +42,7 @@ _logger = structlog.get_logger("plait.archive")
 
 
 class _Batch(Struct, array_like=True, gc=False):
-    """A `PageBatch` whose payload is not copied."""
+    """One batch in an extent's blob. It has the layout of the backup's `PageBatch`, but copies no payload."""
 
     base_offset: int
     record_count: int
@@ -74,7 +74,8 @@ class Source(Struct, frozen=True, gc=False):
     def _entry(self, batch: _Batch) -> Entry:
         payload = batch.payload
         if batch.base_offset < self.restored_end:
-            # Kafka consumers ignore metadata with a lower leader epoch than that of a batch they have read.
+            # A restored batch has the source's leader epoch, which may exceed this partition's. Reset it, because
+            # Kafka consumers ignore metadata with a lower epoch than that of a batch they have read.
             copy = bytearray(payload)
             assign(batch_of(copy), batch.base_offset, leader_epoch=0)
             payload = memoryview(bytes(copy))

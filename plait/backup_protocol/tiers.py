@@ -26,9 +26,9 @@ class Blob(Struct, array_like=True, frozen=True, gc=False):
     """A compressed and optionally encrypted part of a pack."""
 
     pack: str
-    start: int
-    stored_bytes: int
-    size_bytes: int
+    start: int  # its position in the pack
+    stored_bytes: int  # its length there
+    size_bytes: int  # its length before compression
     digest: bytes
     """The hash of the bytes before compression."""
 

@@ -139,6 +139,7 @@ def run(arguments: Sequence[str], build_app: Callable[[], App] = build) -> int:
 def _format_error(error: CycloptsError) -> str:
     if isinstance(error, UnusedCliTokensError) and error.unused_tokens:
         return f"unexpected argument {error.unused_tokens[0]!r}; quote values that contain spaces, or see --help"
+    # Restyle cyclopts's message like Plait's own: a lower-case start, no full stop, and a pointer to --help.
     message = str(error).replace(", ...", " and more")
     hint = " See --help" if message.endswith("?") else "; see --help"
     return f"{message[:1].lower()}{message[1:].rstrip('.')}{hint}"

@@ -231,7 +231,8 @@ class Store:
         has_other_traces = builder.unattributed_loss or self._segment_files.files
         empty = not has_had_groups and not has_other_traces
         self.incarnation, earlier_starts = next_incarnation(self._environment.disk, self._wal.number)
-        # Each start opens a new WAL file. If there were more starts than files, some files were lost.
+        # Each start opens a new WAL file, so this start's file number exceeds the count of earlier starts. If it
+        # does not, WAL files were lost, and the directory only looks empty.
         self.empty_at_open = empty and earlier_starts < self._wal.number
 
     def _report(self, recovered: RecoveredFiles) -> None:

@@ -22,7 +22,7 @@ NS_PER_S = 1_000_000_000
 HURRY_NS = 2 * NS_PER_S
 """How long `Throttle.hurry` lasts. A leader repeats it with each snapshot offer."""
 STEP_SHARES_MAX = 4
-"""Nodes (shards) that share a disk divide the smallest step by their number, but by no more than this.
+"""Nodes (shards) that share a disk each get a part of its smallest step, which is split into at most this many.
 
 Tinier steps would waste the disk's IOPS.
 """
@@ -94,7 +94,7 @@ class Throttle:
         self._hurry_until_ns = clock.monotonic_ns()
         self._catching_up_until_ns = clock.monotonic_ns()
         self.clock = clock
-        self._waiting: dict[Key, None] = {}
+        self._waiting: dict[Key, None] = {}  # the set of keys that have a chunk waiting in `acquire`
         self.sent_bytes = 0
         """Total bytes that passed through `acquire`."""
 
@@ -167,7 +167,9 @@ class Window:
         began_ns = self._throttle.clock.monotonic_ns()
         try:
             yield
-            if self.size_bytes == window_bytes_before:  # otherwise the step says nothing about the current size
+            # Use this write's duration to adjust the window, unless the window has been resized meanwhile. The
+            # measured step is all that is in flight, including the other writers' bytes.
+            if self.size_bytes == window_bytes_before:
                 self._throttle.record(self._size, self._in_flight_bytes, began_ns)
         finally:
             self._in_flight_bytes -= size_bytes

@@ -1,6 +1,9 @@
 """Transactions and their administration. Version 5 of EndTxn and TxnOffsetCommit is transaction protocol 2.
 
 A field is `NAME TYPE [VERSIONS] [=DEFAULT]`. `?` marks a nullable type, and `[]` an array; see `kafka/schema.py`.
+
+An `Api` begins with its key, name and supported versions. `flexible` is the first version with tagged fields, and
+`scope` says what the request acts on, which decides the error codes of its failures.
 """
 
 from gateways.kafka.errors import Scope

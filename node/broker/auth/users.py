@@ -213,7 +213,8 @@ class UserAdmin(BrokerService):
         new_sha512 = Salting(derived_salt(accounts.decoy_key, f"{salt_seed} {SHA_512}"))
 
         def work() -> str:
-            # A different password gets new salts. `completed_hash` returns "" if it does not match the stored one.
+            # A different password gets new salts. `completed_hash` serves only as a password check here: it
+            # returns "" if the password does not match the stored hash.
             if current_saltings is None or not completed_hash(password, stored_hash, new_sha256.salt):
                 return hash_pair(password, new_sha256, new_sha512)
             # The password is unchanged. Keep its SHA-256 hash, and compute the other with its current salt.

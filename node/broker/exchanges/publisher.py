@@ -94,6 +94,7 @@ def lowest_limit_bytes(targets: list[Target]) -> int:
 
 
 Deferred = Callable[[], Promise[int]]
+"""Routes and publishes a held message when it is called. This is unrelated to `Destinations.deferred`."""
 
 
 class _Held(NamedTuple):
@@ -161,7 +162,7 @@ class ExchangePublisher(BrokerService):
         headers = [(EXCHANGE, exchange.encode())] if exchange else []
         if routing_key is not None:
             headers.append((ROUTING_KEY, routing_key.encode(errors="surrogateescape")))
-        put_all = None
+        put_all = None  # becomes `Plan.only`, the fast path
         if all(len(target.partitions) == 1 and not (target.needs_key or target.delayed) for target in targets):
             if len(targets) == 1:
                 put_all = targets[0].partitions[0]
@@ -215,7 +216,9 @@ class ExchangePublisher(BrokerService):
             return message
 
         # Check all targets before storing any copy.
-        packed_with_delay = packed  # for targets behind a delayed exchange; `packed` itself if there is no delay
+        # The headers for targets behind a delayed exchange. They are built at the first such target, and remain
+        # the object `packed` itself if the message asks for no delay.
+        packed_with_delay = packed
         for target in targets:
             if target.needs_key and key is None:
                 raise BatchInvalid(f"the message for {target.name} {NO_KEY}; nothing was stored")
@@ -262,7 +265,7 @@ class ExchangePublisher(BrokerService):
         pairs = read_headers(headers) if isinstance(headers, bytes) else headers
         check_header_count(len(pairs))
         read_delivery(pairs)  # raises if a delivery option, such as a delay, is invalid
-        kept = [pair for pair in pairs if pair[0] != EXCHANGE and pair[0] != ROUTING_KEY]
+        kept = [pair for pair in pairs if pair[0] != EXCHANGE and pair[0] != ROUTING_KEY]  # pair[0] is the name
         if not isinstance(headers, bytes):
             return packed_headers(kept)
         packed = headers if len(kept) == len(pairs) else packed_headers(kept)

@@ -41,7 +41,8 @@ def _lease_owners(state: PartitionState) -> list[str]:
             if not connection_of(owner):  # its id names no node
                 continue
             oldest_id = leases.lease_ids(owner, limit=1)[0]
-            # The lease's first run of records, if it has any, tells its duration.
+            # The lease's first run of records, if it has any, tells its duration. A lease without a deadline is
+            # stored with the duration NO_DEADLINE_MS, about 35 years.
             runs = shared.window.runs_of_lease(leases.by_id[oldest_id], limit=1)
             for _, _, record_state in runs:
                 if record_state.until_ms - record_state.leased_ms >= NO_DEADLINE_MS:

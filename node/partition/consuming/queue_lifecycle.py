@@ -268,6 +268,7 @@ class QueueLifecycle:
         node, *_ = connection_of(name)
         if not self._context.is_up(node):
             return self._context.has_exited(node)
+        # The node is up. Its consumer is known to be alive only if it is attached here and the node is connected.
         is_attached = name in self._attaching or self._dispatcher.find(name) is not None
         return not (is_attached and self._context.is_connected(node))
 
@@ -335,15 +336,15 @@ class QueueLifecycle:
         counted_ms = max(usage.counted_ms, self._term_start_ms)
         step_ms = (self._expires_ms + IDLE_STEPS - 1) // IDLE_STEPS  # rounded up
         remaining_ms = self._expires_ms - usage.unused_ms
-        part_ms = max(0, min(remaining_ms, step_ms))
-        return max(counted_ms + part_ms, self._keep_until_ms)
+        wait_ms = max(0, min(remaining_ms, step_ms))
+        return max(counted_ms + wait_ms, self._keep_until_ms)
 
     def idle_command(self, log_time_ms: int, attached: Callable[[], list[str]]) -> list[Any] | None:
         """Return the UNUSED command that records the queue's idle time, if it is due.
 
-        No consumer is registered at that point. There are three exceptions to the UNUSED command:
-        - `attached` still lists somebody. If that is a consumer, its node was wrongly declared dead, so register
-          it again. If it is a waiting receive request, only reset the idle time (`touch`).
+        It is due only while no consumer is registered. In three cases, something else is returned:
+        - The leader still serves a client (`attached`). If that is a consumer, its node was wrongly declared dead,
+          so register it again. If it is a waiting receive request, only reset the idle time (`touch`).
         - `expires_ms` has changed. Reset the idle time.
         - Dead letters may be pending. Return None, and start a task that waits until no partition has any. That
           task then reschedules this check.

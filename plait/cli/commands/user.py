@@ -101,9 +101,8 @@ def passwd(
     """
 
     async def work(client: Client, password: str) -> None:
-        await client.change_password(
-            password, user=name, keep_old_s=None if keep_old is None else keep_old / 1_000
-        )
+        keep_old_s = None if keep_old is None else keep_old / 1_000  # a `Duration` is in ms
+        await client.change_password(password, user=name, keep_old_s=keep_old_s)
         user = client.user if name is None else name
         emit(options, {"changed": user}, f"changed the password of user {user}")
 

@@ -198,6 +198,7 @@ class Reader:
             self._partitions = list(range(count))
         positions = await self._positions()
         fetching = self._fetching = FetcherSet(self._connection, self._nearest, self._filter)
+        # Stop the fetchers if this reader is garbage-collected without being closed.
         finalizer = weakref.finalize(self, self._connection.schedule_cleanup, fetching.close)
         finalizer.atexit = False
         fetching.on_partitions = weakref.WeakMethod(self._follow_partitions)
@@ -329,8 +330,8 @@ class Reader:
         """
         start, at_ms = encode_position(position)
         began_ms = 1_000 * anyio.current_time()
-        # Try briefly. If that times out, refresh `unavailable`, and try without a limit unless it has the
-        # partition. So the code after the loop runs only for an unavailable partition.
+        # Make up to two attempts: a brief one, and after refreshing `unavailable`, one without a time limit. That
+        # one returns or raises, so only the `break` leads to the code after the loop.
         for limit_s in (LOCATE_RECHECK_S, None):
             if partition in self._topic.unavailable:
                 break
@@ -350,7 +351,7 @@ class Reader:
 async def locate(connection: Connection, name: str | PinnedTopic, partition: int, position: Position) -> Located:
     """Resolve a position to an offset, along with the partition's start and end. Raises PlaitError."""
     start, at_ms = encode_position(position)
-    keyword = "start" if start == "beginning" else "end"
+    keyword = "start" if start == "beginning" else "end"  # for an explicit offset, either would do
     is_datetime = at_ms >= 0
     at = at_ms if is_datetime else keyword
     topic = PinnedTopic(connection, name) if isinstance(name, str) else name

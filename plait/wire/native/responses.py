@@ -164,7 +164,7 @@ def ok(correlation: int, *fields: Any, payload: Sequence[Buffer] = ()) -> list[B
         return encode_frame([OK, correlation, *fields], payload)
     try:
         return encode_frame([OK, correlation, *fields])
-    except ValueError:
+    except ValueError:  # the fields do not fit in a frame's head
         return encode_frame([LONG_OK, correlation], [encode_plain(list(fields))])
 
 
@@ -191,7 +191,7 @@ def failed(correlation: int, error: PlaitError) -> list[Buffer]:
     try:
         return encode_frame(head)
     except ValueError:  # the details are too large or not valid UTF-8
-        return encode_frame([*head[:-1], {}])
+        return encode_frame([*head[:-1], {}])  # the same head, with empty details
 
 
 def consumer_gone(tag: int, error: PlaitError) -> list[Buffer]:
@@ -271,11 +271,12 @@ _read_rows = tuples(_DELIVERED, DELIVER_RUNS_MAX, low=-I63_MAX - 1)  # a timesta
 def read_runs(rows: Any, payload: memoryview) -> list[Delivered]:
     """Decode the rows that `run_row` encoded. Raises ValueError."""
     runs = []
-    at = 0
-    for lease_id, base, base_ms, first, count, deliveries, flags, length in _read_rows(rows):
-        if min(base, first, count, length) < 0:
+    at = 0  # where the next run's body begins in `payload`
+    for lease_id, base_offset, base_ms, first_delta, count, deliveries, flags, length in _read_rows(rows):
+        if min(base_offset, first_delta, count, length) < 0:
             raise ValueError("a run has a negative number")
-        run = RecordRun(base, base_ms, bool(flags & _APPEND_TIME), first, count, payload[at : at + length])
+        append_time = bool(flags & _APPEND_TIME)
+        run = RecordRun(base_offset, base_ms, append_time, first_delta, count, payload[at : at + length])
         runs.append(Delivered(lease_id, deliveries, run))
         at += length
     if at != len(payload):
@@ -285,7 +286,7 @@ def read_runs(rows: Any, payload: memoryview) -> list[Delivered]:
 
 def _read_deliver(head: Sequence[Any], payload: memoryview) -> Deliver:
     try:
-        _, _, tag, partition, rows = head
+        _kind, _correlation, tag, partition, rows = head
         return Deliver(_ID(tag), U31(partition), read_runs(rows, payload))
     except ValueError as error:
         raise BadRequest(f"DELIVER: {error}") from None
