@@ -15,6 +15,7 @@ import pytest
 
 from plait.blocking import connect
 from plait.broker_process import BrokerProcess
+from plait.cli import app
 from plait.wire.errors import TransactionAborted
 from tests.integration.cli.command_line import COMMAND_S, ROOT, CommandLine, environment
 from tests.sampling import sampled
@@ -54,6 +55,15 @@ def test_documented_commands_run(plait: CommandLine, tmp_path: Path, page: str, 
     assert len(commands) > 2
     said = [plait.run("--namespace", tmp_path.name, *arguments, folder=tmp_path) for arguments in commands]
     assert last in said[-1]
+
+
+def test_publish_needs_standard_input_only_to_read_it(plait, broker, monkeypatch, capsys):
+    plait.run("queue", "create", "no-input")
+    monkeypatch.setattr(sys, "stdin", None)  # as when the process starts with it closed
+    publish = ["publish", "no-input", "--server", broker.address]
+    assert app.run([*publish, "hello"]) == 0
+    assert app.run([*publish, "--from", "-"]) == 2
+    assert "standard input is closed" in capsys.readouterr().err
 
 
 def test_queue_lifecycle(plait: CommandLine) -> None:

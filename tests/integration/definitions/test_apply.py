@@ -194,6 +194,12 @@ def test_omitted_settings_are_reset_but_a_pause_and_the_size_stay(team):
     assert "2 deleted" in put("queues: {}", "--prune")
 
 
+def test_null_replicas_count_as_left_out(team):
+    _, put = team
+    put("queues: {jobs: {replicas: 1}}")
+    assert "no changes" in put("queues: {jobs: {replicas: null}}")
+
+
 def test_what_running_clients_declared_survives_a_prune_and_a_replacement(cluster, apply):
     with cluster.nodes[0].amqp() as connection:
         channel = connection.channel()
