@@ -71,7 +71,7 @@ class ExclusiveOwner(SessionState):
         try:
             if name in self._deferred:
                 await queue.create()
-        except Exception as error:
+        except Exception as error:  # any failure must reach the client
             if isinstance(error, PlaitError) and error.retriable:
                 raise  # the broker calls this method again
             # The declaration is already confirmed, so only closing the connection can report the failure.

@@ -145,9 +145,7 @@ class Wal:
         self._save_manifest = save_manifest
         self._pending: deque[Append] = deque()
         self._deferred: list[Append] = []  # these follow the pending appends
-        # The bytes passed to `defer` since the last write began. Only a new write resets this, so on a hung disk
-        # `defer` soon reaches its limit.
-        self._deferred_bytes = 0
+        self._deferred_bytes = 0  # deferred since the last write began, so a hung disk soon reaches the limit
         self._wake = trio.Event()
         self._ended = trio.Event()
         self._closing = False

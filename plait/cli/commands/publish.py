@@ -102,13 +102,8 @@ def publish(
 
     async def work(client: Client) -> None:
         destination = await client._open_existing(target)
-        ignored = [name for name, _ in headers if name in QUEUE_ONLY_HEADERS]
-        if ignored and isinstance(destination, Topic):
-            exit_codes.print_error(
-                f"warning: topic {target} and its subscriptions ignore "
-                f"{', '.join(name.removeprefix('plait.') for name in ignored)}; "
-                "publish to a queue to use delivery options"
-            )
+        if isinstance(destination, Topic):
+            _warn_of_delivery_options(target, [name for name, _ in headers])
         if descriptor is None:
             assert template is not None, "--ndjson requires --from"
             await _publish_one(destination, template, partition, options)
@@ -116,6 +111,15 @@ def publish(
             await _publish_file(destination, InputFile(descriptor, template, partition, batch_bytes), options)
 
     return with_client(options, work)
+
+
+def _warn_of_delivery_options(topic: str, header_names: list[str]) -> None:
+    ignored = [name.removeprefix("plait.") for name in header_names if name in QUEUE_ONLY_HEADERS]
+    if ignored:
+        exit_codes.print_error(
+            f"warning: topic {topic} and its subscriptions ignore {', '.join(ignored)}; "
+            "publish to a queue to use delivery options"
+        )
 
 
 def _usage_error(
