@@ -339,7 +339,11 @@ class Transaction:
             return
         assert self._key is not None, "checked"
         join = JoinTransaction(0, *self._key, partitions)
-        await self._connection.request(lambda: join, Empty)
+        try:
+            await self._connection.request(lambda: join, Empty)
+        except BaseException:  # the caller may go on to commit, which must then ask again
+            self._to_join |= to_join
+            raise
         for name, numbers in partitions.items():
             accumulator = self._accumulators.get(name)
             if accumulator is not None:

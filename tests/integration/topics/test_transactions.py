@@ -50,6 +50,19 @@ async def test_publishes_to_many_destinations_are_visible_only_after_commit(
         assert await take(queue, 2) == [b"urgent", b"mail"]
 
 
+async def test_commit_joins_the_partitions_of_a_cancelled_join(plait_broker):
+    async with plait_broker.connect() as client:
+        topic = await client.topic("invoices")
+        with anyio.fail_after(60):
+            async with client.transaction("worker-1") as transaction:
+                await transaction.publish(topic, b"kept")
+                with anyio.CancelScope() as scope:
+                    scope.cancel()
+                    await transaction._join()  # as `publish` does once a batch is full
+                assert scope.cancelled_caught
+        assert await values_of(topic) == [b"kept"]
+
+
 async def test_late_begin_fences_no_later_transaction_of_its_client(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client, plait_broker.connect() as replaced:
         topic, transaction = await client.topic("invoices"), client.transaction("worker-1")
