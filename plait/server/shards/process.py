@@ -13,6 +13,7 @@ import sys
 import time
 import traceback
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from typing import NoReturn
 
 import msgspec
@@ -116,5 +117,6 @@ def _run_child(parent: int, run: Callable[[], int], unused: Iterable[socket.sock
     except BaseException:  # the supervisor's code must not go on in this process
         traceback.print_exc()
     finally:
-        sys.stderr.flush()
+        with suppress(OSError):  # a closed pipe or a full disk must not prevent the exit
+            sys.stderr.flush()
         os._exit(code)
