@@ -29,11 +29,16 @@ def print_json(value: Any, file: TextIO | None = None) -> None:
 
 def print_line(text: str) -> None:
     """Print one line that may contain names, escaping control characters."""
-    line = escape(text)
+    print(_encodable(escape(text)))
+
+
+def _encodable(text: str) -> str:
+    """Return the text, or else its ASCII escapes if the locale lacks one of its characters."""
     try:
-        print(line)
+        text.encode(sys.stdout.encoding or "utf-8", sys.stdout.errors or "strict")
     except UnicodeEncodeError:
-        print(line.encode("ascii", "backslashreplace").decode())
+        return text.encode("ascii", "backslashreplace").decode()
+    return text
 
 
 def emit(options: Options, result: Any, line: str) -> None:
@@ -46,13 +51,13 @@ def emit(options: Options, result: Any, line: str) -> None:
 
 def print_table(rows: Sequence[Mapping[str, Any]], columns: Sequence[str], title: str = "") -> None:
     """Print rows as a table, with numeric columns aligned to the right."""
-    texts = [[format_cell(row.get(column)) for column in columns] for row in rows]
+    texts = [[_encodable(format_cell(row.get(column))) for column in columns] for row in rows]
     alignments = []
     for column in columns:
         is_numeric = bool(rows) and all(_is_number(row.get(column)) for row in rows)
         alignments.append(RIGHT if is_numeric else LEFT)
     headings = [column.replace("_", " ") for column in columns]
-    title = escape(title)
+    title = _encodable(escape(title))
     if sys.stdout.isatty():
         _print_rich(texts, headings, alignments, title)
     else:

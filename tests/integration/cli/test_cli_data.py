@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import json
 import os
 import pty
@@ -107,6 +108,13 @@ def test_peek_shows_a_timestamp_that_is_no_date(cli: CommandLine) -> None:
     with connect(cli.server) as client:
         client.queue("future").publish(b"x", timestamp_ms=1 << 60)
     assert str(1 << 60) in cli.run("queue", "peek", "future")
+
+
+def test_a_table_escapes_a_name_that_the_locale_lacks(monkeypatch):
+    output = io.TextIOWrapper(io.BytesIO(), "ascii", write_through=True)
+    monkeypatch.setattr(sys, "stdout", output)
+    print_table([{"name": "café"}, {"name": "jobs"}], ["name"])
+    assert output.buffer.getvalue().split() == [b"NAME", b"caf\\xe9", b"jobs"]
 
 
 @pytest.mark.parametrize("terminal", [False, True])
