@@ -18,7 +18,7 @@ CASES += [f"{release} shards" for release in WITH_TENANTS]
 CASES += [f"{release} archive" for release in WITH_ARCHIVES]
 
 
-@pytest.mark.parametrize("case", sampled(CASES, ["e57d41de wal", "e93e791d archive", "e93e791d shards"]))
+@pytest.mark.parametrize("case", sampled(CASES, ["e57d41de wal", "e93e791d archive"]))
 def test_clients_of_every_protocol_continue(tmp_path, case):
     release, source = case.split()
     saved, shards = load(release, "gateways"), 1

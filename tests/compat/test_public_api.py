@@ -54,8 +54,12 @@ def test_subscribe_keeps_its_options(api):
         assert any(accepts_old_calls(old, new) for new in surface.subscribe_overloads()), old
 
 
-def test_commands_keep_their_flags_and_arguments(api):
-    commands = surface.commands()
+@pytest.fixture(scope="module")
+def commands():
+    return surface.commands()
+
+
+def test_commands_keep_their_flags_and_arguments(api, commands):
     assert set(api["commands"]) <= set(commands)
     for name, old in api["commands"].items():
         assert set(old["flags"]) <= set(commands[name]["flags"]), name

@@ -13,7 +13,7 @@ CASES = [f"{name} data" for name in sequences.HISTORIES]
 CASES += [f"{name} backup" for name in sequences.HISTORIES if name != RELEASES[0]]
 
 
-@pytest.mark.parametrize("case", sampled(CASES, ["e57d41de backup", "e57d41de-8c70b11f data"]))
+@pytest.mark.parametrize("case", sampled(CASES, ["e57d41de backup"]))
 def test_old_and_new_messages_keep_their_order_delays_and_counts(tmp_path, case):
     name, source = case.split()
     releases = sequences.HISTORIES[name]

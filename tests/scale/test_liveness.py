@@ -29,6 +29,7 @@ async def heal(world):
     await world.settle()
 
 
+@pytest.mark.verify
 def test_a_shard_that_hangs_is_noticed_and_takes_no_other_with_it():
     async def scenario(world):
         heartbeats = await frames_in_window(world)

@@ -34,13 +34,12 @@ would_vote = elections._would_vote
     ("layer", "seeds"),
     [
         ("queues", [1]),
-        ("gateways", [2]),
-        ("tiering", [1]),
         ("zones", [2]),
+        pytest.param("tiering", [1], marks=pytest.mark.verify),
         pytest.param("zones", [0, 1, 3, 4], marks=pytest.mark.verify),
         pytest.param("fairness", [0, 1, 2], marks=pytest.mark.verify),
         pytest.param("groups", [0, 1, 2], marks=pytest.mark.verify),
-        pytest.param("gateways", [0, 1, 3, 28, 46], marks=pytest.mark.verify),
+        pytest.param("gateways", [0, 1, 2, 3, 28, 46], marks=pytest.mark.verify),
     ],
 )
 def test_invariants_hold_and_runs_are_deterministic(layer: str, seeds: list[int]) -> None:

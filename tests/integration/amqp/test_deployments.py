@@ -252,6 +252,7 @@ def test_dry_runs_of_retention_cluster_limits_and_deleting_a_namespace(api, cli,
     api(404, "GET vhosts/$")
 
 
+@pytest.mark.verify
 def test_a_new_consumer_timeout_reaches_a_running_consumer(api):
     api(201, "PUT policies/$/p", {"pattern": "", "definition": {"consumer-timeout": 1}})
     fill(api, "q", 0)

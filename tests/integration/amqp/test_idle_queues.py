@@ -1,10 +1,13 @@
 """A single node with many queues opens the empty ones when they are needed."""
 
+import pytest
+
 from node.replicas import LAZY_TOPICS_MIN
 from tests.integration.amqp.broker import running_broker, wait_until
 from tests.integration.amqp.queues_helpers import publish
 
 
+@pytest.mark.verify
 def test_unopened_queues_serve_every_request_and_delay_no_timer(tmp_path):
     with running_broker(tmp_path) as broker, broker.connect() as connection:
         (channel := connection.channel()).confirm_delivery()

@@ -57,6 +57,7 @@ async def test_node_with_wrong_or_missing_secret_is_rejected(
         assert "horse" not in brokers.log(node)
 
 
+@pytest.mark.verify
 def test_secret_rotates_in_a_rolling_restart(tmp_path):
     current, previous = tmp_path / "current", tmp_path / "previous"
     current.write_text(SECRET)

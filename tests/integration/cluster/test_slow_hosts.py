@@ -271,6 +271,7 @@ def test_all_shards_of_a_host_are_set_aside_together_until_it_restarts():
     on_hosts([1, 1, 2], scenario)
 
 
+@pytest.mark.verify
 def test_a_host_that_is_still_slow_after_a_restart_gets_no_leadership():
     async def scenario(world):
         await start_load(world.shards[1][0].node)

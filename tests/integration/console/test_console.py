@@ -262,6 +262,7 @@ def test_redrive_result_is_summed_over_partitions(page, url, client):
     expect(notice(page, "Last redrive done")).to_contain_text("Moved 0 messages. 12 stayed (no dead letter).")
 
 
+@pytest.mark.verify
 def test_audit_log_shows_a_change_and_an_open_port_says_so(page, url, client):
     def exposed(route):
         route.fulfill(json=route.fetch().json() | {"read_only": True, "exposure": "anyone may read"})

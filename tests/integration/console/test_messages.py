@@ -171,6 +171,7 @@ def test_console_shows_a_dead_letter(dead_letter, page, url):
     expect(dialog.locator("dt:text-is('amqp.timestamp') + dd")).to_contain_text(":00.000")
 
 
+@pytest.mark.verify
 def test_console_searches_and_seeks(events, page, url):
     page.goto(f"{url}#/topics/events?tab=messages")
     first = page.locator("tbody tr").first
@@ -193,6 +194,7 @@ def test_console_searches_and_seeks(events, page, url):
     expect(page.get_by_text("Scanned 30 messages; none left.")).to_be_visible()
 
 
+@pytest.mark.verify
 def test_console_follows_a_queue_whose_name_changes_direction(client, page, url):
     queue = client.queue("live\u202egnp\u200f")
     client.queue("live\tlog")

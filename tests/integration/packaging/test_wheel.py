@@ -183,6 +183,7 @@ assert run(["queu", "list"]) == 2
     assert "rabbitmq" in installed.run("python", "-c", program)
 
 
+@pytest.mark.verify
 def test_a_rabbitmq_export_is_imported_from_the_wheel(installed: Installed, tmp_path: Path) -> None:
     export = json.dumps({"queues": [{"name": "orders", "vhost": "shop", "arguments": {"x-max-length": 5}}]})
     with broker(installed, tmp_path) as address:

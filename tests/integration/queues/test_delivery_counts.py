@@ -155,7 +155,10 @@ def test_the_blocking_client_requeues_unseen_messages_uncounted(plait_broker: Pl
         assert [(each.value, each.deliveries) for each in queue.peek()] == [(value, 0) for value in JOBS[3:]]
 
 
-@pytest.mark.parametrize(("kind", "most", "partitions"), [("durable", 1, 3), ("soft", 2, 1), ("shared", 1, 1)])
+@pytest.mark.parametrize(
+    ("kind", "most", "partitions"),
+    [("durable", 1, 3), ("soft", 2, 1), pytest.param("shared", 1, 1, marks=pytest.mark.verify)],
+)
 async def test_a_poison_message_is_the_only_dead_letter(
     plait_broker: PlaitBroker, kind: str, most: int, partitions: int
 ) -> None:

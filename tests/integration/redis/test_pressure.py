@@ -9,6 +9,7 @@ import pytest
 import redis.asyncio
 
 from tests.integration.amqp.broker import wait_until
+from tests.sampling import sampled
 
 
 def test_pipeline_that_is_written_before_it_is_read_finishes(client, key):
@@ -130,7 +131,7 @@ def test_asyncio_client_does_not_repeat_a_transaction_that_outlasts_its_timeout(
     assert client.xlen(key) == 80
 
 
-@pytest.mark.parametrize("transaction", [False, True])
+@pytest.mark.parametrize("transaction", sampled([False, True], [False]))
 def test_mixed_pipeline_gives_the_replies_of_running_in_order(broker, client, key, transaction):
     source, count = f"{key}-source", 300
     client.xgroup_create(source, "g", mkstream=True)

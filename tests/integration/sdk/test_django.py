@@ -230,6 +230,7 @@ with options(ADDRESS=os.environ["PLAIT_SERVER"], NAMESPACE=namespace + "-option"
             other.delete("default")
 
 
+@pytest.mark.verify
 def test_gunicorn_workers_enqueue_after_the_master_has(project, client):
     with socket.create_server(("127.0.0.1", 0)) as listener:
         arguments = "--preload", "--workers=2", "--threads=2", f"--bind=fd://{listener.fileno()}"

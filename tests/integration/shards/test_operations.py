@@ -62,6 +62,7 @@ def test_a_missing_directory_is_refused_if_it_had_the_only_copy(new_host):
     assert host.start(2).read("events") == values
 
 
+@pytest.mark.verify
 def test_recover_includes_the_shards_and_reports_a_missing_one(new_host):
     host = new_host().start(3)
     values = host.fill("events", 30, partitions=3)

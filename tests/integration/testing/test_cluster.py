@@ -47,6 +47,7 @@ def assert_no_clock_alarm(cluster):
         assert "clock is wrong" not in log
 
 
+@pytest.mark.verify
 def test_the_nodes_share_faults_and_time_through_a_kill_and_a_restart(stack, plait_cluster):
     clients = {node: Sqs(stack, node) for node in plait_cluster.nodes}
     plait_cluster.inject("refuse", NAME, times=4)

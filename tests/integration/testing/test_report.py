@@ -45,6 +45,7 @@ def test_misnamed(plait_broker):
 """
 
 
+@pytest.mark.verify
 def test_a_fault_for_a_name_that_never_exists_fails_the_test(tmp_path):
     (tmp_path / "test_it.py").write_text(NAMES)
     output = run_pytest(tmp_path).stdout

@@ -117,6 +117,7 @@ async def test_clients_that_keep_changing_racks_do_not_make_the_leader_flap(zone
 
 
 @in_zones()
+@pytest.mark.verify
 async def test_a_busy_node_gets_no_leaderships_and_an_overloaded_one_gives_some_up(zones, monkeypatch):
     await quick_admin(zones)
     await declare(zones, 1, "distant")

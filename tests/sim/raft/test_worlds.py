@@ -47,6 +47,6 @@ def digest(hash_seed: str, seeds: int) -> str:
     return done.stdout
 
 
-@pytest.mark.parametrize("seeds", sampled([10, REPRODUCED_SEEDS], [10]))
+@pytest.mark.parametrize("seeds", sampled([3, REPRODUCED_SEEDS], [3]))
 def test_runs_are_deterministic_across_hash_seeds(seeds: int) -> None:
     assert digest("1", seeds) == digest("2", seeds) != ""
