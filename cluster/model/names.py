@@ -1,7 +1,8 @@
 """Name validation and namespace prefixes.
 
 Topics, queues, subscriptions, groups and transactions may be named with almost any text. Code that joins a name
-with other fields must therefore escape it or parse from the other end. The prefix "plait." is reserved.
+with other fields must therefore escape it, or allow for separators inside it: for example, split "name/partition"
+at the last "/". The prefix "plait." is reserved.
 """
 
 from __future__ import annotations

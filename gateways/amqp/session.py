@@ -2,14 +2,14 @@
 
 The *driver* (gateways/common/connection.py) does the I/O. Input is slowed in two separate ways:
 
-- A publish that exceeds the client's quota is *deferred*: `_throttle` keeps it in `_pause` until it may run.
+- A publish that exceeds the client's quota is *deferred*: it waits in a `QuotaPause` until it may run.
 - `reading_paused` stops all commands. `_adjust` lists the reasons, such as too much memory in use.
 
 There are three ways to close with an error:
 
 - `finish` first lets the received commands take effect.
 - `fail` drops them, but waits until the client's messages are requeued.
-- `end` waits for nothing.
+- `end` drops them too, and sends connection.close without waiting for the requeue.
 """
 
 from __future__ import annotations
@@ -112,7 +112,7 @@ class Session:
         self.has_confirmed_close = False  # whether the broker has sent connection.close-ok
         self.throttle_ms = 0  # how long the driver must stop reading
         self.bytes_received = 0
-        self.heartbeat_timeout_s = 0.0
+        self.heartbeat_timeout_s = 0.0  # how long the client may be silent: twice the negotiated timeout
         self.write_buffer = WriteBuffer(
             limits.outbox_bytes_high, limits.outbox_bytes_low, driver.output_ready, self._adjust, self._adjust
         )
@@ -123,8 +123,9 @@ class Session:
         self._parser = CommandParser(node.limits.max_record_bytes)
         self._commands: deque[Parsed] = deque()
         self._pause: QuotaPause[Parsed] = QuotaPause(node, self.proceed)
+        """Holds the deferred publishes while the client is over its quota."""
         self._throttle: Throttle | None = None
-        """None until the client first exceeds its publish quota."""
+        """Chooses which commands run and which are deferred. None until the client first exceeds its quota."""
         self._client_left = False
         self._input_ended = False
         self._is_flushing = False  # while set, commands run even if reading is paused
@@ -133,20 +134,20 @@ class Session:
         self._channels: dict[int, SessionChannel] = {}
         self._states: dict[type[SessionState], SessionState] = {}
         self._pauses = 0
-        """How many messages `pause_until` is waiting for. Unrelated to the quota's `_pause`."""
+        """The number of unfinished `pause_until` calls, each for a message that the broker holds back."""
         self._held_bytes = 0
         """The size of the waiting commands and uncommitted publishes."""
         self._held = HeldInput(node.pressure.input, HELD_BYTES_MAX)
         """Checks `_held_bytes` against the memory limits. Its `update` returns True if reading must stop."""
         self._is_stalled = False
-        """Whether the connection held over half of HELD_BYTES_MAX at the last tick, and released none since."""
+        """Whether no held input was released since `tick` found over half of HELD_BYTES_MAX held."""
         self._output_bytes_max = 0  # the size of a full write buffer above which reading pauses
         self._exclusive: trio.CancelScope | None = None
         """Set while a handler of `run_exclusively` runs."""
         self._blocked: dict[object, None] = {}
         """The ordered set of publishes for which the connection is blocked."""
         self._draining = False  # whether reading and deliveries have stopped for good, before a close
-        self._failure: methods.ConnectionClose | None = None
+        self._failure: methods.ConnectionClose | None = None  # the connection.close that `fail` has prepared
         self._finishing: Exception | None = None
         """The error with which the connection closes, at the latest after FINISH_S."""
         self._finishing_elapsed_s = 0.0
@@ -232,10 +233,10 @@ class Session:
             self._drain(self.disconnect)
 
     def outlives_client(self) -> bool:
-        """Handle the client's disconnect. Return True if the session must go on processing its input.
+        """Handle a failed write, which shows that the client is gone. Return whether the session stays open.
 
-        The session goes on if the client has ever exceeded a quota, because publishes may still be deferred. It
-        then stops delivering.
+        It stays open if the client has ever exceeded a quota, because deferred publishes must not be lost. It
+        then stops delivering, but goes on processing its input.
         """
         if self._throttle is not None:
             self._client_left = True
@@ -243,7 +244,10 @@ class Session:
         return self._client_left
 
     def end_input(self) -> bool:
-        """Like `outlives_client`. After True, the session disconnects once its commands have taken effect."""
+        """Handle the client's EOF. Return whether the session stays open, by the same rule as for a failed write.
+
+        If it does, it disconnects by itself once the remaining commands have taken effect.
+        """
         if self.outlives_client():
             self._input_ended = True
             self.heartbeat_timeout_s = 0
@@ -260,19 +264,20 @@ class Session:
         if self._throttle is not None and self.product == IMPATIENT_CLIENT and self._pause.is_full:
             self._throttle.overflow_bytes = OVERFLOW_BYTES_PER_TICK
             self.proceed()
-        # A connection that holds much input and releases none for a whole tick is stalled. It gets the higher
-        # limit STALLED_BYTES_MAX, so that reading can go on. A blocked connection keeps the lower limit.
+        # Publishes to one unresponsive queue could fill the connection's memory limit, and so stop its publishes
+        # to all other queues. The limit is therefore raised if a whole tick passes in which much input is held
+        # and none is released. A blocked connection (see `block`) keeps the normal limit.
         if self._blocked or self._held_bytes <= HELD_BYTES_MAX // 2:
             self._held.size_bytes_max = HELD_BYTES_MAX
             self._is_stalled = False
-        elif self._is_stalled:
+        elif not self._is_stalled:  # start watching: `unhold` clears the flag as soon as any input is released
+            self._is_stalled = True
+        else:  # nothing was released since the previous tick
             self._held.size_bytes_max = STALLED_BYTES_MAX
             self._adjust()
-        else:
-            self._is_stalled = True  # `unhold` clears this, unless nothing completes before the next tick
         self._since_heartbeat_s += TICK_S
-        # Send two heartbeats per negotiated timeout. `heartbeat_timeout_s` is twice that timeout.
-        interval_s = self.heartbeat_timeout_s / 4
+        negotiated_timeout_s = self.heartbeat_timeout_s / 2
+        interval_s = negotiated_timeout_s / 2  # send two heartbeats per timeout
         if self.established and interval_s > 0 and self._since_heartbeat_s >= interval_s:
             self._since_heartbeat_s = 0.0
             if not (self.closing or self.write_buffer.size_bytes):
@@ -288,6 +293,7 @@ class Session:
         return throttle_ms
 
     def finish(self, error: PlaitError) -> None:
+        """Close with an error once the received commands have taken effect, or after FINISH_S at the latest."""
         self._finishing = error
         if self._throttle is not None and self._pause.deferred:
             # Run all deferred publishes in spite of the quota, or they would be lost.
@@ -298,15 +304,18 @@ class Session:
         self._drain(lambda: self.end(error))
 
     def end(self, error: Exception) -> None:
-        # A timeout must not lose deferred publishes. The session disconnects once they have run.
+        """Close with an error at once, unless it is a timeout and publishes are still deferred."""
+        # A timeout must not lose those publishes. Treat it as an EOF, which disconnects once they have run.
         if isinstance(error, TimedOut) and self._pause.deferred:
             disconnects_later = self.end_input()
             if disconnects_later:
                 return
         self.fail(error)
+        # `fail` would send connection.close only after the requeue. Send it now; a second send does nothing.
         self._send_close()
 
     def close(self) -> None:
+        """Drop all input and release the client's resources in the broker, without sending connection.close."""
         self.closing = True
         self._commands.clear()
         self._pause.clear()

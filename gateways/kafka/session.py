@@ -157,7 +157,10 @@ class Session(PipelinedSession[memoryview, Request]):
     - `_waiting` has the frames that have not started, and `_running` the requests whose responses are not sent.
       `_held_bytes` is the size of both.
     - `_publish_pause` and `_read_pause` hold back produces and fetches while the client is over a quota.
+      `_awaited_pause` tells the base class which of them holds back the next request, so that it can stop reading.
     - `_adjust` pauses or resumes reading from the socket.
+    - `_finishing` means that no more requests start, and that the session disconnects after the running ones.
+    - `_reply_when_done` responds with a handler's result, once that is ready.
     """
 
     PROTOCOL = "kafka"
@@ -341,7 +344,9 @@ class Session(PipelinedSession[memoryview, Request]):
             self._refuse(error)
             return None
         self.client_id = request.client_id
-        await request.pacer.admit(ITEMS_PER_CHECK)  # this cost makes the pacer check its time slice now
+        # Let other tasks run if decoding has used up the time slice. The pacer looks at the clock only once per
+        # ITEMS_PER_CHECK items of work, so report that many.
+        await request.pacer.admit(ITEMS_PER_CHECK)
         if self.closing:
             return None
         return await answer_paced(handler, request)

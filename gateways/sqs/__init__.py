@@ -22,7 +22,12 @@ A handler returns the result, a Promise of it (which needs no task), or a corout
 the promise is abandoned or the coroutine is cancelled. It may raise AwsError or PlaitError (see errors.py).
 `request.failure(entry_id, error)` builds an entry of a batch's `Failed` list from either.
 
-A received message is *leased* for its visibility timeout. The *catalogue* is the cluster's replicated metadata,
-and `topology.refresh` updates this node's copy of it. A *stored name* includes the client's region, if
-`--sqs-region` keeps regions apart. `retrying` repeats a handler during a leader election.
+Terms used in the handler modules:
+
+- A received message is *leased* for its visibility timeout.
+- The *catalogue* is the cluster's replicated metadata. A broker session's `topology.refresh` updates this node's
+  copy of it.
+- A *stored name* (`Request.stored_name` in request.py) includes the client's region, if `--sqs-region` keeps
+  regions apart.
+- `retrying` (failover.py) wraps a handler, and repeats it during a leader election.
 """

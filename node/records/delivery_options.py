@@ -52,7 +52,10 @@ NO_OPTIONS = Delivery()
 _NO_HEADERS = b"\0"
 """The encoding of an empty list of headers."""
 _OPTION_NAME = re.compile("|".join(map(re.escape, sorted({*ONCE, GROUP, PRIORITY}))).encode())
-"""Matches the header name of any delivery option. ONCE has those for delays, TTLs and deduplication."""
+"""Matches the header name of any delivery option.
+
+ONCE is the set of delay, TTL and deduplication headers. They apply only once: in the message's first queue.
+"""
 
 INLINE_PARSE_RECORDS = 250
 """Maximum records whose delivery options are parsed on the event loop."""
@@ -110,23 +113,24 @@ def parse_options(
     """
     option_runs: list[OptionRun] = []
     section_start = 0
-    is_on_event_loop = max_decoded_bytes < DECODED_BYTES_MAX
-    for body, section in sections(batch, header, max_decoded_bytes):
+    is_on_event_loop = max_decoded_bytes < DECODED_BYTES_MAX  # only callers on the event loop lower the limit
+    # A large compressed batch is read in sections, each with a BatchHeader of its own.
+    for body, section_header in sections(batch, header, max_decoded_bytes):
         # Each of `runs` is (its first index in the section, its encoded headers). With strict priorities, the
         # headers must be read even if they have no option, to find the AMQP messages without a priority.
         if is_strict or _contains_option_name(as_bytes(body)):
             if is_on_event_loop and header.count > INLINE_PARSE_RECORDS:
                 return None
-            runs = header_runs(body, section.count)
-        elif section is header:  # the batch has only this section
+            runs = header_runs(body, section_header.count)
+        elif section_header is header:  # this section is the whole batch
             return []
         else:  # another section may have options, so treat this one as a single run without headers
             runs = [(0, _NO_HEADERS)]
         if is_on_event_loop and sum(len(headers) for _, headers in runs) > INLINE_HEADER_BYTES:
             return None
         runs_in_batch = [(section_start + first, headers) for first, headers in runs]
-        _add_options(option_runs, runs_in_batch, section_start + section.count, cache, is_strict)
-        section_start += section.count
+        _add_options(option_runs, runs_in_batch, section_start + section_header.count, cache, is_strict)
+        section_start += section_header.count
     # One run without options that covers the whole batch is reported as no runs.
     return [] if option_runs == [OptionRun(0, header.count - 1, NO_OPTIONS)] else option_runs
 

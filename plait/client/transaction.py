@@ -162,9 +162,10 @@ class Transaction:
             self._unsent_acks.append(message)
             self._all_acks.append(message)
             self._to_join[message.lease.tracker.source, message.partition] = None
-        elif not any(acked is message for acked in self._unsent_acks):
-            # A second ack within this transaction would be harmless. But the message was settled outside it, so a
-            # commit could repeat its work.
+        elif any(acked is message for acked in self._unsent_acks):
+            return  # this transaction has already acknowledged it
+        else:
+            # The message was settled outside this transaction, so a commit could repeat its work.
             self._failure = LeaseLost(
                 f"The message at offset {message.offset} of partition {message.partition} was already "
                 "settled, or was requeued by an aborted transaction, so this transaction cannot commit. "
@@ -195,13 +196,13 @@ class Transaction:
         Raises LeaseLost, StaleGeneration, TransactionAborted, ProducerFenced or a publish error if the transaction
         was aborted. Raises OutcomeUnknown if no broker reported the outcome before the deadline.
         """
-        # `_check_open` is called twice, because it raises in two cases. Misuse, such as a second commit, must not
-        # abort anything, so it raises here. An earlier `_failure` must abort, so it raises inside the `try`.
         must_abort = not self._ended and self._failure is not None
         if not must_abort:
-            self._check_open()
+            self._check_open()  # misuse, such as a second commit, raises without aborting anything
         try:
-            self._check_open()
+            if self._failure is not None:  # an earlier operation has failed, so abort below
+                self._connection.check_usable()
+                raise self._failure
             self._committing = True
             await self._prepare()
         except PlaitError as error:
@@ -282,7 +283,8 @@ class Transaction:
             accumulator.flush()
         if any(message.deliveries > 1 for message in self._unsent_acks):
             # A message was redelivered, so an earlier attempt has failed, and the publishes may fail again. Wait
-            # for them before `_lock_acks`. Once a message is locked, an abort requeues it without a retry delay.
+            # for them before `_lock_acks`. Once a message is locked, an abort requeues it without a retry delay,
+            # so a publish that keeps failing would cause a tight loop of redeliveries.
             await self._wait_for_publishes()
         await self._lock_acks()
         await self._stage_offsets()

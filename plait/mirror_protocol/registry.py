@@ -41,7 +41,7 @@ class FinishRequest(Struct, frozen=True):
 
     id: Id
     names: Count
-    """How many names it covers. A large request arrives in parts, and a mirror waits for all of them."""
+    """The number of names it covers. A large request arrives in parts, and a mirror waits for all of them."""
     quiet_ms: Count
     """For how long the source must not change."""
     force: bool
@@ -85,7 +85,7 @@ class MirrorStatus(Struct, frozen=True):
 
     direction: str
     url: str
-    names: int
+    names: int  # the number of unfinished names
     lag: int
     age_ms: int
     """The age of the oldest report among the route's mirrors."""
@@ -118,7 +118,7 @@ class Report(Struct, tag=True):
 
 
 class RequestFinish(Struct, tag=True):
-    """Ask the mirrors of these names to finish them. A `request` of None withdraws the earlier request."""
+    """The change that stores an operator's `FinishRequest` for these names. A `request` of None withdraws it."""
 
     names: Names
     request: FinishRequest | None

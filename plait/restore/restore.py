@@ -123,10 +123,11 @@ class Restore:
         self.has_written = True
 
         if self.target.markers:
-            # An earlier run has left queues and topics. Delete those that do not suit this backup, before its
-            # marker is written. The order matters because Plait 0.3 does not record which checkpoint a partition
-            # came from: a later run that finds the marker assumes that all partitions belong to this backup.
-            loading = await self._mark_as_loading(misfits, marker)
+            # An earlier run has left queues and topics. Delete those that do not suit this backup before writing
+            # its marker. If we wrote the marker first and crashed, the next run could keep the old partitions as
+            # this backup's, because Plait 0.3 does not record which checkpoint a partition came from.
+            # The misfits are about to be deleted, so any text will do as their source id.
+            loading = await self._mark_as_loading(misfits, source=marker)
             await loader.drop_others(loading, misfits)
         await put_marker(self.cluster, marker)
         await loader.put_entries("definitions", [entry for entry in entries if not _could_throttle(entry)])
@@ -135,7 +136,8 @@ class Restore:
         await loader.put_entries("offsets", await backup.offsets())
         await loader.put_entries("settings", [entry for entry in entries if _could_throttle(entry)])
         self.paused = await loader.finish(self._pause_expiry)
-        await advance(self.cluster, "unmarked", [*other_markers, marker])  # deletes the markers
+        markers_to_delete = [*other_markers, marker]
+        await advance(self.cluster, "unmarked", markers_to_delete)
 
         self.warnings += backup.warnings(self.target.cluster_id, backup.topics)
         if abandoned_restores:

@@ -63,7 +63,10 @@ class Survey(Struct):
 async def take_survey(
     cluster: Cluster, target: Target, archive: Archive, backup: ArchivedBackup, opened: Iterable[str] = ()
 ) -> Survey:
-    """Survey the loading queues and topics, and also those in `opened`, which an earlier run may have finished.
+    """Survey the queues and topics that are still loading, and those named in `opened`.
+
+    `opened` has the names that exist in the cluster. An earlier run may have finished some and opened them to
+    clients.
 
     Raises InUse if loading the checkpoint would delete messages that clients have published to this cluster.
     """
@@ -72,10 +75,10 @@ async def take_survey(
     is_resumed = begun == {checkpoint.number}  # all earlier runs were restoring this same checkpoint
     later_number = await archive.last_number(after=checkpoint.number)  # 0 if there is no later checkpoint
     is_newest = not later_number
-    # The values of `target.loading` identify the saved topics. Each includes the number of the full backup that
-    # its checkpoint builds on. The cluster has therefore reached at least the highest of these numbers.
-    full_copies = checkpoint_numbers(target.loading.values(), checkpoint.cluster_id)
-    survey = Survey(reached=max(full_copies, default=0))
+    # `target.loading` maps each loading name to its source id. Like a marker, a source id contains a checkpoint
+    # number: that of the full backup on which the loaded data builds. The cluster has got at least that far.
+    base_numbers = checkpoint_numbers(target.loading.values(), checkpoint.cluster_id)
+    survey = Survey(reached=max(base_numbers, default=0))
     if not target.knows_origins:  # some node runs version 0.3, and cannot describe its imports
         if begun and not is_resumed:
             raise Unavailable("changing the checkpoint of a restore needs version 0.4 on every node; upgrade them")
@@ -114,10 +117,11 @@ async def take_survey(
                 survey.reached = max(survey.reached, checkpoint.number + 1)
             elif not _can_reach(status, backup.origin, is_resumed=is_resumed, is_newest=is_newest):
                 fits = False
-            elif saved.spans and status.start > saved.tier.start:
-                # The partition has old records that only the archive stores (its tier), and the import began
-                # after the first of them.
-                survey.tiered.add(name)
+            else:  # this partition fits
+                # `spans` are the ranges of old records that only the archive stores (the partition's tier).
+                skips_tiered_records = bool(saved.spans) and status.start > saved.tier.start
+                if skips_tiered_records:
+                    survey.tiered.add(name)
         if fits and not survey.is_other_history:
             survey.held |= {(name, partition): status.end for partition, status in enumerate(statuses)}
         else:

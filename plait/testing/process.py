@@ -102,7 +102,7 @@ class BrokerProcess:
         return self.is_running and not self.is_paused and self._broker.ready_file.exists()
 
     def has_had(self, key: str) -> bool:
-        """Return whether the queue or topic that an injected fault targets has existed since the last reset.
+        """Return whether a queue or topic named `key` has existed since the test broker was last reset.
 
         `key` includes any namespace prefix. The broker writes such names to a file as JSON strings, so this works
         while it is down.

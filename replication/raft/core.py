@@ -225,7 +225,7 @@ class RaftCore:
         self.spare_due: tuple[int, int] | None = None
         """(deadline, index). If that index has not committed by the deadline, the spare gets its entries."""
         self.readers_until_ns = 0
-        """Until this time, clients read from some follower."""
+        """Until this time, clients read from some follower, so the leader tells it of each commit at once."""
         self.first_of_term = 0
         """Index of the no-op entry with which this leader began its term."""
         self.heartbeat_due_ns: int | None = None
@@ -560,7 +560,7 @@ class RaftCore:
         conf_change.truncated(self, index)
 
     def durable_term_written(self) -> int:
-        """Return the term that will be durable once the latest write is synced."""
+        """Return the term as of the latest write, synced or not. `durable_term` will have it after the sync."""
         if not self._pending_writes:
             return self.durable_term
         return self._pending_writes[-1].term
@@ -635,6 +635,7 @@ class RaftCore:
         if isinstance(message, VoteRequest):
             self.send(VoteResponse(self.replica, message.source, self.term, granted=False, pre=message.pre))
         elif isinstance(message, (Append, Heartbeat, SnapshotOffer, Quiesce)):
+            # One type of response serves for all of these, because only its term matters.
             self.send(HeartbeatResponse(self.replica, message.source, self.term, read=0))
 
 

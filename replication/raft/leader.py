@@ -3,20 +3,17 @@
 The leader writes entries to its own disk and sends them to followers in parallel, within each follower's in-flight
 window. An entry of the current term commits once it is durable on a quorum.
 
+Appends carry a rising *sequence* number, which tells stale responses from current ones.
+
 A leadership transfer goes only to a healthy voter, which is told to campaign once it has the leader's whole log.
 
 progress.py has each follower's state and modes. A *probe* is a single append that looks for where the logs match.
-Appends carry a *sequence* number, which tells stale responses from current ones. The *spare* is a follower that
-commits do not need, and that gets its entries in batches (spare.py). A *damaged* replica cannot read part of its
-log. Setting `core.dirty` makes the next `flush` look for something to send.
+The *spare* is a follower that commits do not need, and that gets its entries in batches (spare.py). A *damaged*
+replica cannot read part of its log. A follower in the mode LOST has lost entries that it had acknowledged. One
+that is `asleep` has agreed to go without heartbeats while the group is idle.
 
-Responses up to a follower's `paused_sequence` are stale: they answer appends from before it last fell back to
-probes or a snapshot. A follower's `probed_ns` is the time of its unanswered probe or snapshot offer. It gets no
-further one until that is set to None.
-
-A follower in the mode LOST has lost entries that it had acknowledged. One that is `asleep` has agreed to go
-without heartbeats while the group is idle. The *driver* does the I/O that `core.output` asks for, and
-`core.output.checkpoint` asks it for a new snapshot.
+Setting `core.dirty` makes the next `flush` look for something to send. The *driver* does the I/O that
+`core.output` asks for, and `core.output.checkpoint` asks it for a new snapshot.
 
 Linearizable reads wait in numbered *rounds* (`core.reads`). Heartbeats carry the round's number, and the reads are
 released once a quorum has echoed it. `progress.read` is the last round that a follower has echoed.
@@ -55,7 +52,7 @@ FAR_BEHIND_BYTES = 128 * 1024
 SILENT_BEATS = 2
 """Heartbeat intervals without a response after which the leader no longer counts on a follower for commits."""
 QUORUM_SLOW_PERIODS = 6
-"""Multiple of `slow_ms` after which a silent follower on a live node has failed, and leaves the quorum."""
+"""CheckQuorum counts a silent follower on a live node as active for this many times `slow_ms`."""
 RESEND_BYTES = 2 << 20
 """The resend timeout grows by `resend_ms` for every RESEND_BYTES of an append, since a large one takes longer."""
 
@@ -305,6 +302,7 @@ def _on_accepted(core: RaftCore, now_ns: int, progress: Progress, response: Appe
         return  # no append of this term ends there
     advanced = progress.acknowledged(response.index, now_ns)
     if progress.mode is ReplicationMode.PROBE:
+        # `paused_sequence` numbers the last append that was sent before falling back to probes or a snapshot.
         stale = 0 < response.sequence <= progress.paused_sequence  # 0 is an unprompted report, and never stale
         if not stale or progress.match == core.log.last_index:  # a follower with the whole log needs no probe
             progress.replicate()
@@ -319,7 +317,8 @@ def _on_accepted(core: RaftCore, now_ns: int, progress: Progress, response: Appe
 def _on_rejected(core: RaftCore, progress: Progress, response: AppendResponse) -> None:
     """Move back to where the follower's log may match, or detect that it has lost acknowledged entries."""
     if response.index <= progress.match:  # it rejects an index that it has acknowledged
-        # The loss is known only if the append was sent after that acknowledgement. Otherwise this is stale.
+        # `confirmed_sequence` numbers the last append that was sent before that acknowledgement arrived. If the
+        # follower rejects a later append, it is known to have lost entries. Any other rejection may be stale.
         known = response.sequence > progress.confirmed_sequence
         if known and not response.damaged:
             progress.mark_lost()
@@ -336,6 +335,7 @@ def _on_rejected(core: RaftCore, progress: Progress, response: AppendResponse) -
         may_match = min(may_match, response.index - 1)
     progress.next = max(may_match, progress.match) + 1
     # A damaged follower may be unable to check the probe. An identical probe then waits for the resend timeout.
+    # `probed_ns` is the time of the unanswered probe or snapshot offer, and only None allows another one.
     is_same_probe = progress.next == response.index + 1
     progress.probed_ns = core.now_ns if is_same_probe else None
 
@@ -385,7 +385,15 @@ def _cached_batch(
 def _send_log(
     core: RaftCore, progress: Progress, batches: dict[int, Sequence[Entry] | None], last_index: int
 ) -> None:
-    """Send a follower what its mode and window allow: appends, a probe or a snapshot offer."""
+    """Send a follower what its mode and window allow: appends, a probe or a snapshot offer.
+
+    Entries normally go out at once, from the cache. In three cases, the driver loads them instead, and passes
+    them to `loaded`:
+
+    - They are no longer cached.
+    - The follower is *throttled*: it is a new replica, which copies the log under a rate limit.
+    - The follower is *paced*: it is far behind and nothing waits for it, so its catch-up is background work.
+    """
     settings = core.settings
     now_ns = core.now_ns
     while not progress.loading:
@@ -401,18 +409,18 @@ def _send_log(
             settings.window_messages, settings.window_bytes
         ):
             return
-        # `batch` is what to send: cached entries, or no entries for a mere probe. If it becomes None, the driver
-        # loads the entries, within any rate limit, and passes them to `loaded`.
-        batch: Sequence[Entry] | None = ()
-        if progress.next <= last_index:
-            batch = _cached_batch(core, progress.next, batches) if not _is_throttled(core, progress) else None
-            if progress.is_catching_up and settings.paces_catch_up:
-                _update_lag(core, progress, batch)
-                if progress.is_far_behind and not is_needed(core, progress):
-                    batch = None  # the driver paces the entries that it loads
-        elif not progress.needs_probe:
+        if progress.next > last_index:  # there are no entries to send
+            if progress.needs_probe:
+                _append_to(core, now_ns, progress, entries=())
             return
-        if batch is None:
+        is_throttled = _is_throttled(core, progress)
+        batch = None if is_throttled else _cached_batch(core, progress.next, batches)
+        is_paced = False
+        needs_lag_check = progress.is_catching_up and settings.paces_catch_up
+        if needs_lag_check:
+            _update_lag(core, progress, batch)
+            is_paced = progress.is_far_behind and not is_needed(core, progress)
+        if batch is None or is_paced:  # leave the entries to the driver
             progress.loading = True
             progress.probed_ns = now_ns if progress.mode is ReplicationMode.PROBE else None
             core.output.to_load.append((progress.replica, progress.next))
@@ -423,13 +431,15 @@ def _send_log(
 
 
 def _update_lag(core: RaftCore, progress: Progress, batch: Sequence[Entry] | None) -> None:
-    """Note whether a follower is far behind. `batch` has its next entries, if they are in memory."""
-    if not progress.is_far_behind:
-        progress.behind_since_ns = core.now_ns  # stops advancing once the follower is far behind
-    # It is far behind if it lacks committed entries, and its next entries are large or no longer in memory.
-    is_large = batch is None or payload_bytes_of(batch) >= FAR_BEHIND_BYTES
-    progress.is_far_behind = is_large and progress.next <= core.commit
-    # While probing, its true position is not known yet, so its lag must be checked again.
+    """Note whether a follower is far behind. `batch` has its next entries, or is None if they must be loaded."""
+    was_far_behind = progress.is_far_behind
+    lacks_committed_entries = progress.next <= core.commit
+    lacks_much = batch is None or payload_bytes_of(batch) >= FAR_BEHIND_BYTES
+    progress.is_far_behind = lacks_committed_entries and lacks_much
+    if progress.is_far_behind and not was_far_behind:
+        progress.behind_since_ns = core.now_ns
+    # `_send_log` repeats this check for as long as `is_catching_up` is set. That includes the time of probing,
+    # when the follower's true position is not known yet.
     progress.is_catching_up = progress.is_far_behind or progress.mode is ReplicationMode.PROBE
 
 

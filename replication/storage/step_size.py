@@ -1,8 +1,9 @@
 """Chooses the size of a step of background work from the time that earlier steps took.
 
 A write that arrives during a step waits for it, so the step's size bounds the delay. The disk's bandwidth need not
-be known. A step also waits for clients' writes and for the steps of other nodes on the same disk. So all of them
-shrink their steps until together they fit the *budget*: the delay that background work may add to a write.
+be known. A step also waits for clients' writes and for the steps of other nodes on the same disk. So all nodes on
+that disk shrink their steps until together they fit the *budget*: the delay that background work may add to a
+write.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ BOOST_MAX = 64
 
 
 class StepSize:
-    """Finds the size at which a step takes only the allowed delay longer than the fastest recent step.
+    """Finds the largest size whose step time is at most the fastest recent step's time plus the budget.
 
     The size shrinks by a quarter after a slower step, and otherwise grows by a quarter.
     """

@@ -27,6 +27,11 @@ class SessionDeclaredQueues(MeteredService):
     def status(
         self, name: str, client: str, touch: bool = False, exact: bool = True
     ) -> Promise[QueueStatus | None]:
+        """Return the queue's status, or None if the name is free.
+
+        `touch` restarts the queue's expiry period. Without `exact`, the counts leave out unavailable partitions.
+        """
+
         def localized(status: QueueStatus | None) -> QueueStatus | None:
             if status is None:
                 return None
@@ -92,8 +97,9 @@ class SessionDeclaredQueues(MeteredService):
 
 class SessionReplies(GuardedService):
     def open(self, token: str, deliver: Deliver) -> str:
-        # This call only checks a right: the user must be allowed to publish somewhere in the namespace.
-        self._guard.shared_key("write", "reply address", "reply-to")
+        # The user must be allowed to publish somewhere in the namespace. `shared_key` raises otherwise, and puts
+        # `kind` and `name` in its error message. The key that it returns is not needed.
+        self._guard.shared_key("write", kind="reply address", name="reply-to")
         return self._broker.replies.open(self._guard.names.name, token, deliver)
 
     def close(self, address: str) -> None:

@@ -56,23 +56,24 @@ def save_offsets(state: CoordinatorState, committed: Committed) -> SavedState:
         store = yield from OffsetStore.from_snapshot(positions_snapshot)
         staged_snapshot = yield from staged_steps
         staged = yield from StagedOffsets.from_snapshot(staged_snapshot, store)
-        _, open_transactions, _ = staged_snapshot
-        for producer_id, serial, _ in open_transactions:
+        _log_time_ms, open_transactions, _fences = staged_snapshot
+        for producer_id, serial, _commits in open_transactions:
             if (producer_id, serial) in committed:
                 commit = SettleOffsets(
                     producer_id,
                     serial,
                     committed=True,
-                    until_ms=0,
+                    until_ms=0,  # the copy gets no late requests, so it need not remember the transaction
                     log_time_ms=staged.log_time_ms,
-                    supersedes=True,
+                    supersedes=True,  # as in Kafka, the offset that was sent last wins
                 )
                 staged.settle(commit)
         rows = []
         count = 0
         for name in store.names():
             for topic_id in store.topic_ids(name):
-                # `pending` includes the placeholders for start offsets that have not been looked up yet.
+                # Until the offset at which a group starts in a partition has been looked up, the store has a
+                # negative placeholder for it. `pending=True` saves those placeholders too.
                 stored = stored_offsets(store, name, [topic_id], pending=True)
                 offsets = [(row.partition, row.offset, row.leader_epoch, row.metadata) for row in stored]
                 is_native = not store.expires(name)  # only the offsets of pure Kafka groups expire

@@ -128,9 +128,10 @@ class ExchangeAdmin(BrokerService):
     def configure_fanout(
         self, namespace: str, name: str, queue: str, create: bool, attributes: Mapping[str, str | None]
     ) -> Promise[None]:
-        """Set the SNS attributes of a fanout exchange's binding to `queue`.
+        """Set SNS attributes on the binding between the fanout exchange `name` and `queue`.
 
-        If `queue` is "", set those of the exchange itself. Fails like `bind`.
+        If `queue` is "", set them on the exchange itself. With `create`, create the binding or exchange with these
+        attributes, and leave an existing one unchanged. Fails like `bind`.
         """
         check_short_text("exchange name", name)
 
@@ -138,6 +139,7 @@ class ExchangeAdmin(BrokerService):
             exchanges = self._definitions.exchanges
             exchanges.attributes.merged((host, name, queue), attributes)  # raises if they are too large
             if queue:
+                # No connection has the id "", so this refuses every exclusive queue.
                 self._check_owner(BindingInfo(source=name, destination=queue), client="")
             return ConfigureFanout(host, name, queue, create, dict(attributes), log_time_ms=0)
 
@@ -166,7 +168,10 @@ class ExchangeAdmin(BrokerService):
     def find_bindings(
         self, namespace: str, source: str | None, to: str, destination: str | None
     ) -> Iterator[BindingInfo]:
-        """Yield bindings from this node's catalogue. None stands for any source or destination."""
+        """Yield bindings from this node's catalogue. None stands for any source or destination.
+
+        `to` says whether `destination` is a "queue" or an "exchange". It is ignored if `destination` is None.
+        """
         host = self._definitions.hosts.name_of(namespace)
         bindings = self._definitions.exchanges.bindings
         if destination is None:

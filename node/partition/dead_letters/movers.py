@@ -135,7 +135,10 @@ class Movers:
     def _has_unmeasured(self) -> bool:
         """Return whether some of the queue's records have no recorded size."""
         shared = self._state.shared.get(QUEUE_SUBSCRIPTION)
-        return shared is not None and shared.window.attributes.sizes.records < self._state.backlog_records()
+        if shared is None:
+            return False
+        measured_records = shared.window.attributes.sizes.records
+        return measured_records < self._state.backlog_records()
 
     def _backfill_sizes(self, *, wanted: bool) -> None:
         """Stop any running size backfill, and start a new one if it is `wanted` and this replica leads."""
@@ -159,7 +162,7 @@ class Movers:
             self._redrive.set_term(self._term)
 
     def _poll_exchange(self) -> None:
-        """Start or wake the mover for a dead-letter exchange.
+        """Start or wake the dead-letter exchange's mover, and start the queue mover if a former target needs it.
 
         This depends on the replicated state, because routed batches must be sent even after the settings change.
         """
@@ -167,7 +170,8 @@ class Movers:
         if not outbox.records:
             return
         # `former` is the previous dead-letter queue, if the setting changed while a batch was on its way there.
-        # To avoid a duplicate, that batch must go to the same queue. The mover reads its name from the outbox.
+        # To avoid a duplicate, that batch must go to the same queue. That is the job of the dead-letter queue's
+        # mover, which needs no `target` here because it reads the name from the outbox.
         if outbox.former and self._dead_letters is None:
             self._start_dead_letters(target="")
         if self._exchange is not None:

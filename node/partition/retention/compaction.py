@@ -57,7 +57,7 @@ CHUNK_BYTES = 256 * 1024
 WORK_PERCENT = 25
 """Percentage of time that a compaction pass works; it sleeps for the rest."""
 BEHIND_RECORDS = 100_000
-"""Uncompacted records from which a pass works for BEHIND_WORK_PERCENT of the time."""
+"""With at least this many uncompacted records, a pass works for BEHIND_WORK_PERCENT of the time."""
 BEHIND_WORK_PERCENT = 50
 DIRTY_PERCENT = 30
 """Percentage of uncompacted records in a partition that triggers a compaction pass."""
@@ -361,20 +361,21 @@ class LogCleaner:
         skipped = 0  # the ranges that the gap limit has kept from being removed
         while (chunk := await self._read(term, offset, until)) is not None:
             offset = chunk.end
+            # Nothing supersedes the last record, but it may be an expired tombstone, so exempt it from expiry.
             swept = await self._run_throttled(offset_map.sweep, chunk, until, min(expired_before, last_offset))
             tombstones += swept.tombstones
             # Remove an aborted batch only if all of it lies before both the last record and `until`.
             aborted = [(low, high) for low, high in chunk.aborted if high < min(last_offset, until)]
             obsolete = normalize((*swept.removable, *aborted))
-            removable = self._within_gap_limit(obsolete, chunk.kept)
-            skipped += len(obsolete) - len(removable)
-            if removable:
-                _, highest = removable[-1]
+            to_remove = self._within_gap_limit(obsolete, chunk.kept)
+            skipped += len(obsolete) - len(to_remove)
+            if to_remove:
+                _, highest = to_remove[-1]
                 assert highest < until, "a pass must not remove a record beyond its offset map"
                 if self._features() >= LEVEL_7:
-                    command = retention.compact(pack_ranges(removable), _LIFT_GAP_LIMIT)
+                    command = retention.compact(pack_ranges(to_remove), _LIFT_GAP_LIMIT)
                 else:
-                    command = retention.compact(pack_ranges(removable))
+                    command = retention.compact(pack_ranges(to_remove))
                 await self._submit(term, pass_settings, command)
         if skipped:
             _logger.warning("too many gaps to compact all", partition=self._name, gaps=state.compaction.gaps)
@@ -408,8 +409,9 @@ class LogCleaner:
         rest_bytes = sum(size for _, size in sizes) + uncompacted_bytes
         for end, size_bytes in sizes:
             rest_bytes -= size_bytes
-            if rest_bytes >= limit_bytes:
-                start_offset = min(end, until)
+            if rest_bytes < limit_bytes:
+                break
+            start_offset = min(end, until)
         for step in trim_steps(state, start_offset):
             if self._settings == pass_settings:
                 await self._submit(term, pass_settings, retention.trim(step))

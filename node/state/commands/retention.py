@@ -2,7 +2,8 @@
 
 The leader chooses what to remove (node/partition/retention/). Every replica enforces two rules:
 
-- A trim stops at the first record that still waits to be moved to a dead-letter queue.
+- `state.trim` stops at the first record that still waits to be moved to a dead-letter queue. To get past such
+  records, `trim_dead_letters` first gives up on moving them.
 - With tiered storage, records leave the local disks only if the *archive*, an object store, has them without a
   gap. `state.tier` lists the *spans*, the offset ranges that the archive has.
 
@@ -28,7 +29,7 @@ def trim(state: State, _: int, log_time_ms: int, offset: int, /) -> None:
 
 @command(71, since=5, cost=ENTRY_RANGES_MAX)
 def trim_dead_letters(state: State, _: int, log_time_ms: int, offset: int, lost: int, /) -> None:
-    """Drop the pending dead letters below offset `lost`, which blocked retention, then trim to `offset`."""
+    """Drop pending dead letters that block retention, then trim. `lost` is the offset below which to drop them."""
     for subscribed in state.topic_subscriptions.values():
         subscribed.drop_dead_letters(lost)
     state.trim(offset)
