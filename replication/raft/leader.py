@@ -432,12 +432,11 @@ def _send_log(
 
 def _update_lag(core: RaftCore, progress: Progress, batch: Sequence[Entry] | None) -> None:
     """Note whether a follower is far behind. `batch` has its next entries, or is None if they must be loaded."""
-    was_far_behind = progress.is_far_behind
+    if not progress.is_far_behind:
+        progress.behind_since_ns = core.now_ns  # this may be the check that first finds it far behind
     lacks_committed_entries = progress.next <= core.commit
     lacks_much = batch is None or payload_bytes_of(batch) >= FAR_BEHIND_BYTES
     progress.is_far_behind = lacks_committed_entries and lacks_much
-    if progress.is_far_behind and not was_far_behind:
-        progress.behind_since_ns = core.now_ns
     # `_send_log` repeats this check for as long as `is_catching_up` is set. That includes the time of probing,
     # when the follower's true position is not known yet.
     progress.is_catching_up = progress.is_far_behind or progress.mode is ReplicationMode.PROBE
