@@ -11,7 +11,9 @@ class RequestMove(Reassign, frozen=True):
     """An administrator's reassignment. Rebalancing does not undo it. It can be cancelled until it completes."""
 
     replicas: int
-    """The number of replicas that the administrator named, or 0 to cancel the move in progress."""
+    """How many nodes the administrator listed, or 0 to cancel the move in progress."""
+    # The nodes themselves are in the inherited `places`, which a cancellation ignores. The count is kept as the
+    # assignment's `requested`, which marks the placement as the administrator's.
 
 
 @command(CATALOGUE, 432, since=9)

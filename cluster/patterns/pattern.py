@@ -88,8 +88,10 @@ class Pattern:
             return ""
         runs = [""]  # of consecutive literal characters
         for part in first_branch.parts:
+            # An atom's text includes its flags, as in "(?i:a)", so a case-insensitive letter is not a literal.
             is_literal = part.kind == "atom" and _LITERAL.fullmatch(part.text)
-            if is_literal and not part.text.endswith("\0"):
+            # A NUL character (not the regex escape) also ends a run. That is safe: a shorter run is required too.
+            if is_literal and not part.text.endswith("\x00"):
                 runs[-1] += part.text[-1]  # without the backslash of an escape
             else:
                 runs.append("")

@@ -218,18 +218,20 @@ class _Call:
             # A long poll ends with the first answer. Without a wait, every partition answers at once.
             answered = first if wait_ms else all_of(probes.values())
             await answered.wait()
-            await trio.lowlevel.checkpoint()  # the other partitions answer in the same turn
-            available = []
+            await trio.lowlevel.checkpoint()  # let the partitions that the same event woke answer too
+            with_records = []
             for key, probe in probes.items():
                 if probe.error is not None:
                     self._fail(key, probe.error)
                 elif probe.value is not None and probe.value.available:
-                    available.append((key, max(1, probe.value.ready)))
+                    # The flag promises at least one record, even if the separately reported count is 0.
+                    ready_count = max(1, probe.value.ready)
+                    with_records.append((key, ready_count))
         finally:
             for probe in probes.values():
                 probe.abandon()
-        self._request.session.env.random.shuffle(available)
-        return available
+        self._request.session.env.random.shuffle(with_records)
+        return with_records
 
     async def _lease(self, partitions: dict[Key, SharePartition], counts: dict[Key, int], wait_ms: int) -> None:
         """Lease up to `counts[key]` records from each partition.

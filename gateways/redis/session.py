@@ -226,9 +226,7 @@ class Session(PipelinedSession[Parsed, Request]):
             self._parse(bytes(data))
             if self.repeat is not None and len(self._waiting) == 1 and self._start_repeat(self.repeat):
                 return
-        # Keep the input unparsed if earlier input still is, or if enough parsed commands are waiting. The base
-        # class's `_is_input_full` tells the latter. This class's override decides when to stop reading.
-        elif self._unparsed or super()._is_input_full():
+        elif self._unparsed or self._is_parsing_stopped():  # new input must not overtake unparsed input
             self._unparsed.append(bytes(data))
             self._count_unparsed(len(data))
         else:
@@ -276,8 +274,8 @@ class Session(PipelinedSession[Parsed, Request]):
             self._dispatching = False
         if self._unread_output_bytes:
             self._count_unread_output()
-        # Parse more of the input that was read ahead, unless enough parsed commands are waiting.
-        if self._unparsed and not self._is_parsing and not super()._is_input_full():
+        # Parse more of the input that was read ahead.
+        if self._unparsed and not self._is_parsing and not self._is_parsing_stopped():
             self._is_parsing = True
             self.node.tasks.spawn("redis input", self._parse_next)
         is_idle = not (running or waiting or self._unparsed)
@@ -360,7 +358,10 @@ class Session(PipelinedSession[Parsed, Request]):
         return True
 
     def answer_repeat(self, reply: bytes | Promise[Reply]) -> None:
-        """Send the reply to a command that `repeat` has started."""
+        """Send the reply to a command that `repeat` has started.
+
+        A `bytes` reply is the new entry's ID, which has yet to be encoded as a bulk string.
+        """
         if self.closing:
             return
         has_nothing_else_to_do = self._is_undisturbed and not self.deferred and not self.reading_paused
@@ -396,7 +397,7 @@ class Session(PipelinedSession[Parsed, Request]):
             self.send_part(encode(reply, self.protocol))
 
     def send_part(self, data: bytes) -> None:
-        """Send the beginning of the running command's reply. The caller must bound the output."""
+        """Send encoded bytes now, after any held-back +QUEUED replies. The caller must bound the output."""
         if self.queued_unsent:
             self.send_queued(self.queued_unsent)
         if not (self.closing or self._client_left):
@@ -514,14 +515,15 @@ class Session(PipelinedSession[Parsed, Request]):
         self._unparsed.clear()
         self._count_unparsed(-self._unparsed_bytes)
 
+    # Parsing stops at the base class's limit on held commands. This is an alias, since a wrapper would add a call.
+    _is_parsing_stopped = PipelinedSession[Parsed, Request]._is_input_full
+
     def _is_input_full(self) -> bool:
         """Return whether to stop reading.
 
-        The base class's limit only stops parsing. Input is then read ahead into `_unparsed`, within the node's
-        budget.
+        Once parsing has stopped, input is still read ahead into `_unparsed`, within the node's budget.
         """
-        is_parsing_stopped = super()._is_input_full()
-        if not is_parsing_stopped and not self._unparsed:
+        if not self._is_parsing_stopped() and not self._unparsed:
             return False
         budget = self.node.pressure.input
         size_bytes = budget.unparsed_bytes
@@ -575,8 +577,8 @@ class Session(PipelinedSession[Parsed, Request]):
             if self.repeat is not None:
                 self._is_pipelining = True
             return False
-        # If this command has to wait for the running ones, the flag stays set, so that it is not checked again
-        # before they have all finished. The flag is cleared below if it starts, or if its quota pauses it.
+        # Assume that this command must wait for the running ones, so it is not checked again until all have
+        # finished. The two exits marked "waits" rely on that. The flag has no effect while nothing is running.
         self._waits_for_running = True
         self.repeat = None
         self._awaited_pause = None
@@ -590,11 +592,11 @@ class Session(PipelinedSession[Parsed, Request]):
                 self._waits_for_running = False  # try again after the pause, even if commands still run
                 return False
             if running_count and not self._overlap.admits(request, running_count, len(self._waiting) - 1):
-                return False
+                return False  # waits
             self._admit(command, request)
         except RedisError as error:
             if self._running:
-                return False  # the command is checked again once the earlier ones have finished
+                return False  # waits, and is checked again once the earlier ones have finished
             self._refuse(request, error)
             return True
         self._waits_for_running = False

@@ -56,7 +56,7 @@ class SettingsBarrier:
         self._waiting = change if change.ready and self._is_behind() else None
         if self._waiting is None:
             return change
-        self._context.tasks.spawn("heeding", self._wait, change, group, on_ready)
+        self._context.tasks.spawn("wait for catalogue", self._wait, change, group, on_ready)
         return replace(change, ready=False)
 
     def close(self) -> None:
@@ -93,6 +93,7 @@ def configure_commands(
     settings = topic.settings
     outbox = state.outbox
     version = context.catalogue_version()
+    # The command that sets the dead-letter target also records the catalogue version of all these settings.
     if not isinstance(settings, QueueSettings) or version < outbox.target.version:
         return []
     has_dead_letter_queue = has_dead_letter_target(settings)

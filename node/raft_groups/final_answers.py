@@ -21,11 +21,15 @@ LASTING_REASONS = ("backlog", "specials", "dead-letters", "restore")
 
 
 def is_final(error: Exception) -> bool:
-    """Return whether a client may give up on `error`, and a newer leader might not have raised it."""
+    """Return whether both of these hold:
+
+    - A client may give up on `error`.
+    - It depends on the partition's state, so a newer leader might not have raised it.
+    """
     if isinstance(error, Overloaded):
         return error.reason in LASTING_REASONS
     if not isinstance(error, PlaitError) or isinstance(error, Closed | InternalError | StorageDamaged):
-        return False
+        return False  # these report this node's own condition, not a decision made from the partition's state
     # LimitReached may be retriable, but a client may still give up on it.
     return not error.retriable or isinstance(error, LimitReached)
 

@@ -97,8 +97,11 @@ class SharedBatch(Protocol):
     header: BatchHeader
     sent_ns: int
 
-    def copies_for(self, accumulator: Accumulator) -> list[WaitingMessage]: ...
-    def on_stored(self, accumulator: Accumulator) -> bool: ...
+    def copies_for(self, accumulator: Accumulator) -> list[WaitingMessage]:
+        """Return a queue's own copies of the messages. Every call for that queue returns the same copies."""
+
+    def on_stored(self, accumulator: Accumulator) -> bool:
+        """Report that a queue has stored the batch. Return False if it has taken copies, and must answer those."""
 
 
 class _Sent(Struct, eq=False):
@@ -285,9 +288,12 @@ class Accumulator(Actor):
                 self._has_failed = False
             for message in sent.messages:
                 message.resolve(1)
-        else:
+        elif isinstance(error, PlaitError) and not error.unknown and not isinstance(error, NotFound):
+            # The leader has definitely refused the batch. It stays in `_sent` for `_take_back_refused`.
             self._has_failed = True
-            self._end_unless_refused(sent, error)
+        else:  # this includes a batch stored as dead letters, whose publishers are told that it was refused
+            self._has_failed = True
+            self._end_without_retry(sent, error)
         if self._has_failed:
             self._take_back_refused()
         if self._parts or self._waiting:
@@ -296,15 +302,13 @@ class Accumulator(Actor):
         else:
             self._busy = False
 
-    def _end_unless_refused(self, sent: _Sent, error: Exception | None) -> None:
-        """Answer the messages of a failed batch that must not be sent again.
+    def _end_without_retry(self, sent: _Sent, error: Exception | None) -> None:
+        """Answer the messages of a batch that must not be sent again. There are three cases:
 
-        That is so if its outcome is unknown, its queue was deleted, or it was stored as dead letters. A batch that
-        the leader has definitely refused is left to `_take_back_refused`.
+        - Its outcome is unknown: they get `error`.
+        - Its queue was deleted (NotFound): they count as stored in 0 queues.
+        - It was stored as dead letters (`error` is None): they get the full queue's earlier refusal.
         """
-        was_refused = isinstance(error, PlaitError) and not error.unknown and not isinstance(error, NotFound)
-        if was_refused:
-            return
         self._sent.remove(sent)
         final = error or self._dead_letter_error
         assert final is not None, "the batch has failed, or was stored as dead letters"
@@ -413,9 +417,10 @@ class Accumulator(Actor):
         # Impatient messages in this batch get "outcome unknown". Those that wait, or are in a batch that was
         # refused, are certainly not stored, and get `error`.
         unsent = self._take_parts(lambda message: message.flow is None) + self._take_impatient(waited_ms=0)
-        for refused in self._sent:
-            if refused.pending.promise.done:
-                unsent += [message for message in refused.messages if message.flow is None]
+        for other in self._sent:
+            is_refused = other.pending.promise.done  # any other result removes a batch from `_sent`
+            if is_refused:
+                unsent += [message for message in other.messages if message.flow is None]
         _reject(
             [message for message in messages if message.flow is None], unknown_outcome_error(self._partition_name)
         )
@@ -505,7 +510,11 @@ def _fits_no_better(refused: WaitingMessage, message: WaitingMessage) -> bool:
 
 
 def _part_may_fit(error: Exception, could_not_wait: bool) -> bool:
-    """Return whether a batch was certainly not stored, for a reason that may not apply to all its records."""
+    """Return whether a batch was certainly not stored, for a reason that may not apply to all its records.
+
+    `could_not_wait` means that the batch was sent with a wait of 0. A full queue then refuses all of it at once,
+    even if it has room for a part.
+    """
     if isinstance(error, Overloaded):
         return could_not_wait or error.reason in ("backlog", "specials")  # "specials": too many delivery options
     return isinstance(error, BadRequest | BatchInvalid)

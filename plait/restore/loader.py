@@ -102,8 +102,9 @@ class Loader:
         """
         assert self._scope != "single", "the others belong to other restores"
         continued = self.continued(loading)
+        is_standby = self._scope == "standby"  # `DropTopic` calls a standby a follower, which is unrelated to Raft
         drops = [
-            DropTopic(name, source, by_follower=self._scope == "standby")
+            DropTopic(name, source, by_follower=is_standby)
             for name, source in loading.items()
             if name not in continued or name in misfits
         ]
@@ -159,9 +160,9 @@ class Loader:
 
     async def put_messages(self, sections: Sequence[Section]) -> None:
         """Import partitions whose queues and topics are loading."""
-        # *Tiered* records stay in the archive, and the restored partitions only refer to them. The archiver
-        # deletes them only if it finds no topic loading after their checkpoint has expired. The topics are loading
-        # by now, so if the checkpoint has not expired yet, its records are safe.
+        # *Tiered* records stay in the archive, and the restored partitions only refer to them. Once their
+        # checkpoint has expired, the archiver deletes them, unless a topic is loading. The topics are loading by
+        # now, so if the checkpoint has not expired yet, its records are safe.
         if await self._backup.has_lost_tiers(sections):
             raise Damaged("the checkpoint has expired")
         with Progress("messages", sum(section.size_bytes for section in sections), "bytes") as progress:
@@ -223,8 +224,9 @@ async def advance(cluster: Cluster, step: Literal["loaded", "resumed", "unmarked
     only to show that a restore is in progress.
     """
     names = list(names)
-    for start in range(0, len(names), RANGES_MAX):
-        await cluster.run(AdvanceRestore(step, names[start : start + RANGES_MAX]))
+    names_per_request = RANGES_MAX  # the protocol has one limit for lists of ranges and of names
+    for start in range(0, len(names), names_per_request):
+        await cluster.run(AdvanceRestore(step, names[start : start + names_per_request]))
 
 
 async def for_each_section(sections: Sequence[Section], work: Callable[[Section], Awaitable[None]]) -> None:

@@ -54,14 +54,16 @@ class Merge:
         """Stage the messages, unless an earlier run has, and move them. Return the queue's name in the backup."""
         restore = self._restore
         queue = self._saved_queue(backup)
-        restore.resumed = self.staging in restore.existing_topics  # this run continues an earlier one
-        if restore.resumed and self.staging not in restore.target.loading:  # an earlier run has filled it
+        is_rerun = self.staging in restore.existing_topics
+        restore.resumed = is_rerun  # for the command's report
+        if is_rerun and self.staging not in restore.target.loading:  # an earlier run has filled it
             await self._check_staged(backup)
         else:
             await self._stage(backup, queue)
         restore.has_written = True
         await self._move()
-        await advance(restore.cluster, step="resumed", names=[self.staging])  # resumes the queue's paused expiry
+        # `_stage` paused the staging queue's expiry. This step unpauses it, on a first run as on a rerun.
+        await advance(restore.cluster, step="resumed", names=[self.staging])
         return queue.name
 
     def _saved_queue(self, backup: Backup) -> QueueEntry:
@@ -77,7 +79,7 @@ class Merge:
     async def _stage(self, backup: Backup, queue: QueueEntry) -> None:
         restore = self._restore
         names = {queue.name: self.staging}
-        loader = Loader(restore.cluster, backup, "single", names)
+        loader = Loader(restore.cluster, backup, scope="single", names=names)
         if not any(section.messages for section in loader.sections):
             raise NotFound(
                 f"{queue.name!r} was empty at {backup.manifest.started}; "

@@ -20,8 +20,9 @@ def meanings(name: str, definitions: Iterable[Entry]) -> list[str]:
     """Return the stored names that an operator's `name` may mean, the likeliest first.
 
     A stored name is NAMESPACE.NAME, and each AMQP virtual host has a namespace. The operator may write
-    VIRTUAL_HOST.NAME instead, because the namespace of a deleted virtual host can no longer be looked up. The
-    result has the longest matching virtual host first, and the unchanged name last.
+    VIRTUAL_HOST.NAME instead, because the operator cannot look up a deleted virtual host's namespace, whereas
+    `definitions` still has it. The result has the longest matching virtual host first, and the unchanged
+    name last.
 
     For example, if the virtual host "eu/shop" has the namespace "eu-shop", then "eu/shop.orders" gives
     ["eu-shop.orders", "eu/shop.orders"].
@@ -29,7 +30,8 @@ def meanings(name: str, definitions: Iterable[Entry]) -> list[str]:
     namespaces = {}  # by virtual host
     for entry in definitions:
         if isinstance(entry, NamespaceEntry) and entry.name:
-            # `given_name` is the name by which AMQP clients know the virtual host.
+            # `entry.host` is the virtual host's key in the cluster's metadata, such as "shop". If AMQP clients
+            # know it by a name of their own, such as "My Shop", that is in the optional field `given_name`.
             host = (entry.fields or {}).get("given_name", entry.host)
             if name.startswith(f"{host}."):
                 namespaces[host] = entry.name

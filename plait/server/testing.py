@@ -109,12 +109,13 @@ class Testing:
 
     def serve(self, routes: HttpRoutes, listeners: list[Listener], ready: Ready) -> None:
         routes.testing = TestingApi(self.controls, listeners).routes()
+        # A restart needs these two, and can be requested only through the routes above.
         self._routes = routes
         self._addresses = ready.addresses
 
     def _restart(self) -> None:
         self._health.stage = STOPPING
-        self._routes.broker = None
+        self._routes.broker = None  # the HTTP API refuses requests from now until the restart
         remove_ready_file(self._settings)
         self._tasks.spawn("restart", self._replace_process)
 
@@ -123,10 +124,10 @@ class Testing:
         await trio.sleep(RESPONSE_S)
         flags = [f"--{name.replace('_', '-')}={address}" for name, address in self._addresses.items() if address]
         if self._settings.native.endswith(":0") and not self._settings.peer:
-            # The native address was configured with port 0 (any free port), and `flags` now names the port that it
-            # got. The peer port would then default to that port + 1, which may be taken. So ask for any free peer
-            # port, by reusing the configured address with its ":0".
-            flags.append(f"--peer={self._settings.native}")
+            # `flags` now fixes the native port, which was 0 (any free port). The peer port would then default to
+            # that port + 1, which may be taken. So ask for any free peer port.
+            host = self._settings.native.removesuffix(":0")
+            flags.append(f"--peer={host}:0")
         self._marker.write_bytes(msgspec.msgpack.encode(self.controls.journal))
         os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:], *flags])
 

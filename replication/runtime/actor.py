@@ -108,7 +108,7 @@ class Host:
     ) -> None:
         self.clock = clock
         self._turn = turn or Turn()
-        self._idle = False  # True if nothing is going to run the ready actors, so `schedule` must arrange that
+        self._idle = False  # True while the host waits for work, so that `schedule` must wake it
         self._wake_ns: int | None = None  # when the waiting task wakes by itself
         self._timer: trio.CancelScope | None = None
         self._on_failure = on_failure
@@ -174,7 +174,7 @@ class Host:
                     self._run_ready()
                 await self._wait_for_work()
         finally:
-            self._idle = False
+            self._idle = False  # the host has stopped, so `schedule` must not start any more actors
             self._timer = None
 
     def _run_ready(self) -> None:
@@ -249,7 +249,7 @@ class ActorTasks:
         try:
             await run(*args)
         except Exception as error:  # one actor's failure must not stop the others
-            if self._actor.stopped:
+            if self._actor.stopped:  # a stopped actor's task has failed, so there is no actor left to fail
                 _logger.warning("a task of what has ended failed", actor=self._actor.name, exc_info=error)
             else:
                 self._actor.host.report_failure(self._actor, error)

@@ -32,6 +32,7 @@ class Names(Struct):
 
 
 async def whoami(call: Call) -> Json:
+    # `call.around` holds this node's broker and listeners. `call.cluster` is a session with the caller's rights.
     access = call.around.broker.access
     user = access.catalogue.definitions.users.get(call.user) if access.enforced() else None
     # While authentication is off, every client is an administrator.
@@ -52,7 +53,7 @@ async def without_permissions(call: Call) -> object:
 
 
 async def describe(call: Call, name: str) -> Json:
-    if _is_unchecked(call, name):
+    if _is_caller_without_auth(call, name):
         return await whoami(call) | {"limits": {}}
     return row(await _find(call, name))
 
@@ -84,7 +85,7 @@ async def _find(call: Call, name: str) -> UserPermissions:
     return first_or_404([user for user in await find_all(call) if user.name == name])
 
 
-def _is_unchecked(call: Call, user: str) -> bool:
+def _is_caller_without_auth(call: Call, user: str) -> bool:
     """Return whether `user` is the caller's own name while authentication is off.
 
     The API pretends that this user exists and has every right, because setup scripts grant rights to guest.
@@ -121,7 +122,7 @@ async def permissions_of_user(call: Call, name: str) -> object:
 
 
 async def describe_permission(call: Call, vhost: str, user: str) -> Json:
-    if _is_unchecked(call, user) and await call.find_host(vhost):
+    if _is_caller_without_auth(call, user) and await call.find_host(vhost):
         return {"user": user, "vhost": vhost} | dict.fromkeys(accounts.RIGHTS, ".*")
     return first_or_404(permission_rows(call, [await _find(call, user)], vhost))
 
@@ -129,7 +130,7 @@ async def describe_permission(call: Call, vhost: str, user: str) -> Json:
 async def put_permission(call: Call, vhost: str, user: str) -> Status:
     call.require_administrator()
     call.body(Expressions)  # all three are required
-    if _is_unchecked(call, user) and await call.find_host(vhost):
+    if _is_caller_without_auth(call, user) and await call.find_host(vhost):
         return stored(created=False)
     with suppress(NotFound):  # a missing user, like a missing virtual host, leads to the error below
         await call.cluster.topology.refresh().wait()
@@ -142,8 +143,9 @@ async def put_permission(call: Call, vhost: str, user: str) -> Status:
 
 async def delete_permission(call: Call, vhost: str, user: str) -> None:
     await describe_permission(call, vhost, user)  # raises 404 if there is nothing to delete
-    if _is_unchecked(call, user):
+    if _is_caller_without_auth(call, user):
         raise BadRequest("authentication is off, so every client may do everything; turn it on to revoke rights")
     host = await call.host(vhost)
-    in_namespace = Grant(host.namespace, (), (), ())  # with `everything`, it need not list any patterns
+    # Revoke all of the user's rights in the namespace. The grant only names the namespace, so it has no patterns.
+    in_namespace = Grant(host.namespace, (), (), ())
     await call.cluster.permissions.revoke(user, in_namespace, everything=True).wait()

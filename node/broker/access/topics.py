@@ -42,8 +42,9 @@ class SessionAdmin(GuardedService):
     def create(
         self, kind: str, name: str, settings: dict[str, Any], right: Right = "any", is_local: bool = False
     ) -> Promise[TopicInfo]:
-        """Create a topic or queue. Declaring one that exists changes nothing, so any right on it is enough.
+        """Create a topic or queue. Declaring one that exists changes nothing, so by default any right is enough.
 
+        Kafka's requests to create a topic pass `right="create"`, which is then required even if the topic exists.
         `is_local` asks for its leader to be on this host.
         """
         guard = self._guard
@@ -299,7 +300,7 @@ class SessionSubscriptions(GuardedService):
     def fetch(
         self, topic: str, fetch: FetchFrom, record_filter: Filter, offset: int, max_bytes: int, wait_ms: int
     ) -> Promise[Fetched]:
-        """Filter the records that `fetch` reads from `topic` through this session."""
+        """Read records with the given callback, which fetches from `topic` in this session, and filter them."""
         self._guard.key("read", topic)  # only checks the right
         return self._broker.subscriptions.fetch(fetch, record_filter, offset, max_bytes, wait_ms)
 
@@ -336,7 +337,7 @@ def _exchange_key(guard: Guard, source: str, settings: dict[str, Any]) -> str | 
     """Return the key of the dead-letter exchange on which the user needs write permission, as in RabbitMQ.
 
     That is the exchange that `settings` set for the queue `source`. If they set only the routing key, it is the
-    queue's current exchange. If they set neither, the result is None.
+    queue's current exchange, or the default exchange if it has none. If they set neither, the result is None.
     """
     if settings.get("dead_letter_exchange") is None and "dead_letter_routing_key" not in settings:
         return None

@@ -108,7 +108,10 @@ class Previews(BrokerService):
         self, topic: Topic, declared: Settings, policies: Policies, shared: SharedSettings
     ) -> list[Change]:
         """Return the one change of a topic's effective settings under `policies` and `shared`, or else []."""
-        overlay = with_defaults(declared, policies.overlay(topic.name, declared), shared.to_snapshot())
+        # An overlay holds the settings in effect once policies, and then the cluster's defaults, are applied to
+        # the declared ones. It is None if nothing applies.
+        policy_overlay = policies.overlay(topic.name, declared)
+        overlay = with_defaults(declared, policy_overlay, shared.to_snapshot())
         old = with_limits(topic.settings, self._catalogue.shared_settings)
         new = with_limits(overlay.effective if overlay else declared, shared)
         return [] if old is new or old == new else [Change(topic, old, new)]
@@ -121,7 +124,9 @@ class Previews(BrokerService):
         with suppress(PlaitError):  # on an error, the last statement reports the topic as unavailable
             check_features(LEVEL_8, self._catalogue.features)
             request = ForecastRpc(settings_to_store(new or old))
-            counts = await self._ask_available(topic, request, needed=len(topic.groups))  # all must answer
+            partition_count = len(topic.groups)  # one Raft group per partition
+            # A partial count would mislead, so this raises unless every partition answers.
+            counts = await self._ask_available(topic, request, needed=partition_count)
             stored = sum(forecast["stored"] for forecast in counts.values())
             removed = sum(forecast["removed"] for forecast in counts.values())
             is_estimate = any(forecast["estimated"] for forecast in counts.values())

@@ -74,10 +74,10 @@ class Authenticator(BrokerService):
         self._hashing_lock = trio.Lock()
         self._passwords = PlainPasswords(context)
         self._barrier_lock = trio.Lock()
-        self._arrivals = 0
-        """Numbers the calls of `catch_up`: 1, 2, 3 and so on."""
-        self._answered_arrivals = 0
-        """The calls of `catch_up` up to this number share the result of the latest attempt to catch up."""
+        self._last_ticket = 0
+        """Each call of `catch_up` takes the next ticket: 1, 2, 3 and so on."""
+        self._last_answered_ticket = 0
+        """The calls of `catch_up` up to this ticket share the result of the latest attempt to catch up."""
         self._is_current = False
         """Whether that attempt succeeded."""
 
@@ -164,11 +164,13 @@ class Authenticator(BrokerService):
         Logins that arrive together share one *read barrier*, the request that brings this node's metadata up to
         date. They return one at a time, so other clients run in between.
         """
-        self._arrivals += 1
-        arrival = self._arrivals
+        # Each call takes a numbered ticket. One attempt answers all tickets up to `_last_answered_ticket`, and
+        # leaves its result in `_is_current`.
+        self._last_ticket += 1
+        ticket = self._last_ticket
         async with self._barrier_lock:
-            if self._answered_arrivals < arrival:
-                arrivals_before_barrier = self._arrivals
+            if self._last_answered_ticket < ticket:  # no earlier attempt has answered this call
+                last_ticket_before_barrier = self._last_ticket
                 is_current = False
                 with trio.move_on_after(CATCH_UP_S), suppress(PlaitError):
                     may_be_behind = not self._metadata.has_confirmed_changes()
@@ -177,7 +179,7 @@ class Authenticator(BrokerService):
                     is_current = True
                 # Success covers the logins that arrived before the barrier began. A failure covers all that
                 # are waiting, so that none of them waits for a second timeout.
-                self._answered_arrivals = arrivals_before_barrier if is_current else self._arrivals
+                self._last_answered_ticket = last_ticket_before_barrier if is_current else self._last_ticket
                 self._is_current = is_current
             return self._is_current
 
@@ -344,7 +346,7 @@ class Login:
             with suppress(LimitReached):
                 if await self._try_password(user, password, why=why_refused):
                     return
-            raise self._refusal(why_refused)
+            raise self._refusal(why_refused)  # only builds the error, whereas `refuse` also logs it
 
     async def check_token(self, text: str) -> None:
         """Log in with a token, or renew one for the same user. Raises AuthenticationFailed or Unavailable."""
@@ -354,7 +356,7 @@ class Login:
         await self._catch_up()
         why_refused = await self._try_token(text)
         if why_refused:
-            raise self.refuse(why_refused, self.principal.user)
+            raise self.refuse(why_refused, self.principal.user)  # also logs the failure
 
     async def check_certificate(self, names: tuple[str, ...]) -> None:
         """Log in as the first of a certificate's names that is a user.
@@ -378,6 +380,7 @@ class Login:
         return True
 
     def refuse_certificate(self, names: tuple[str, ...]) -> PlaitError:
+        # Several names are spellings of one subject. The last is the current one, as Kafka writes it.
         user = names[-1]
         return self.refuse(f"the client certificate names user {user!r:.300}, who does not exist", user)
 

@@ -76,7 +76,8 @@ class TemporarySender(BrokerService):
     async def _send(self, queue: str, waiting: deque[WaitingMessage]) -> None:
         """Deliver a queue's waiting messages directly, and pass the rest to its accumulator."""
         node = node_of_queue(queue)
-        # A temporary queue is added to the cluster's metadata (the catalogue) only after a delay.
+        # Adding a temporary queue to the cluster's metadata (the catalogue) is *deferred* for a while. So a queue
+        # that the catalogue lacks may still exist.
         may_exist = self._catalogue.topic(queue) is not None or self._queues.may_be_deferred(queue)
         # If the consumer is on this node, `put` has already tried it.
         is_direct = may_exist and node != self._metadata.node_id
@@ -114,7 +115,9 @@ class TemporarySender(BrokerService):
     async def _deliver_some(self, node: int, queue: str, waiting: deque[WaitingMessage]) -> bool:
         """Send the oldest waiting messages to the consumer's node. Return whether the consumer took them all."""
         largest_bytes = max(message.size_bytes for message in islice(waiting, BATCH_RECORDS))
-        sent = list(islice(waiting, min(BATCH_RECORDS, 1 + BATCH_BYTES // largest_bytes)))
+        # Take as many as would fit in BATCH_BYTES if all were the largest, plus one so as never to take none.
+        count = min(BATCH_RECORDS, 1 + BATCH_BYTES // largest_bytes)
+        sent = list(islice(waiting, count))
         payload = msgpack.encode([(message.body, message.key, message.headers) for message in sent])
         self._number += 1
         number = self._number

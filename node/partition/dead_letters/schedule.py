@@ -18,7 +18,8 @@ def is_dead_letter(headers: Headers, producer_id: int, *, is_restored: bool) -> 
     """Return whether a message is in its queue because it was dead-lettered.
 
     Its headers alone do not tell, because it keeps them when it is redriven or a client republishes it. So the
-    producer id counts too: only the broker's own movers have ids from OUTBOX_PRODUCERS on.
+    producer id counts too: ids from OUTBOX_PRODUCERS on belong to the broker's three kinds of mover, which are a
+    queue's dead-letter outbox, a shared subscription's outbox, and a redrive.
 
     `is_restored` says whether the queue was restored from a backup.
     """
@@ -27,9 +28,10 @@ def is_dead_letter(headers: Headers, producer_id: int, *, is_restored: bool) -> 
         return False
     if is_outbox_of_queue(producer_id) or SUBSCRIPTION in names:
         return True  # a queue or a shared subscription dead-lettered it into this queue
-    # The message was once dead-lettered, and an earlier redrive moved it here. That redrive's purpose is unknown:
-    # - In a restored queue, assume that the redrive returned it for another attempt. It is an ordinary message.
-    # - In any other queue, assume that the redrive moved it between dead-letter queues. It is still a dead letter.
+    # The mover was an earlier redrive, which brought a former dead letter here. Its purpose is unknown, so guess
+    # from the kind of queue that is being redriven now:
+    # - A restored queue is redriven to recover ordinary messages. Assume that this one was back for another try.
+    # - Any other is usually a dead-letter queue. Assume that the message came from another, and is still dead.
     return not is_restored
 
 

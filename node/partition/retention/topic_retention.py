@@ -90,17 +90,18 @@ def trim_commands(topic: Topic, state: PartitionState, log_time_ms: int) -> list
 
     Pending dead letters delay trimming until the topic holds DEAD_LETTER_RETENTION_FACTOR times its limit.
     """
-    start_offset = retention_point(state, topic.settings, log_time_ms, factor=1)
-    steps = list(trim_steps(state, start_offset))
+    target = retention_point(state, topic.settings, log_time_ms, factor=1)
+    steps = list(trim_steps(state, target))
     if not steps:
         return []
-    assert steps[-1] <= start_offset, "a trim must stop at the retention point"
+    assert steps[-1] <= target, "a trim must stop at the retention point"
     assert steps[-1] <= state.last_stable_offset, "a trim must not reach into an open transaction"
     commands: list[list[Any]] = [retention.trim(offset) for offset in steps]
     # A subscription's `outbox` lists the records that it has yet to move to its dead-letter queue.
     drop_dead_letters_before = retention_point(state, topic.settings, log_time_ms, DEAD_LETTER_RETENTION_FACTOR)
     for name, subscribed in state.topic_subscriptions.items():
-        first = subscribed.outbox.first_offset(default=drop_dead_letters_before)  # an empty outbox loses none
+        # An empty outbox has nothing to lose, so its default makes the comparison below false.
+        first = subscribed.outbox.first_offset(default=drop_dead_letters_before)
         if first < drop_dead_letters_before:
             _logger.warning(
                 "dead letters lost, nobody takes them", topic=topic.name, subscription=name, first=first
@@ -122,15 +123,16 @@ def retention_point(state: PartitionState, settings: Settings, log_time_ms: int,
 
 def trim_steps(state: PartitionState, start_offset: int) -> Iterator[int]:
     """Yield intermediate offsets up to `start_offset`, so that no single trim blocks the event loop for long."""
-    offset = state.start_offset
+    target = start_offset  # where the log is to start after the last step
+    offset = state.start_offset  # where it starts now
     # A trim takes time for each run (consecutive records in one delivery state) of each shared subscription.
     # One log entry may handle ENTRY_RANGES_MAX runs, so divide that budget among the subscriptions.
     runs_per_subscription = max(1, ENTRY_RANGES_MAX // max(1, len(state.shared)))
     for _ in range(TRIMS_MAX):
-        if offset >= start_offset:
+        if offset >= target:
             return
         step_ends = [
             shared.window.offset_after_runs(offset, runs_per_subscription) for shared in state.shared.values()
         ]
-        offset = min([start_offset, *step_ends])
+        offset = min([target, *step_ends])
         yield offset

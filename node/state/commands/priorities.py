@@ -1,6 +1,7 @@
 """The commands that replace scaled AMQP priorities with exact ones (node/partition/priority_upgrade.py).
 
-Before feature level 7, AMQP's priorities were stored scaled down to ten levels.
+Before feature level 7, AMQP's priorities were stored scaled down to ten levels. Level 7 ended the scaling, and
+level 8 added these commands to correct the priorities that were already stored.
 
 Each handler takes (state, lease id, log time, *arguments), and `since` is its feature level; see declaration.py.
 """
@@ -21,8 +22,9 @@ def set_priorities(state: State, _: int, log_time_ms: int, runs: Ranges, /) -> N
     _, highest, _ = runs[-1]
     # The window holds the records' delivery states, up to `window.end`. Only records inside it can have a
     # priority, so extend it to include `highest`.
-    window.fill_to(highest + 1)
-    window.end = max(window.end, highest + 1)
+    new_end = highest + 1
+    window.fill_to(new_end)  # marks the added records as undelivered, but does not move `end`
+    window.end = max(window.end, new_end)
     attributes = window.own_attributes()  # the records' priorities and other attributes, for writing
     # The ready set is ordered by priority, so take lowest..highest out of it, and let `offer` put it back. That is
     # cheap, because the runs lie close together.

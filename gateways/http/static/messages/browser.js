@@ -23,10 +23,11 @@ function messageLink({ partition, offset }) {
 }
 
 /**
- * A message's `fields` are its headers, except in a Redis entry, where they are the content. So a message that has
- * fields has no body if its value is missing, or is `packed`: merely an encoding of those fields.
+ * A message's `fields` are its headers, except in a Redis entry, where they are the content. That is the case if
+ * the value is missing, or is `packed`: merely an encoding of those fields.
  */
-const hasBody = (row) => row.fields.length === 0 || (row.value && !row.packed);
+const fieldsAreContent = (row) => row.fields.length > 0 && (!row.value || row.packed);
+const hasBody = (row) => !fieldsAreContent(row);
 
 /** Python ends a traceback with the exception; other languages begin with it. */
 function errorLine(error) {
@@ -89,19 +90,19 @@ export function MessageBrowser({ source, isTopic }) {
 
   // The paging state is not kept in the address, because with thousands of partitions a cursor is long. It has:
   // - `starts`: where each page begins, from the first up to the one that is shown
-  // - `search`: the filters to which `starts` belongs. With any others, the first page is shown.
+  // - `filtersKey`: the filters to which `starts` belongs. With any others, the first page is shown.
   // - `loads`: a counter, which is raised to load the page again
-  const search = `${isLive} ${urlOf()}`;
+  const filtersKey = `${isLive} ${urlOf()}`;
   const [paging, setPaging] = useState({ loads: 0 });
-  const starts = paging.search === search ? paging.starts : [FIRST_PAGE];
-  const turnTo = (starts) => setPaging(({ loads }) => ({ search, starts, loads: loads + 1 }));
+  const starts = paging.filtersKey === filtersKey ? paging.starts : [FIRST_PAGE];
+  const turnTo = (starts) => setPaging(({ loads }) => ({ filtersKey, starts, loads: loads + 1 }));
   useEffect(() => {
-    // This drops `search`, so a reload returns to the first page.
+    // This drops `filtersKey`, so a reload returns to the first page.
     const reload = () => setPaging(({ loads }) => ({ loads: loads + 1 }));
     addEventListener(DATA_CHANGED, reload);
     return () => removeEventListener(DATA_CHANGED, reload);
   }, []);
-  const restartKey = `${paging.loads} ${search}`; // The scan starts again whenever this changes.
+  const restartKey = `${paging.loads} ${filtersKey}`; // The scan starts again whenever this changes.
   const scan = useScan(urlOf, starts.at(-1), isLive, restartKey);
 
   const emptyText = ({ after }) => {

@@ -231,28 +231,30 @@ def read(
     idle = []
     if min_idle_ms is not None:
         idle = list(islice(claimable(state, group, now_ms - min_idle_ms), count))
-    new = live[: count - len(idle)]  # the idle entries come first, and count toward `count`
+    to_deliver = live[: count - len(idle)]  # the idle entries come first, and count toward `count`
     if not no_ack:
-        call.require_room(new)
+        call.require_room(to_deliver)
     reader = call.consumer(consumer)
     rows = []
     for entry_id in idle:
         entry = group.pending[entry_id]
         call.put(entry_id, entry.offset, consumer, now_ms, _one_more(entry.deliveries))
         rows.append([entry_id, entry.offset, now_ms - entry.delivered_ms, entry.deliveries])
-    is_oldest = False  # whether the next entry is the stream's oldest
-    if new:
-        _, first_offset = new[0]
+    # Trimmed entries may lie before the stream's oldest entry, and they count as read. So for that entry,
+    # `advance` must recompute `entries_read` instead of adding 1. Only the first one delivered can be the oldest.
+    is_oldest = False
+    if to_deliver:
+        _, first_offset = to_deliver[0]
         earlier_entries = state.stream.count(state.start_offset, first_offset)
         is_oldest = earlier_entries == 0
     sequence = call.next_sequence()  # the new entries can share one, since ties are broken by ID
-    for entry_id, offset in new:
+    for entry_id, offset in to_deliver:
         advance(state.stream, group, entry_id, is_oldest)  # moves the cursor, and updates `entries_read`
         is_oldest = False
         if not no_ack:
             group.pending.put(entry_id, PendingEntry(offset, consumer, now_ms, 1, sequence))  # first delivery
         rows.append([entry_id, offset, 0, 0])  # no idle time and no earlier deliveries
-    if idle or (new and not no_ack):  # the consumer has gained pending entries
+    if idle or (to_deliver and not no_ack):  # the consumer has gained pending entries
         reader.active_ms = now_ms
     return rows
 
@@ -375,7 +377,7 @@ def nack(call: _Call, ids: Sequence[int], deliveries: int | None, uncounts: bool
                 count = deliveries
             elif uncounts:
                 count = max(0, entry.deliveries - 1)
-            else:  # keep the count, unless it is negative
+            else:  # keep the count; `max` is only a guard, since the gateway passes on no negative RETRYCOUNT
                 count = max(0, entry.deliveries)
             call.put(entry_id, entry.offset, consumer=None, delivered_ms=0, deliveries=count)
             released += 1
