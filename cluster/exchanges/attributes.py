@@ -33,7 +33,7 @@ class RoutingAttributes:
     def values_of(self, attribute: str) -> list[str]:
         return [values[attribute] for values in self._values.values() if attribute in values]
 
-    def merged(self, owner: Owner, changes: Mapping[str, str | None], scale: int = 1) -> dict[str, str]:
+    def merged(self, owner: Owner, changes: Mapping[str, str | None], scale: int) -> dict[str, str]:
         """Return the attributes after `changes`, in which None removes one. Raises LimitReached.
 
         `scale` multiplies TOTAL_BYTES_MAX. It depends on the cluster's feature level.

@@ -137,7 +137,7 @@ class ExchangeAdmin(BrokerService):
 
         def command(host: str) -> ConfigureFanout | None:
             exchanges = self._definitions.exchanges
-            exchanges.attributes.merged((host, name, queue), attributes)  # raises if they are too large
+            exchanges.attributes.merged((host, name, queue), attributes, exchanges.scale)  # raises if too large
             if queue:
                 # No connection has the id "", so this refuses every exclusive queue.
                 self._check_owner(BindingInfo(source=name, destination=queue), client="")
