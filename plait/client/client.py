@@ -356,7 +356,7 @@ class Client:
 
         - `keys`: the text of a JSON Web Key Set. Without it, the cluster fetches the provider's keys.
         - `user_claim`: the claim whose value is the name of the user to log in as. That user must exist.
-        - `users`: maps values of that claim to user names. Unless it is empty, tokens with other values are refused.
+        - `users`: maps values of that claim to user names. Unless it is empty, other values are refused.
         - `audience_claim`: "aud", or "client_id" for Amazon Cognito's access tokens.
         - `expand_claim`: follow the dots in `user_claim` into nested claims, and split a scope at spaces. The
           default is true, except that a replaced issuer keeps its setting if `user_claim` is unchanged.
