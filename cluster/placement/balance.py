@@ -136,14 +136,30 @@ class Balance(Struct, frozen=True):
         """
         compared = [(_TOPIC_ON_NODES_GOAL, counts.on_node(donor), counts.on_node(recipient))]
         shards = self.nodes[donor].shards
-        if shards > 1 and shards == self.nodes[recipient].shards:
+        has_equal_shards = shards == self.nodes[recipient].shards
+        if shards > 1 and has_equal_shards:
             compared.append((_TOPIC_ON_HOSTS_GOAL, counts.on_host(donor), counts.on_host(recipient)))
         for goal, on_donor, on_recipient in compared:
             if on_donor <= on_recipient:  # the move would widen the gap
                 return None
             if gain := _gain_from_counts(goal, on_donor, on_recipient, min_gap, Reason.TOPIC):
                 return gain
-        return totals_gain
+        if totals_gain is None or has_equal_shards:
+            return totals_gain
+        # Goal 3 does not compare these two hosts, but it compares each with others. If the move made those less
+        # even, goal 3 would undo it, and the partition would move in a circle.
+        is_donor_below_mean = self._above_equal_hosts(counts, donor) < 0
+        is_recipient_above_mean = self._above_equal_hosts(counts, recipient) > 0
+        return None if is_donor_below_mean or is_recipient_above_mean else totals_gain
+
+    def _above_equal_hosts(self, counts: TopicCounts, node: int) -> float:
+        """Return how far the count of a node's host is above the mean of the hosts with equally many shards."""
+        shards = self.nodes[node].shards
+        if shards == 1:  # goal 3 leaves such hosts to goal 2
+            return 0
+        hosts = {other.host_id for other in self.nodes.values() if other.shards == shards}
+        mean = sum(counts.on_host(host) for host in hosts) / len(hosts)
+        return counts.on_host(node) - mean
 
 
 def _gain_from_counts(goal: int, on_donor: int, on_recipient: int, min_gap: int, reason: Reason) -> Gain | None:

@@ -153,6 +153,28 @@ def test_nodes_without_shards_are_stored_as_earlier_versions_read_them():
     assert [len(row) for row in rows] == [11, 11]
 
 
+def test_a_leader_does_not_circle_through_a_host_with_fewer_shards():
+    world = World(4, 1, 4, 3, 2)
+    world.create(6)
+    # Each step has the nodes that are down, those of them that are dead, and a host with its new number of shards.
+    steps = [
+        ({1, 9, 10, 11}, {1, 10}, 5, 2),
+        (set(range(1, 13)), {1, 4, 5, 6, 7, 12}, 4, 4),
+        ({4}, set(), 2, 1),
+        (set(range(1, 14)), set(), 5, 1),
+    ]
+    for down, dead, host, shards in steps:
+        world.down = down
+        for node in world.catalogue.nodes():
+            world.apply(commands.SetLiveness(node.node_id, 1, node.node_id in dead, 0))
+        world.set_shards(host, shards)
+        world.create(3)
+        world.settle()
+    world.down = set()
+    assert world.settle() > 0
+    assert world.settle() == 0
+
+
 @settings(max_examples=150)
 @given(st.lists(st.integers(1, 4), min_size=1, max_size=5), st.data())
 def test_no_change_puts_two_replicas_on_a_host_and_all_come_to_rest(shards, data):
