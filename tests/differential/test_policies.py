@@ -19,7 +19,8 @@ from tests.integration.amqp.broker import wait_until
 from tests.integration.amqp.policy_scenarios import SCENARIOS, Host
 
 pytestmark = pytest.mark.verify
-RABBITMQ_KEYS = KEYS.keys() - NATIVE.keys() | {"overflow"}
+KEYS_SINCE_4_3 = {"delayed-retry-type", "delayed-retry-min", "delayed-retry-max"}
+RABBITMQ_KEYS = KEYS.keys() - NATIVE.keys() - KEYS_SINCE_4_3 | {"overflow"}
 VALUES = (-1, 0, 1, 2, 16, 1.5, True, "", "7D", "lazy", "balanced", "drop-head", "at-least-once")
 
 
