@@ -22,6 +22,11 @@ from tests.integration.kafka.java_tools import QUICK_START, needs_java, running_
 
 pytestmark = [pytest.mark.verify, pytest.mark.timeout(600), needs_java]
 PROPERTIES = (ROOT / "tests/differential/mirror-maker.properties").read_text()
+NO_TASK_RESTART = "plait.heartbeat.interval.ms = 30000\nplait.session.timeout.ms = 90000\n"
+"""A worker that finds no coordinator for one heartbeat interval restarts its tasks, which then copy records again.
+
+A failover on a busy machine can exceed the default of 3 s. Without a restart, any duplicate is Plait's.
+"""
 KAFKA_GROUP = ("consumer-groups", "--bootstrap-server kafka:9092 --describe --group billing")
 PLAIT_GROUP = ("consumer-groups", "--bootstrap-server plait:9092 --describe --group billing")
 END_OFFSETS = ("get-offsets", "--bootstrap-server plait:9092")
@@ -140,7 +145,7 @@ def test_a_consumer_continues_on_plait_without_a_gap(tmp_path):
         with Processes(tmp_path / "mirror") as mirror, ExitStack() as on_plait:
             with running(shop.produce, kafka):
                 with running(shop.consume, kafka, "earliest"):
-                    (mirror.folder / "mirror.properties").write_text(with_addresses(PROPERTIES))
+                    (mirror.folder / "mirror.properties").write_text(with_addresses(PROPERTIES + NO_TASK_RESTART))
                     main = "org.apache.kafka.connect.mirror.MirrorMaker"
                     mirror.spawn("java", *QUICK_START, "-cp", f"{jars}/*", main, "mirror.properties")
                     wait(mirror, copied, "the first records")
