@@ -150,7 +150,7 @@ class JoinHandler:
     def _check_replaceable(self, join: Join) -> None:
         """Raise Refusal unless the operator has drained or removed the node whose place in --initial is claimed.
 
-        Without this check, a node that starts with an empty directory each time would be added anew each time.
+        Without this check, a node that starts with an empty directory each time would be added again each time.
         """
         for node in self._metadata.catalogue.nodes():
             has_same_id_or_address = node.node_id == join.node or node.peer == join.peer

@@ -135,7 +135,7 @@ def _idle(core: RaftCore) -> bool:
     if is_busy:
         return False
     last = core.log.last_index
-    # All entries must be applied, and no change of members may be under way.
+    # All entries must be applied, and no change of members may be in progress.
     if core.applied_index != last or core.membership_index > core.commit or core.membership.joint:
         return False
     live = _live_followers(core)

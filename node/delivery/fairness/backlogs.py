@@ -24,7 +24,7 @@ from node.structures.ranges import RangeSet
 STEP_RUNS = 1_000
 """About how many runs of records one step lists, which takes a millisecond or two."""
 SPARE_RECORDS = 1_000
-"""All records are listed anew once `listed` exceeds 2 * unsettled + SPARE_RECORDS.
+"""All records are listed again once `listed` exceeds 2 * unsettled + SPARE_RECORDS.
 
 Over half of the listed records are then stale. The margin avoids that work for a small queue.
 """
