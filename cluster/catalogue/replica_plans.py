@@ -121,6 +121,7 @@ class ReplicaPlans:
                 assignment, first_group=topic.groups[0], partition=partition
             )
         factor = self._factor(group)
+        # The key can leave out the chosen shards: outside the target, only whether a host has a live one matters.
         key = assignment.target, factor
         if key not in self._deferred:
             self._deferred[key] = rebalance.is_deferred(assignment, factor, cluster)
