@@ -179,6 +179,9 @@ def by_delivery(shared: SharedSubscription, cursor: Cursor, next_offset: int) ->
     highest, _ = next(shared.window.ready.levels())
     # A cursor above PRIORITY_MAX shows that the queue had AMQP priorities earlier in this scan.
     has_amqp_priorities = cursor_level > PRIORITY_MAX or highest > PRIORITY_MAX
+    # A scan begins at offset 0. So this cursor resumes in priority 9, and is older than the AMQP priorities.
+    if has_amqp_priorities and cursor_level == PRIORITY_MAX and offset > 0:
+        cursor_level += 1
     # With AMQP priorities, a cursor at 9 begins the scan. Without them, 9 is the highest level, so that cursor
     # resumes in it. Either way, no level has been finished yet.
     starts_at_highest = cursor_level == PRIORITY_MAX

@@ -165,6 +165,19 @@ def test_native_and_amqp_priorities_share_one_scale(broker, channel):
     assert peeked == take_all(channel, "q") == [b"200", b"10", b"9", b"native", b"8"]
 
 
+def test_a_peek_repeats_nothing_when_a_priority_above_nine_arrives_between_pages(broker, channel):
+    channel.queue_declare("q", arguments={"x-max-priority": 255})
+    channel.confirm_delivery()
+    for body, priority in ((b"first", 9), (b"second", 9), (b"low", 1)):
+        publish(channel, "q", body, priority=priority)
+    with broker.native() as client:
+        first_page = client.queue("q").peek(1, order="delivery")
+        publish(channel, "q", b"late", priority=200)
+        second_page = client.queue("q").peek(10, order="delivery", after=first_page.after)
+    assert [each.value for each in first_page] == [b"first"]
+    assert [each.value for each in second_page] == [b"second", b"low"]
+
+
 def test_a_quorum_queue_has_two_priorities_and_every_third_message_is_the_oldest(channel):
     channel.queue_declare("q", durable=True, arguments={"x-queue-type": "quorum"})
     for priority in (0, 4, 5, 9, 6, 200, 7):
