@@ -6,6 +6,7 @@ from pamqp.commands import Exchange, Queue
 
 from gateways.kafka.schemas.metadata import METADATA
 
+DECLARE_QUEUE = "Declaring an existing queue"
 SCRAPE = "Scrape"
 
 
@@ -42,7 +43,7 @@ async def prepare_requests(world):
 
     requests = {
         "Login": log_in,
-        "Declaring an existing queue": partial(amqp.call, declare_queue),
+        DECLARE_QUEUE: partial(amqp.call, declare_queue),
         "Declaring an existing exchange and binding": declare_exchange,
         "`Metadata` for one topic": partial(metadata, [{"name": "events"}]),
         "`Metadata` for all topics": partial(metadata, None),

@@ -1,12 +1,14 @@
 """Most links between shards are quiet, and every failure is still noticed."""
 
+from functools import partial
+
 import pytest
 import trio
 from pamqp.commands import Queue
 
 from tests.scale.benchmark import survive_faults
 from tests.scale.meters import counting, frames_in_window
-from tests.scale.requests import SCRAPE, prepare_requests
+from tests.scale.requests import DECLARE_QUEUE, SCRAPE, prepare_requests
 from tests.scale.world import QUIET_S, simulate
 
 NOTICE_S = 2.5
@@ -90,9 +92,31 @@ def test_random_failures_are_noticed_by_all_and_lose_nothing(seed):
     simulate(scenario, 3 + seed % 2, 2 + seed % 3, seed=seed)
 
 
+async def declare_queue_on_first_shards(world):
+    """Declare a queue whose replicas are on the hosts' first shards, and return the command.
+
+    Declaring it again takes 10 frames. With replicas on other shards it takes 22, because their quiet links wake
+    up, or 2 if the request comes through a voter. So clusters can be compared only with the same placement.
+    """
+    first_shards = {shards[0].node_id for shards in world.shards.values()}
+    amqp = await world.amqp(world.shards[3][0])
+    for number in range(20):
+        declare = Queue.Declare(queue=f"placed-{number}", durable=True)
+        await amqp.call(declare)
+        await world.settle()
+        catalogue = world.shards[3][0].node.metadata.catalogue
+        (group,) = catalogue.topic(declare.queue).groups
+        if first_shards.issuperset(catalogue.assignment(group).nodes):
+            return declare
+    raise AssertionError("no queue was placed on the first shards")
+
+
 async def count_frames(world):
     requests = await prepare_requests(world)
     del requests[SCRAPE]
+    amqp = await world.amqp(world.shards[2][1])
+    requests[DECLARE_QUEUE] = partial(amqp.call, await declare_queue_on_first_shards(world))
+    await requests[DECLARE_QUEUE]()
     await (await world.amqp(world.shards[1][0])).call(Queue.Declare(queue="unrelated", durable=True))
     await world.settle()
     with counting(world) as idle:
