@@ -160,9 +160,11 @@ async def test_every_node_routes_at_once_and_in_order_across_a_leader_kill(tmp_p
         leader = await cluster.leader("q1")
         session = next(each for node_id, each in sessions.items() if node_id != leader.node_id)
         bodies = [b"%d" % number for number in range(5_000)]
-        sent = [session.exchanges.publish("amq.direct", "q1", body, (), "c") for body in bodies]
+        sent = [session.exchanges.publish("amq.direct", "q1", body, (), "c") for body in bodies[:4_000]]
         with trio.fail_after(WAIT_S):
             await sent[0].wait()
+            # One sync can confirm all of those, so more follow without a pause before the kill.
+            sent += [session.exchanges.publish("amq.direct", "q1", body, (), "c") for body in bodies[4_000:]]
             await cluster.kill(leader.node_id)
             assert not sent[-1].done
             assert set(await outcomes(sent)) == {1}
