@@ -58,6 +58,7 @@ class BrokerProcess:
         self.node_id = 0
         self._port = port
         """0 lets the first start pick a port. It is then kept, so that clients can reconnect after a restart."""
+        self._is_port_picked = port == 0
         self._launched_s = 0.0
         self._has_ended = True
         """True before the first launch, and after `stop` or `kill`. A crash alone does not set it."""
@@ -75,6 +76,8 @@ class BrokerProcess:
         self.folder.mkdir(parents=True, exist_ok=True)
         self.ready_file.unlink(missing_ok=True)
         command = [*self.program, "serve", "--native", f"127.0.0.1:{self._port}"]
+        if self._is_port_picked and self._port != 0 and self.http:
+            command += ["--http", "127.0.0.1:0"]  # as on the first start; the default, `_port` + 2, may be in use
         command += ["--data", str(self.folder / "data"), "--ready-file", str(self.ready_file), *self.flags, *flags]
         # An interrupt before `self.process` is set would leave a broker that nothing kills.
         with self.log.open("ab") as log, _deferring_interrupts():

@@ -6,6 +6,7 @@ import json
 import socket
 import time
 from collections.abc import Iterator
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import anyio
@@ -60,6 +61,16 @@ def test_single_broker_starts_without_http_if_default_port_is_taken(tmp_path: Pa
     with socket.create_server(("127.0.0.1", port + 2)), BrokerProcess(tmp_path, port=port) as broker:
         assert http_of(broker) == ""
         assert "no health, readiness or metrics pages" in broker.log_tail()
+
+
+def test_a_broker_process_on_a_picked_port_restarts_with_http_if_the_default_port_is_taken(tmp_path: Path) -> None:
+    with BrokerProcess(tmp_path) as broker, ExitStack() as stack:
+        broker.stop()
+        default_port = int(broker.address.rpartition(":")[2]) + 2
+        with suppress(OSError):  # another program has taken it, which serves as well
+            stack.enter_context(socket.create_server(("127.0.0.1", default_port)))
+        broker.start()
+        assert page(f"http://{broker.http}/healthz")[0] == 200
 
 
 def test_explicit_http_address_in_use_is_an_error(tmp_path: Path) -> None:
