@@ -11,6 +11,8 @@ import sys
 import weakref
 from pathlib import Path
 
+MFD_CLOEXEC = 1
+
 
 def can_compile() -> bool:
     return sys.platform == "linux" and shutil.which("cc") is not None
@@ -25,12 +27,21 @@ def compiled(name: str, folder: Path, *flags: str) -> Path:
     return output
 
 
+def memory_file(name: str) -> int:
+    """Return the descriptor of a new file in memory. conda-forge's Python is built without `os.memfd_create`."""
+    descriptor = ctypes.CDLL(None, use_errno=True).memfd_create(name.encode(), MFD_CLOEXEC)
+    if descriptor < 0:
+        error = ctypes.get_errno()
+        raise OSError(error, os.strerror(error))
+    return descriptor
+
+
 def shared(layout: type) -> tuple[ctypes.Structure | ctypes.Array, str]:
     """Return a zeroed ctypes value, and a path by which other processes can map it.
 
     It is not in a file on disk, because storing to such a page can wait for the brokers' syncs.
     """
-    descriptor = os.memfd_create(layout.__name__)
+    descriptor = memory_file(layout.__name__)
     os.ftruncate(descriptor, ctypes.sizeof(layout))
     memory = mmap.mmap(descriptor, 0)
     weakref.finalize(memory, os.close, descriptor)
