@@ -76,7 +76,8 @@ class BrokerProcess:
         self.folder.mkdir(parents=True, exist_ok=True)
         self.ready_file.unlink(missing_ok=True)
         command = [*self.program, "serve", "--native", f"127.0.0.1:{self._port}"]
-        if self._is_port_picked and self._port != 0 and self.http:
+        is_restart_with_http = self.http != ""
+        if self._is_port_picked and is_restart_with_http:
             command += ["--http", "127.0.0.1:0"]  # as on the first start; the default, `_port` + 2, may be in use
         command += ["--data", str(self.folder / "data"), "--ready-file", str(self.ready_file), *self.flags, *flags]
         # An interrupt before `self.process` is set would leave a broker that nothing kills.
