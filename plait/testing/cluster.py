@@ -29,6 +29,7 @@ class ClusterNode:
         self.kafka_address = process.kafka_address
         self.sqs_url = f"http://{process.sqs_address}"
         self.redis_url = f"redis://{process.redis_address}"
+        self.http_url = f"http://{process.http_address}/"
         self.process = process
         self.is_isolated = False
 

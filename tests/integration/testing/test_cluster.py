@@ -7,6 +7,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from itertools import pairwise
+from urllib.request import urlopen
 
 import pytest
 import redis
@@ -60,6 +61,8 @@ def test_the_nodes_share_faults_and_time_through_a_kill_and_a_restart(stack, pla
     plait_cluster.advance_time(DAY_S)
     assert [each.text for each in queue.receive(wait_s=0)] == ["later"]
     killed.restart()
+    with urlopen(f"{killed.http_url}metrics") as response:
+        assert b"plait_" in response.read()
     assert [*map(days_ahead, plait_cluster.nodes)] == [2] * 3
     assert not is_confirmed(clients[killed])
     assert [*map(is_confirmed, clients.values())] == [True] * 3
