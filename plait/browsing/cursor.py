@@ -39,7 +39,10 @@ def parse_positions(order: str, topic_id: int, cursor: str) -> list[Position]:
             zlib.decompressobj(-15).decompress(encoded, DECODED_BYTES_MAX)
         )
         if its_id != topic_id:
-            raise NotFound("the queue or topic was deleted and created again; start again without a cursor")
+            raise NotFound(
+                "the cursor is from another queue or topic, or this one was deleted and created again; "
+                "start again without a cursor"
+            )
         if letter == order[0]:
             return list(zip(offsets, accumulate(differences), strict=True))
     except (ValueError, zlib.error, msgspec.DecodeError):
@@ -50,6 +53,8 @@ def parse_positions(order: str, topic_id: int, cursor: str) -> list[Position]:
 def parse_place(cursor: str) -> tuple[int, int | None]:
     """Parse PARTITION, PARTITION:OFFSET or the SDK's PARTITION:PRIORITY:OFFSET. Raises BadRequest."""
     parts = cursor.split(":")
+    if len(parts) > 3:
+        raise _invalid(cursor)
     if not all(each.isascii() and each.isdigit() and len(each) < 20 and int(each) <= OFFSET_MAX for each in parts):
         raise _invalid(cursor)
     return int(parts[0]), int(parts[-1]) if len(parts) > 1 else None

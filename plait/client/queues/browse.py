@@ -6,6 +6,7 @@ The broker scans a bounded number of messages per request, so even an empty page
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
@@ -20,8 +21,8 @@ from plait.wire.batch import Record
 from plait.wire.errors import BadRequest
 from plait.wire.headers.delivery import PRIORITY_MAX
 from plait.wire.native.declaration import Request
-from plait.wire.native.fields import I63_MAX
-from plait.wire.native.requests.browse import Peek, Pending
+from plait.wire.native.fields import I31_MAX, I63_MAX
+from plait.wire.native.requests.browse import CURSOR_PRIORITY_MAX, Peek, Pending
 from plait.wire.native.requests.browse import Trace as TraceRequest
 from plait.wire.native.responses import Described
 
@@ -187,7 +188,7 @@ class Browsable:
     ) -> Page[PeekedMessage]:
         """Return a page of up to `limit` messages without leasing or changing them.
 
-        - `order`: "offset" lists all messages in publish order; "delivery" lists ready messages in delivery order.
+        - `order`: "offset" lists all messages in publish order; "delivery" lists ready ones by priority, then age.
         - `state`, `header`: filter by state, and by a header name or (name, value) pair.
         - `since`, `until`: filter by message timestamp; `until` is exclusive.
         - `from_offset`: the offset to start at in each partition.
@@ -326,12 +327,12 @@ class Browsable:
 
 
 def _parse_cursor(after: str) -> tuple[int, int, int]:
-    """Parse a page cursor into (partition, priority, offset)."""
-    try:
+    """Parse a page cursor into (partition, priority, offset). Raises BadRequest."""
+    with suppress(ValueError):
         number, priority, offset = map(int, after.split(":"))
-    except ValueError:
-        raise BadRequest(f"{after!r} is not a page cursor. Pass `after` from the previous page.") from None
-    return number, priority, offset
+        if 0 <= number <= I31_MAX and 0 <= priority <= CURSOR_PRIORITY_MAX and 0 <= offset <= I63_MAX:
+            return number, priority, offset
+    raise BadRequest(f"{after!r} is not a page cursor. Pass `after` from the previous page.")
 
 
 def _ms(when: datetime) -> int:

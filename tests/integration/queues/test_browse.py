@@ -81,8 +81,9 @@ async def test_pages_go_through_all_partitions(plait_broker: PlaitBroker) -> Non
         for limit in (1, 2, 3, 100):
             assert [value for value, _ in await seen(queue, limit)] == expected
         assert [value for value, _ in await seen(queue, partition=1)] == [b"1", b"4", b"7"]
-        with pytest.raises(plait.BadRequest):
-            await queue.peek(after="somewhere")
+        for cursor in ("somewhere", "0:1", "-1:9:0", "0:999:1", "0:9:" + "9" * 30):
+            with pytest.raises(plait.BadRequest, match="not a page cursor"):
+                await queue.peek(after=cursor)
         with pytest.raises(plait.BadRequest, match="only ready messages"):
             await queue.peek(order="delivery", state="leased")
         with pytest.raises(plait.NotFound, match="partition"):

@@ -10,6 +10,8 @@ PEEK_MESSAGES_MAX = 1_000
 """Maximum messages in a PEEK response."""
 PENDING_RANGES_MAX = 1_000
 """Maximum ranges in a PENDING response."""
+CURSOR_PRIORITY_MAX = AMQP_PRIORITY_MAX + 1
+"""Maximum priority in a PEEK cursor, which can store a priority as the next higher number."""
 HEADER_VALUE_BYTES_MAX = 1_000
 """Maximum size of the header value in a PEEK filter."""
 STATES = ("ready", "waiting", "leased", "delayed", "held", "dead-letter")
@@ -37,7 +39,7 @@ class Peek(Request):
     """The shared subscription's name if `name` is a topic, or empty for a queue."""
     order: Annotated[str, choice("offset", "delivery")]
     """Either "offset" for all messages, or "delivery" for ready messages in delivery order."""
-    priority: Annotated[int, integer(0, AMQP_PRIORITY_MAX + 1)]
+    priority: Annotated[int, integer(0, CURSOR_PRIORITY_MAX)]
     """The priority at which to resume when `order` is "delivery". Use 9 for the first page."""
     offset: Annotated[int, U63]
     limit: Annotated[int, _LIMIT]

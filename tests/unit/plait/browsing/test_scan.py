@@ -129,16 +129,16 @@ def test_scan_continues_after_retention_has_passed_its_cursor():
 
 
 @pytest.mark.parametrize("order", ["offset", "oldest", "newest"])
-@pytest.mark.parametrize("after", ["x", "é", "-1:2", "n" + "A" * 99, None])
+@pytest.mark.parametrize("after", ["x", "é", "-1:2", "0:1:2:3", "n" + "A" * 99, None])
 def test_foreign_cursor_is_refused(order, after):
     source = Partitions([[record(0, 1)]])
     with pytest.raises(BadRequest, match="not a cursor"):
         page_of(source, Query(1, order, after=after or page_of(source, Query(1)).tail))
 
 
-def test_cursor_of_a_deleted_topic_is_refused():
+def test_cursor_of_another_or_a_deleted_topic_is_refused():
     source = Partitions([[record(0, 1)]])
-    with pytest.raises(NotFound, match="created again"):
+    with pytest.raises(NotFound, match=r"from another queue or topic, or .* created again"):
         trio.run(scan, source, "name", 2, 1, Query(1, "tail", after=page_of(source, Query(1)).tail))
 
 
