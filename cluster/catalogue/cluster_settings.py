@@ -99,11 +99,10 @@ def _number(
     return _setting(default, IntegerCheck(low, high, unit), unit, description, overridden_by, since=since)
 
 
-def _limit(unit: str, description: str, *, since: int) -> Any:
+def _limit(unit: str, description: str, *, applies_to: str, since: int) -> Any:
     check = IntegerCheck(1, QUANTITY_MAX, unit, optional=True)
-    return _setting(
-        None, check, unit, description, overridden_by="the same setting of the topic or queue", since=since
-    )
+    overridden_by = f"the same setting of the {applies_to}"
+    return _setting(None, check, unit, description, overridden_by=overridden_by, since=since)
 
 
 def _kafka_default(name: str, default: Value, unit: str, *, since: int, is_limit: bool = False) -> Any:
@@ -269,14 +268,22 @@ class ClusterSettings:
         since=LEVEL_7,
     )
     max_backlog_records: int | None = _limit(
-        "records", "Maximum backlog per queue partition, in records", since=LEVEL_3
+        "records", "Maximum backlog per queue partition, in records", applies_to="queue", since=LEVEL_3
     )
-    max_backlog_bytes: int | None = _limit("bytes", "Maximum backlog per queue partition, in bytes", since=LEVEL_3)
+    max_backlog_bytes: int | None = _limit(
+        "bytes", "Maximum backlog per queue partition, in bytes", applies_to="queue", since=LEVEL_3
+    )
     max_publish_records_per_s: int | None = _limit(
-        "records per second", "Publish rate limit per partition, in records", since=LEVEL_3
+        "records per second",
+        "Publish rate limit per partition, in records",
+        applies_to="topic or queue",
+        since=LEVEL_3,
     )
     max_publish_bytes_per_s: int | None = _limit(
-        "bytes per second", "Publish rate limit per partition, in bytes", since=LEVEL_3
+        "bytes per second",
+        "Publish rate limit per partition, in bytes",
+        applies_to="topic or queue",
+        since=LEVEL_3,
     )
     kafka_retention_ms: int | None = _kafka_default(
         "retention_ms", RETENTION_MS_DEFAULT, "milliseconds", is_limit=True, since=LEVEL_7

@@ -83,7 +83,7 @@ MISMATCHED = Metric(
     "raft_mismatched_groups", "gauge", "Raft groups whose replicas differ; the same on every node."
 )
 MISMATCHES = Metric(
-    "raft_mismatches_total", "counter", "Times that a group's replicas were found to differ, on any nodes."
+    "raft_mismatches_total", "counter", "Times that a Raft group's replicas were found to differ, on any nodes."
 )
 COMPARISON_LATE = Metric(
     "raft_comparison_late", "gauge", "1 if no comparison has covered all replicas for three intervals and an hour."
@@ -97,13 +97,15 @@ MOVES_PAUSED = Metric("moves_paused", "gauge", "1 while automatic moves are paus
 MOVES_PAUSED_AGE = Metric("moves_paused_seconds", "gauge", "Time since automatic moves were paused, or 0.")
 CAMPAIGNS = Metric("raft_campaigns_total", "counter", "Elections started by replicas on this node.")
 UNDER_REPLICATED = Metric(
-    "raft_under_replicated_groups", "gauge", "Groups led here that have too few caught-up replicas."
+    "raft_under_replicated_groups", "gauge", "Raft groups led here that have too few caught-up replicas."
 )
-LAGGING = Metric("raft_lagging_replicas", "gauge", "Replicas of groups led here that are not caught up.")
+LAGGING = Metric("raft_lagging_replicas", "gauge", "Replicas of Raft groups led here that are not caught up.")
 APPLY_LAG = Metric("raft_apply_lag_entries", "gauge", "Entries that are committed and not applied here yet.")
 
 MAILBOX = Metric("mailbox_messages", "gauge", "Messages queued in partition and Raft group mailboxes.")
-MAILBOX_MAX = Metric("mailbox_messages_max", "gauge", "Messages in the fullest mailbox of a partition or group.")
+MAILBOX_MAX = Metric(
+    "mailbox_messages_max", "gauge", "Messages in the fullest mailbox of a partition or Raft group."
+)
 OVERFLOWS = Metric("mailbox_overflows_total", "counter", "Messages that were refused since a mailbox was full.")
 ACTORS_READY = Metric("actors_ready", "gauge", "Actors waiting to run.")
 ACTOR_FAILURES = Metric("actor_failures_total", "counter", "Actor failures; see the log.")
