@@ -189,6 +189,40 @@ class Transaction:
 class Session(PipelinedSession[Parsed, Request]):
     """Implements `gateways.common.session.Session`."""
 
+    __slots__ = (
+        "_client_left",
+        "_input_ended",
+        "_is_parsing",
+        "_is_pipelining",
+        "_is_undisturbed",
+        "_on_proceed",
+        "_overlap",
+        "_parsed_at_bytes",
+        "_parser",
+        "_protocol_error",
+        "_unparsed",
+        "_unparsed_bytes",
+        "_unread_output_bytes",
+        "_waits_for_running",
+        "broker",
+        "commands_started",
+        "context",
+        "created_ns",
+        "database",
+        "deferred",
+        "executing",
+        "last_command",
+        "logged_in",
+        "number",
+        "protocol",
+        "queued_unsent",
+        "repeat",
+        "replies_to_drop",
+        "subscribed",
+        "transaction",
+        "used_groups",
+    )
+
     PROTOCOL = "redis"
     TASK_NAME = "redis command"
     REQUESTS_MAX = limits.COMMANDS_MAX

@@ -91,6 +91,44 @@ class LinkOwner(DialerOwner, Protocol):
 class PeerLink(Actor):
     """Actor that owns all communication with one peer."""
 
+    __slots__ = (
+        "_alarm_due_ns",
+        "_bulk_heartbeat_due_ns",
+        "_busy_until_ns",
+        "_channels",
+        "_clock",
+        "_current_senders",
+        "_has_sent_messages",
+        "_heard_ns",
+        "_heartbeat_due_ns",
+        "_heartbeats",
+        "_heartbeats_received_ns",
+        "_heartbeats_to_send",
+        "_heartbeats_until_rotation",
+        "_hung_up_ns",
+        "_interrupted_ns",
+        "_owner",
+        "_paused_ns",
+        "_peer_process",
+        "_peer_wants_heartbeats",
+        "_previous_senders",
+        "_quiesced",
+        "_send_queue",
+        "_settings",
+        "_unanswered_since_ns",
+        "_unreachable",
+        "_wants_heartbeats",
+        "_watched_until_ns",
+        "address",
+        "bulk_connections",
+        "connections",
+        "dialers",
+        "has_exited",
+        "is_quiet",
+        "node",
+        "up",
+    )
+
     def __init__(
         self, scheduler: ActorScheduler, node: int, owner: LinkOwner, led: QuiescedGroups, followed: QuiescedGroups
     ) -> None:

@@ -14,6 +14,11 @@ REAL_ENVIRONMENT = tuple(
 )
 """The only server modules that may use the operating system directly."""
 
+MESSAGE_PATH = ("gateways/", "node/partition/", "node/routing/", "node/state/", "replication/")
+"""The packages whose code runs for every message."""
+ATTRIBUTES_MAX = 29
+"""CPython keeps the attributes of a larger object in a dictionary, where they are slower to read than slots."""
+
 BANNED_IMPORTS = {
     "time": "use Environment.clock",
     "datetime": "use Environment.clock; timestamps are milliseconds",
@@ -91,6 +96,28 @@ def long_functions(name: str, text: str) -> Iterator[str]:
         is_function = isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)
         if is_function and (lines := node.end_lineno - node.lineno + 1) > FUNCTION_LINES_MAX:
             yield f"{name}:{node.lineno}: {node.name} has {lines} lines; the limit is {FUNCTION_LINES_MAX}"
+
+
+def large_classes_without_slots(name: str, text: str) -> Iterator[str]:
+    for node in _nodes(text):
+        if isinstance(node, ast.ClassDef) and not _declares_slots(node):
+            count = len(_assigned_attributes(node))
+            if count > ATTRIBUTES_MAX:
+                yield f"{name}:{node.lineno}: {node.name} has {count} attributes; split it, or declare __slots__"
+
+
+def _declares_slots(node: ast.ClassDef) -> bool:
+    return any(isinstance(each, ast.Assign) and ast.unparse(each.targets[0]) == "__slots__" for each in node.body)
+
+
+def _assigned_attributes(node: ast.ClassDef) -> set[str]:
+    return {
+        each.attr
+        for each in ast.walk(node)
+        if isinstance(each, ast.Attribute)
+        and isinstance(each.ctx, ast.Store)
+        and ast.unparse(each.value) == "self"
+    }
 
 
 def count_words(texts: Iterable[str]) -> Counter[str]:

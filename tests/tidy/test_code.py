@@ -20,4 +20,6 @@ def test_source_follows_the_rules():
         violations += code.unused_definitions(name, text, words)
         if name.startswith(repository.SERVER_PACKAGES) and name not in code.REAL_ENVIRONMENT:
             violations += code.environment_bypasses(name, text)
+        if name.startswith(code.MESSAGE_PATH):
+            violations += code.large_classes_without_slots(name, text)
     fail_on(violations)

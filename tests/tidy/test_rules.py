@@ -207,6 +207,17 @@ def test_long_functions_are_reported():
     assert "f has 71 lines" in next(code.long_functions("a.py", longest + "    pass\n"))
 
 
+def test_large_classes_need_slots():
+    def violations(attributes, declaration=""):
+        assignments = "".join(f"        self.a{number} = 0\n" for number in range(attributes))
+        text = f"class A:\n{declaration}    def __init__(self):\n{assignments}"
+        return list(code.large_classes_without_slots("a.py", text))
+
+    assert violations(29) == []
+    assert violations(30) == ["a.py:1: A has 30 attributes; split it, or declare __slots__"]
+    assert violations(30, declaration="    __slots__ = NAMES\n") == []
+
+
 def test_unused_definitions_are_reported():
     text = "def used(): pass\n@handles(1)\ndef registered(): used()\ndef unused(): pass\n"
     found = list(code.unused_definitions("a.py", text, code.count_words([text])))
