@@ -80,6 +80,7 @@ class Peers:
     """Links to the other nodes of the cluster. Sending never blocks; undeliverable messages are dropped."""
 
     __slots__ = (
+        "__dict__",  # lets a test intercept the traffic of one node
         "_acceptor",
         "_campaigns",
         "_early_votes",
