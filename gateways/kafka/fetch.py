@@ -13,7 +13,7 @@ from gateways.kafka.read_replicas import ReadElsewhere, ReadReplicas
 from gateways.kafka.schemas.fetch import FETCH
 from gateways.kafka.session import Handlers, Request, Response
 from gateways.kafka.topics import Topics, check_partition
-from node.broker import OFFSETS_TOPIC, Fetched, FetchOptions, PartitionFetch
+from node.broker import OFFSETS_TOPIC, Fetched, FetchOptions, PartitionFetch, TopicView
 from plait.wire import Buffer
 from plait.wire.batch import BatchBuilder, checksum, read_header
 from plait.wire.batch.header import CONTROL, CRC_START, START, TRANSACTIONAL, assigned
@@ -135,7 +135,7 @@ def _resolve(
         seen[identity] = fetch
         try:
             if any_replica:
-                check_partition(topic, requested.partition)
+                _check_has_copies(topic, requested.partition)
             elif request.body.rack_id and not topic.is_offsets_topic:  # a follower may serve it (KIP-392)
                 request.session.state(ReadReplicas).choose(request, topic, fetch, requested.current_leader_epoch)
             else:
@@ -144,6 +144,13 @@ def _resolve(
         except (KafkaError, PlaitError) as error:
             fetch.result = error.with_traceback(None)
     return fetches
+
+
+def _check_has_copies(topic: TopicView, partition: int) -> None:
+    """Two reads of `__consumer_offsets` differ whenever a group commits, which would look like corruption."""
+    check_partition(topic, partition)
+    if topic.is_offsets_topic:
+        raise KafkaError(Code.REPLICA_NOT_AVAILABLE, f"{OFFSETS_TOPIC} is a view, and has no copies to compare")
 
 
 def _response(request: Request, wanted: PartitionFetch, aborted: tuple[()] | None) -> Response:

@@ -15,6 +15,8 @@ from confluent_kafka.admin import (
     NewTopic,
 )
 
+from gateways.kafka.errors import Code
+from gateways.kafka.fetch import DEBUGGING_REPLICA
 from gateways.kafka.schemas.configs import LIST_CONFIG_RESOURCES
 from gateways.kafka.schemas.list_offsets import LIST_OFFSETS
 from gateways.kafka.schemas.log_dirs import DESCRIBE_LOG_DIRS
@@ -22,6 +24,7 @@ from gateways.kafka.schemas.metadata import METADATA
 from gateways.kafka.schemas.transactions import DESCRIBE_PRODUCERS
 from tests.integration.amqp.broker import wait_until
 from tests.integration.kafka.broker import running_broker
+from tests.integration.kafka.fetching.fetch_helpers import fetch
 from tests.integration.kafka.java_tools import needs_java, running_tools
 
 TOPIC = "__consumer_offsets"
@@ -96,6 +99,15 @@ def test_old_and_new_commits_and_deletions_arrive(settings, name):
         admin = AdminClient(settings)
         admin.delete_consumer_groups([name])[name].result(30)
         reader.until(lambda: reader.offsets[key] is None and name in reader.deleted_groups)
+
+
+def test_replica_verification_gets_no_records_that_could_differ(broker, settings, name):
+    commit(settings, name, name, 5)
+    with broker.raw() as raw:
+        [of_offsets] = fetch(raw, TOPIC, 0, replica_id=DEBUGGING_REPLICA)
+        [of_stored] = fetch(raw, name, 0, replica_id=DEBUGGING_REPLICA)
+    assert (of_offsets.error_code, bytes(of_offsets.records)) == (Code.REPLICA_NOT_AVAILABLE, b"")
+    assert (of_stored.error_code, of_stored.high_watermark) == (Code.NONE, 1)
 
 
 def test_a_transactions_offsets_arrive_only_with_its_commit(settings, name):
