@@ -54,6 +54,16 @@ class _AccessKey(Credentials, CredentialProvider):
         return self.current.get_frozen_credentials()
 
 
+class _RedisLogin(redis.CredentialProvider):
+    """Gives redis-py the current password, also when its pool replaces a closed connection by itself."""
+
+    def __init__(self, password_file: Path) -> None:
+        self._password_file = password_file
+
+    def get_credentials(self):
+        return "redis", read_password_file(str(self._password_file))
+
+
 class Logins(Access):
     def __init__(self, folder: Path, on_kafka_error) -> None:
         """`folder` has the operator's secrets, to which this adds the users' password files."""
@@ -142,8 +152,7 @@ class Logins(Access):
         return {
             "connection_class": redis.SSLConnection,
             "ssl_ca_certs": str(self.ca_file),
-            "username": "redis",
-            "password": self._password("redis"),
+            "credential_provider": _RedisLogin(self.password_file("redis")),
         }
 
     def sqs(self, addresses, config):
