@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from cluster.catalogue.machine import initial_voters
@@ -242,6 +242,11 @@ NODES = st.lists(st.tuples(STATES, st.booleans(), st.sampled_from(["", "a", "b",
 
 
 @given(NODES, NODES, st.lists(st.sampled_from([None, None, 1, 2, 3, 5]), min_size=1, max_size=12))
+@example(
+    first=[("active", False, "")],
+    later=[("active", False, ""), ("active", False, "a"), ("active", False, "b"), ("active", True, "a")],
+    topics=[None, None, None],
+)
 @settings(max_examples=200, deadline=None)
 def test_rebalancing_always_converges(first, later, topics):
     world = World([node(1), *(node(number, rack=rack) for number, (_, _, rack) in enumerate(first, start=2))])
@@ -275,9 +280,24 @@ def exchanges(world: World, assignment: Assignment, whole: set[int]) -> Iterator
     for giver in set(assignment.nodes) & whole:
         others = [racks[each] for each in assignment.nodes if each != giver and racks[each]]
         for taker in whole - set(assignment.nodes):
+            if has_its_share_of_a_lost_rack(world, taker):
+                continue
             there, here = others.count(racks[taker]), others.count(racks[giver])
             if (racks[taker] and there < here) or (there <= here and loads[giver] - loads[taker] >= COUNT_GAP):
                 yield giver, taker
+
+
+def has_its_share_of_a_lost_rack(world: World, taker: int) -> bool:
+    """The rule in docs/reference/placement.md."""
+    loads = world.loads()
+    in_racks = [each for each in world.nodes if each.rack]
+    active = [each for each in in_racks if each.state == "active"]
+    racks = {each.rack for each in active}
+    its_rack = {each.rack for each in active if each.node_id == taker}
+    mates = [each for each in active if each.rack in its_rack]
+    if len(racks) < 2 or not mates or 2 * sum(each.dead for each in mates) < len(mates):
+        return False
+    return loads[taker] * len(racks) * len(mates) >= sum(loads[each.node_id] for each in in_racks)
 
 
 def three_nodes(wanted: int | None = None) -> World:
