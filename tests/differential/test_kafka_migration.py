@@ -175,7 +175,7 @@ def test_a_consumer_continues_on_plait_without_a_gap(tmp_path):
         assert repeated <= on_kafka - BACKLOG
 
         assert run(*CLEAN_UP) == ""
-        assert run("topics --bootstrap-server plait:9092 --list").split() == list(TOPICS)
+        assert run("topics --bootstrap-server plait:9092 --list").split() == ["__consumer_offsets", *TOPICS]
         assert run("topics --bootstrap-server kafka:9092 --list --exclude-internal").split() == list(TOPICS)
         assert "prices:0:1\n" in run(*END_OFFSETS)
         for name, configs in TOPICS.items():

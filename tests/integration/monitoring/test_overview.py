@@ -19,7 +19,7 @@ from gateways.kafka.options import KafkaOptions
 from gateways.kafka.server import KafkaGateway
 from gateways.native.limits import GatewayLimits
 from gateways.native.server import NativeGateway
-from gateways.redis.server import RedisGateway
+from gateways.redis.server import RedisGateway, RedisOptions
 from gateways.sqs.server import SqsGateway
 from node.broker import BrokerSession
 from plait.wire.addresses import split_address
@@ -172,7 +172,8 @@ async def test_connections_and_consumers_of_all_protocols_are_seen_from_another_
             shared = node._environment, node.broker, HOST, 0
             gateways = [KafkaGateway(*shared, ListenerLimits(), KafkaOptions())]
             if node.node_id == 2:
-                gateways += [kind(*shared, GatewayLimits()) for kind in (NativeGateway, AmqpGateway, RedisGateway)]
+                gateways += [kind(*shared, GatewayLimits()) for kind in (NativeGateway, AmqpGateway)]
+                gateways.append(RedisGateway(*shared, GatewayLimits(), RedisOptions()))
                 gateways.append(SqsGateway(*shared, ListenerLimits(), tls=False))
             for each in gateways:
                 _, ports[each.protocol] = await each.start()

@@ -46,7 +46,7 @@ def test_the_guide_and_these_tests_name_every_tool():
 
 def test_topics_and_records(tools, tmp_path):
     works(tools, "topics --alter --topic orders --partitions 2", NOTHING)
-    works(tools, "topics --list", r"\Aorders\Z")
+    works(tools, "topics --list", r"\A__consumer_offsets\norders\Z")
     works(tools, "topics --describe --topic orders", r"Count: 2 ReplicationFactor: 3 .*\n.* Isr: \d,\d,\d ")
     for kind in "under-replicated", "under-min-isr", "unavailable":
         works(tools, f"topics --describe --{kind}-partitions", NOTHING)
@@ -109,7 +109,7 @@ def test_groups(tools):
     refuses(tools, "streams-groups --delete --group app", "is not a streams group")
     works(tools, "topics --create --topic app-counts-changelog", "Created")
     works(tools, "streams-application-reset --application-id app --input-topics orders", r"\[app-counts-changelog")
-    works(tools, "topics --list", r"\Aorders\Z")
+    works(tools, "topics --list", r"\A__consumer_offsets\norders\Z")
     works(tools, "consumer-groups --describe --all-groups", "app orders 0 0 3 3")
     works(tools, "consumer-groups --delete-offsets --group app --topic orders", "orders 0 Successful")
     works(tools, "consumer-groups --delete --group app", "was successful")

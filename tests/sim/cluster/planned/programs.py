@@ -306,12 +306,11 @@ class Transactions(Program):
         with self.step("a transactional write"):
             await self._write(client, key, batch)
         offset = GroupOffset(broker.keys.peek(NAME).topic.topic_id, 0, next(self._offsets))
-        await self._at_coordinator(
-            client, "adding a group", lambda there: there.join_group(key, client.name, None)
-        )
         committer = Committer(client.name)
         await self._at_coordinator(
-            client, "an offset commit", lambda there: there.commit(key, committer, [offset], tickets)
+            client,
+            "an offset commit",
+            lambda there: there.join_and_commit(key, committer, [offset], None, tickets),
         )
         self._producers[client.name] = await self._at_coordinator(
             client, "a commit", lambda there: there.end_epoch(key, True, "", tickets)
