@@ -223,7 +223,8 @@ class Watch:
         self._candidate = ""
         self._commit = 0
         self._last_index = core.log.last_index
-        self._memberships = 1
+        self._membership_index = 0
+        self._membership_term: int | None = None
         self._asleep = False
         self._damaged = core.damaged
         if core.damaged:
@@ -254,8 +255,8 @@ class Watch:
             if core.log.last_index < self._last_index:
                 self._reached("log truncated")
             self._last_index = core.log.last_index
-        if len(core.memberships) != self._memberships:
-            self._members(core, name)
+        if core.membership_index != self._membership_index:
+            self._members(core)
         if core.damaged is not self._damaged:
             self._damaged = core.damaged
             self._reached("damage found" if core.damaged else "damage repaired")
@@ -273,9 +274,14 @@ class Watch:
                 self._reached("leader changed")
             self._checker.leads(core.term, core.replica)
 
-    def _members(self, core: RaftCore, name: str) -> None:
-        if len(core.memberships) < self._memberships and name == "step" and core.membership_index > core.commit:
+    def _members(self, core: RaftCore) -> None:
+        """Note a new membership. The last one was reverted if its entry has left the log without a snapshot."""
+        term_now = core.log.term_at(self._membership_index)
+        truncated = self._membership_index > core.log.last_index
+        overwritten = None not in (term_now, self._membership_term) and term_now != self._membership_term
+        if truncated or overwritten:
             self._reached("membership change reverted")
-        self._memberships = len(core.memberships)
+        self._membership_index = core.membership_index
+        self._membership_term = core.log.term_at(core.membership_index)
         if core.membership.joint:
             self._reached("joint membership")

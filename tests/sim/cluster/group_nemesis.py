@@ -41,6 +41,7 @@ class GroupNemesis(Nemesis):
             "move": self._move,
             "grow": self._grow,
             "shrink": self._shrink,
+            "isolated change": self._isolated_change,
             "transfer": self._transfer,
             "burst": self._burst,
         }
@@ -113,6 +114,17 @@ class GroupNemesis(Nemesis):
         if len(wanted) < 2 or self._any_doubtful():
             return False
         wanted.remove(random.choice(wanted))
+        return True
+
+    def _isolated_change(self, fault: PlannedFault, random: Random) -> bool:
+        """Cut off a leader just before it removes a voter, so that its successor's log reverts the change."""
+        leader = self._world.leader_box(fault.other)
+        if leader is None or not self._shrink(fault, random):
+            return False
+        others = [box.name for box in self._world.boxes if box is not leader]
+        outgoing = [(leader.name, other) for other in others]
+        incoming = [(other, leader.name) for other in others]
+        self._break(fault, outgoing + incoming)
         return True
 
     def _any_doubtful(self) -> bool:

@@ -171,16 +171,17 @@ LONG_MS: Mapping[str, tuple[int, int]] = {
     "outage": (5_200, 7_000),
     "paused leader": (1_500, 3_500),
     "unstable node": (3_000, 6_000),
+    "isolated change": (1_500, 2_500),
 }
 """The minimum and maximum duration of each fault kind."""
-GROUP_KINDS = ("restored disk", "move", "grow", "shrink", "burst")
+GROUP_KINDS = ("restored disk", "move", "grow", "shrink", "burst", "isolated change")
 CLIENT_KINDS = ("client killed", "client paused", "client cut off")
 FLEET_KINDS = (
     *("join", "node dead", "machine lost", "drain", "activate", "remove"),
     *("more partitions", "other replicas"),
 )
 """Faults for a cluster whose nodes join and leave. Most are operator actions."""
-STALE_KINDS = ("paused leader", "unstable node")
+STALE_KINDS = ("paused leader", "unstable node", "isolated change")
 """Faults that leave a node behind while it still has clients. They are added to STALE_SHARE of the plans."""
 STALE_SHARE = 0.2
 SLOW_HOST_KINDS = ("capped disk", "slow host link", "starved CPU")
@@ -188,7 +189,7 @@ SLOW_HOST_KINDS = ("capped disk", "slow host link", "starved CPU")
 LOSSES = ("rot", "lost write", "misdirected write", "machine lost")
 """Faults that destroy synced data."""
 ABSENT: Mapping[str, tuple[str, ...]] = {
-    "groups": (*CLIENT_KINDS, *FLEET_KINDS, *STALE_KINDS, "outage"),
+    "groups": (*CLIENT_KINDS, *FLEET_KINDS, "paused leader", "unstable node", "outage"),
     "brokers": (*GROUP_KINDS, *FLEET_KINDS, "outage"),
     "fleets": (*GROUP_KINDS, "outage"),
     "queues": (*GROUP_KINDS, *FLEET_KINDS, "outage"),
