@@ -9,7 +9,12 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
+import trio
+
+from plait import connect
 from plait.broker_process import BrokerProcess
+from plait.mirror.cluster import PlaitCluster
+from plait.mirror_protocol.operations import ReadGroups
 from tests.chaos.boxes import free_ports
 from tests.compare.install import ROOT
 from tests.compare.processes import clean_environment
@@ -61,6 +66,16 @@ class Plait:
 
     def address(self, listener):
         return self.addresses[-1][listener]
+
+    def group_notes(self, name):
+        """Return what a mirror has stored about the groups of a topic."""
+
+        async def read():
+            async with connect(self.address("native")) as client:
+                cluster = PlaitCluster(client, self.address("native"), {})
+                return await trio.to_thread.run_sync(cluster.run, ReadGroups([name]))
+
+        return trio.run(read)[name]
 
     def kill_and_restart(self):
         for node in self.nodes[:-1]:

@@ -21,6 +21,7 @@ from kafka import KafkaAdminClient, OffsetAndMetadata, TopicPartition
 from kafka.admin import OffsetSpec as LocalOffsets
 
 from plait.blocking import connect
+from plait.mirror.group_notes import PLACED, fingerprint
 from plait.mirror_protocol.plans import ANCHORS_MAX
 from tests.chaos.boxes import free_ports
 from tests.compare import brokers
@@ -1084,13 +1085,14 @@ def test_the_way_back_refuses_a_topic_that_only_kafka_compacts(operator, old, ne
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_a_rewind_in_the_target_stays_and_is_an_objection(operator, old, new, name, restarts):
+def test_a_rewind_in_the_target_stays_and_is_an_objection(operator, plait, old, new, name, restarts):
     old.create(name)
     old.send(name, range(10))
     old.commit(name, name, 6)
     operator.start("from")
-    operator.until(lambda: new.committed(name))
-    time.sleep(3)  # for the note of the group's place
+    operator.until(lambda: new.committed(name) == (6, ""))
+    at_six = fingerprint([(0, 6)])
+    operator.until(lambda: plait.group_notes(name) == {name: f"{PLACED}{at_six} {at_six}"})
     new.commit(name, name, 2)
     if restarts:
         operator.kill_and_restart()
