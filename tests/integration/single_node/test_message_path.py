@@ -6,6 +6,7 @@ Each table has a client here: a context manager that yields a function which pas
 import re
 import sys
 from contextlib import asynccontextmanager
+from importlib import import_module
 from itertools import count
 
 import trio
@@ -55,6 +56,12 @@ def sdk_path_between(first, last):
     names = [name for _, name in path]
     assert names.index(first) < names.index(last), f"the SDK's table has {last} before {first}"
     return path[names.index(first) : names.index(last) + 1]
+
+
+def is_compiled(file):
+    """Whether the module is machine code, whose calls a profiler does not see."""
+    module = import_module(file.removesuffix(".py").replace("/", "."))
+    return not module.__file__.endswith(".py")
 
 
 async def calls_during(action):
@@ -174,5 +181,6 @@ async def test_a_message_passes_through_the_documented_functions_in_order(tmp_pa
         documented = documented_path(heading)
         assert len(documented) >= 20, heading
         remaining = iter(calls)
-        for function in documented:
-            assert function in remaining, f"{heading}: {function} was not called after the function before it"
+        for file, name in documented:
+            if not is_compiled(file):
+                assert (file, name) in remaining, f"{heading}: {name} was not called after the function before it"
