@@ -61,7 +61,8 @@ def test_a_certificate_is_judged_as_a_client_would(tmp_path, name, dates, host, 
         client_certificate(Settings(tls_cert=file, tls_key=file, tls_client_ca=root.file)),
         peer_certificate(Settings(peer_tls_cert=file, peer_tls_key=file, peer_tls_ca=root.file)),
     ):
-        assert certificate.refusal_at(host).split(",")[0] == refusal
+        cause = re.split(",| or ", certificate.refusal_at(host))[0]  # OpenSSL's versions add different hints
+        assert cause == refusal
 
 
 def test_a_missing_intermediate_shows_for_peers_and_beside_other_nodes(tmp_path):
