@@ -282,11 +282,13 @@ async def retrying(ask: Callable[[], Promise[T]]) -> T:
 
 
 def free_port() -> int:
-    """Find an unused port below the ephemeral range. Each pytest worker has its own share of the ports."""
-    ports = range(10_000 + workers.number, 32_000, workers.count)
-    begin = os.getpid() * 97 + next(_TAKEN) * 13
-    for step in range(len(ports)):
-        port = ports[(begin + step) % len(ports)]
+    """Find an unused port below the ephemeral range. Each pytest worker has its own share of the ports.
+
+    The next two ports are given to nobody, because a node listens on those above its native port by default.
+    """
+    ports = range(10_000 + 3 * workers.number, 32_000, 3 * workers.count)
+    for _ in ports:
+        port = ports[(os.getpid() * 97 + next(_TAKEN)) % len(ports)]
         with suppress(OSError), socket.create_server(("127.0.0.1", port)):
             return port
     raise AssertionError(f"nothing is free on 127.0.0.1 among the ports {ports.start} to {ports.stop - 1}")

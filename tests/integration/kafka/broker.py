@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import contextmanager
 
 import plait.blocking
-from plait.broker_process import BrokerProcess
+from plait.broker_process import BrokerFailed, BrokerProcess
 from tests.integration.amqp.broker import wait_until
 from tests.integration.clusters import free_port
 from tests.integration.kafka.raw import RawClient
@@ -61,6 +61,10 @@ def running(*nodes):
         for node in nodes:
             node.wait_ready()
         yield
+    except BrokerFailed as failure:  # a node may only have waited for the one that failed
+        for node in nodes:
+            failure.add_note(f"{node.folder.name}, with exit code {node.process.poll()}:\n{node.log_tail()}")
+        raise
     finally:
         for node in nodes:
             node.kill()
