@@ -27,6 +27,7 @@ from tests.integration.backup.scenario import Node, running_nodes
 from tests.integration.clusters import free_port
 from tests.integration.http.client import Api
 from tests.integration.kafka.broker import running
+from tests.sampling import sampled
 
 
 @pytest.fixture(scope="module")
@@ -137,7 +138,7 @@ def test_purge_is_undone_and_nothing_is_overwritten(client, write, restore, cli,
     assert (values(client, "copy"), values(client, "jobs")) == ([b"one"], [b"one", b"two"])
 
 
-@pytest.mark.parametrize("host", ["shop", "prod.eu", "/app"])
+@pytest.mark.parametrize("host", sampled(["shop", "prod.eu", "/app"], quick=["/app"]))
 def test_deleted_virtual_host_comes_back(tmp_path, source, client, write, restore, cli, host):
     queues = [{"vhost": host, "name": name, "durable": True} for name in ("orders", "other")]
     (file := tmp_path / "host.json").write_text(json.dumps({"vhosts": [{"name": host}], "queues": queues}))

@@ -20,6 +20,7 @@ from tests.integration.amqp.broker import wait_until
 from tests.integration.backup.backup_helpers import FIXTURE, before_call, before_operation
 from tests.integration.backup.scenario import Node, running_nodes
 from tests.integration.kafka.broker import running
+from tests.sampling import sampled
 
 
 @pytest.fixture(scope="module")
@@ -85,7 +86,7 @@ def test_early_clients_cannot_wreck_a_restore(tmp_path, cli, source, monkeypatch
             client.topic("restore-in-progress-0123456789abcdef")
 
 
-@pytest.mark.parametrize("name", ["SIGINT", "SIGTERM", "SIGHUP"])
+@pytest.mark.parametrize("name", sampled(["SIGINT", "SIGTERM", "SIGHUP"], quick=["SIGTERM"]))
 def test_signal_removes_the_partial_backup(tmp_path, cli, source, monkeypatch, name):
     async def interrupted(*arguments):
         signal.raise_signal(getattr(signal, name))

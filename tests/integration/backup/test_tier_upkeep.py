@@ -12,6 +12,7 @@ from plait.restore.loader import Loader
 from plait.restore.restore import Restore
 from tests.integration.backup.simulated_archive import KEEP_S, Site
 from tests.integration.virtual_time import in_virtual_time
+from tests.sampling import sampled
 from tests.sim.cluster.gateways.archives import restored_values
 
 
@@ -71,7 +72,7 @@ async def test_a_deletion_frees_the_archive_when_no_checkpoint_needs_it(plait_br
         assert await settled_bytes(site) < 20_000
 
 
-@pytest.mark.parametrize("damage", ["is missing", "is truncated", "was changed"])
+@pytest.mark.parametrize("damage", sampled(["is missing", "is truncated", "was changed"], quick=["was changed"]))
 @in_virtual_time
 async def test_a_damaged_object_is_named_and_costs_no_delivery(plait_broker, damage):
     async with tiered(plait_broker) as (_, site, topic, texts):

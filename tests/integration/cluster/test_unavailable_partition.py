@@ -12,7 +12,7 @@ from node.state.time_index import POINTS_MAX
 from plait.cli.commands.consume import ConsumerFlags, Printer, _from_queue
 from plait.worker.sources import QueueSource, SubscriptionSource
 from tests.integration.simulated_cluster import CLIENT, HOSTS, simulate
-from tests.sampling import sampled_grid
+from tests.sampling import sampled, sampled_grid
 
 PARTITIONS = 9
 
@@ -119,7 +119,7 @@ def test_every_partition_forgets_an_exclusive_consumer_whose_node_is_lost():
     simulate(0, scenario)
 
 
-@pytest.mark.parametrize("holds", [False, True])
+@pytest.mark.parametrize("holds", sampled([False, True], quick=[True]))
 def test_an_exclusive_consumer_reattaches_after_its_node_is_lost(holds):
     async def scenario(world):
         async with world.client(1, 2) as first, world.client(2) as second:

@@ -20,6 +20,7 @@ from replication.machine.interface import run_steps
 from replication.runtime.promise import Promise
 from tests.integration.clusters import NODES, POLL_S, WAIT_S, Member, retrying, running_cluster, until
 from tests.integration.nodes import batch_of, running_node
+from tests.sampling import sampled
 
 OLD = LEVEL_5 - 1
 
@@ -100,7 +101,7 @@ async def test_single_broker_refuses_a_downgrade(tmp_path: Path, monkeypatch: py
             pass
 
 
-@pytest.mark.parametrize("queue_type", ["classic", "quorum"])
+@pytest.mark.parametrize("queue_type", sampled(["classic", "quorum"], quick=["classic"]))
 async def test_scaled_priorities_become_exact_on_every_replica_with_the_last_node(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, queue_type: str
 ) -> None:

@@ -117,7 +117,7 @@ class StringsMutant:
         assert [bytes(value.data) for value in outcomes.items[0].values] == [b"value", self.large]
 
 
-@pytest.mark.parametrize("leads", [False, True], ids=["follower", "leader"])
+@pytest.mark.parametrize("leads", sampled([False, True], quick=[True]), ids=["follower", "leader"])
 @pytest.mark.parametrize("kind", [CatalogueMutant, QueueMutant, TopicMutant, CoordinatorMutant, StringsMutant])
 def test_mutant_of_each_state_machine_is_noticed_and_repaired(kind, leads):
     mutant = kind()
@@ -212,7 +212,9 @@ async def never_install(group, offer):
     await trio.sleep_forever()
 
 
-@pytest.mark.parametrize("flushes", [False, True], ids=["mark in the WAL", "mark in a snapshot file"])
+@pytest.mark.parametrize(
+    "flushes", sampled([False, True], quick=[True]), ids=["mark in the WAL", "mark in a snapshot file"]
+)
 def test_replica_serves_nothing_until_it_is_rebuilt_even_after_a_restart(monkeypatch, flushes):
     async def scenario(world):
         async with world.client(1) as client:
@@ -293,7 +295,7 @@ def test_partition_does_not_wait_for_a_version_that_only_the_diverged_catalogue_
     simulate(scenario)
 
 
-@pytest.mark.parametrize("kept", [1, 2, 3])
+@pytest.mark.parametrize("kept", sampled([1, 2, 3], quick=[2]))
 def test_without_a_majority_nothing_changes_until_an_administrator_chooses(kept):
     lost = {1: 0, 2: 3, 3: 6}
 
@@ -437,7 +439,7 @@ def test_fault_that_keeps_coming_back_keeps_the_first_copies_and_the_last():
     simulate(scenario)
 
 
-@pytest.mark.parametrize("seed", sampled(range(40), [0, 1]))
+@pytest.mark.parametrize("seed", sampled(range(40), [0]))
 def test_crash_during_a_repair_loses_nothing(seed):
     async def scenario(world):
         published = list(VALUES)

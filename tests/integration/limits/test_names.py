@@ -17,6 +17,7 @@ from tests.integration.brokers import NODES, Brokers
 from tests.integration.cli.command_line import run_cli
 from tests.integration.clusters import running_cluster
 from tests.integration.dead_letters.redrive_helpers import arrived
+from tests.sampling import sampled
 
 NAMESPACE = "n" * 40
 PIECES = [*" \n\r\t\"'\\,%/#@:*.{}=-\x1b\u2028я😀", "%20", "/#1/2", "@host:5672", "[red]"]
@@ -108,7 +109,9 @@ async def test_names_work_in_every_feature(plait_broker):
             tasks.start_soon(use_and_check, name)
 
 
-@pytest.mark.parametrize("name", ["--json", "-5", "007", "null", '["a"]', "a\n\x1b[2J я"])
+@pytest.mark.parametrize(
+    "name", sampled(["--json", "-5", "007", "null", '["a"]', "a\n\x1b[2J я"], quick=["--json", "007"])
+)
 def test_cli_takes_and_prints_names_as_text(plait_broker, name):
     def cli(*arguments):
         env = {**os.environ, "PLAIT_SERVER": plait_broker.address, "PLAIT_NAMESPACE": plait_broker.namespace}

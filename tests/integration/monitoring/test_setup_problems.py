@@ -21,6 +21,7 @@ from plait.wire.batch.checks import IS_COMPILED
 from tests.integration.brokers import page
 from tests.integration.clusters import free_port
 from tests.integration.secured import Authority, peer_flags, running, tls_flags
+from tests.sampling import sampled
 
 PAST = {"not_before": datetime(2020, 1, 1, tzinfo=UTC), "not_after": datetime(2021, 1, 1, tzinfo=UTC)}
 FUTURE = {"not_before": datetime(2080, 1, 1, tzinfo=UTC), "not_after": datetime(2081, 1, 1, tzinfo=UTC)}
@@ -222,7 +223,7 @@ def replace_file(source, target):
     os.replace(f"{target}.next", target)
 
 
-@pytest.mark.parametrize("mistake", ["no TLS", "another CA", "client certificates"])
+@pytest.mark.parametrize("mistake", sampled(["no TLS", "another CA", "client certificates"], quick=["another CA"]))
 def test_kafka_clients_avoid_a_node_that_asks_something_else_of_them(tmp_path, mistake):
     ca = Authority(tmp_path, "ca")
     usual = *tls_flags(ca.issue("usual")), "--kafka", "127.0.0.1:0"

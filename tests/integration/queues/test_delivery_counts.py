@@ -166,7 +166,7 @@ async def test_a_poison_message_is_the_only_dead_letter(
         await check_poison(await Jobs.create(client, kind, most, partitions=partitions), plait_broker)
 
 
-@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("kind", sampled(KINDS, quick=["durable"]))
 async def test_a_frozen_consumer_gets_nothing_until_it_wakes(plait_broker: PlaitBroker, kind: str) -> None:
     async with plait_broker.connect() as client:
         await check_frozen(await Jobs.create(client, kind, 5), plait_broker)

@@ -156,7 +156,7 @@ async def leave_hole(cluster: Cluster, node_id: int, monkeypatch, offset: int) -
 
 
 @pytest.mark.parametrize("offset", sampled([0, 5], quick=[5]))
-@pytest.mark.parametrize("kind", ["topic", "queue"])
+@pytest.mark.parametrize("kind", sampled(["topic", "queue"], quick=["topic"]))
 async def test_a_leader_that_lacks_a_record_is_repaired_and_skips_nothing(tmp_path, monkeypatch, kind, offset):
     async with running_cluster(tmp_path, SMALL) as cluster:
         node_id = await fill(cluster, kind)

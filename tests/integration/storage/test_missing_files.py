@@ -41,7 +41,7 @@ async def serve(folder: Path) -> str:
     return report
 
 
-@pytest.mark.parametrize("fault", FAULTS)
+@pytest.mark.parametrize("fault", sampled(FAULTS, quick=["missing", "zeroed"]))
 @pytest.mark.parametrize("stop", sampled(["clean", "kill"], ["kill"]))
 async def test_damaged_file_is_reported_until_it_is_restored(tmp_path: Path, stop: str, fault: str) -> None:
     await fill(tmp_path / "data", stop)

@@ -15,6 +15,7 @@ from plait.wire.batch import encode_batch
 from plait.wire.errors import Unavailable
 from tests.integration.kafka.producing import produce_helpers
 from tests.integration.zones.cluster import RACKS, in_zones
+from tests.sampling import sampled
 from tests.sim.environment import EPOCH_MS
 
 PAUSE_S = 0.05
@@ -88,7 +89,7 @@ async def test_a_queue_is_led_where_it_was_declared_unless_it_is_balanced(zones)
     assert leaders("local") == {1, 2, 3}
 
 
-@pytest.mark.parametrize("protocol", ["amqp", "sdk", "sqs", "redis"])
+@pytest.mark.parametrize("protocol", sampled(["amqp", "sdk", "sqs", "redis"], quick=["amqp", "sqs"]))
 @in_zones()
 async def test_a_leader_follows_its_publishers_and_stays_when_they_stop(zones, protocol):
     admin = await quick_admin(zones)

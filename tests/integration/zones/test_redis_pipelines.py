@@ -16,6 +16,7 @@ from replication.runtime.promise import Promise
 from tests.integration.redis.pipelines import overlapping_commands
 from tests.integration.zones.clients import Refused
 from tests.integration.zones.cluster import in_zones, simulate_zones
+from tests.sampling import sampled
 
 SEEDS = int(os.environ.get("PLAIT_HISTORIES", "4"))
 
@@ -39,7 +40,7 @@ async def move_leaders(zones, rng):
             zones.transfer(name, zones.other_than(zones.leader(name)))
 
 
-@pytest.mark.parametrize("seed", range(SEEDS))
+@pytest.mark.parametrize("seed", sampled(range(SEEDS), quick=[0]))
 def test_a_pipeline_replies_like_single_commands(seed):
     rng = random.Random(seed)
     commands = overlapping_commands(rng)
@@ -143,7 +144,7 @@ def losing_first_responses():
     return patch.object(sequence.SequenceRpc, "run", run_twice)
 
 
-@pytest.mark.parametrize("seed", range(SEEDS))
+@pytest.mark.parametrize("seed", sampled(range(SEEDS), quick=[0]))
 def test_a_retried_pipeline_replies_like_single_commands(seed):
     commands = overlapping_commands(random.Random(seed))
 

@@ -15,6 +15,7 @@ from tests.integration.amqp.broker import wait_until
 from tests.integration.kafka.broker import running_broker
 from tests.integration.kafka.producing.produce_helpers import read, request, result
 from tests.integration.kafka.raw import encode_request
+from tests.sampling import sampled
 
 SMALL_LIMITS = {"partition_in_flight_publishes": 1, "partition_in_flight_bytes": 65_536}
 
@@ -45,7 +46,7 @@ def send_and_close(raw, data):
     raw.socket.shutdown(socket.SHUT_WR)
 
 
-@pytest.mark.parametrize("acks", [0, 1, -1])
+@pytest.mark.parametrize("acks", sampled([0, 1, -1], quick=[-1]))
 def test_burst_is_stored_once_and_in_order(broker, name, acks):
     settings = {"bootstrap.servers": broker.bootstrap, "acks": acks, "batch.num.messages": 2, "retries": 0}
     producer, errors = confluent_kafka.Producer(settings), []

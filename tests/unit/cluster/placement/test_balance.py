@@ -13,6 +13,7 @@ from cluster.model.spread_commands import spread
 from cluster.placement.usage import SURVEYS_IN_A_ROW, Margin, Survey, Usage
 from node.monitoring.moves import describe_moves
 from replication.machine.interface import run_steps
+from tests.sampling import sampled
 from tests.unit.cluster.placement.world import World
 
 
@@ -95,7 +96,7 @@ def test_growing_spreads_every_topic_with_few_moves():
         assert gap(by_host(world, groups, leaders=True)) <= 2
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", sampled(range(6), quick=[0]))
 def test_a_skewed_load_is_evened_out_and_noise_moves_nothing_back(seed):
     random = Random(seed)
     world = World(*[1] * 9, zones=3 * (seed % 2))

@@ -8,6 +8,7 @@ import pytest
 import trio
 
 from replication.storage.store import StorageFailed, Store
+from tests.sampling import sampled
 from tests.sim.disk import SimDisk
 from tests.sim.environment import sim_environment
 from tests.sim.faults import Fault, FaultKind, PlannedFaults
@@ -42,7 +43,7 @@ async def test_newer_format_is_refused_untouched(module: str, monkeypatch: pytes
     assert contents(disk) == before
 
 
-@pytest.mark.parametrize("suffix", [".wal", ".seg", ".snap", "manifest"])
+@pytest.mark.parametrize("suffix", sampled([".wal", ".seg", ".snap", "manifest"], quick=[".wal", "manifest"]))
 async def test_bit_flip_in_the_version_is_not_a_newer_format(suffix: str) -> None:
     disk = await flushed()
     disk.flip(newest(disk, suffix), 8, 1)
