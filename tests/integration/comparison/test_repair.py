@@ -14,7 +14,7 @@ from node.state.machine import PartitionState
 from plait.wire.errors import Unavailable
 from replication.storage import diverged, snapshot_install
 from tests.integration.comparison.world import counts, findings, simulate, until
-from tests.sampling import sampled
+from tests.sampling import sampled, sampled_grid
 
 VALUES = [b"message %d" % number for number in range(20)]
 
@@ -117,8 +117,9 @@ class StringsMutant:
         assert [bytes(value.data) for value in outcomes.items[0].values] == [b"value", self.large]
 
 
-@pytest.mark.parametrize("leads", sampled([False, True], quick=[True]), ids=["follower", "leader"])
-@pytest.mark.parametrize("kind", [CatalogueMutant, QueueMutant, TopicMutant, CoordinatorMutant, StringsMutant])
+@sampled_grid(
+    kind=[CatalogueMutant, QueueMutant, TopicMutant, CoordinatorMutant, StringsMutant], leads=[True, False]
+)
 def test_mutant_of_each_state_machine_is_noticed_and_repaired(kind, leads):
     mutant = kind()
 

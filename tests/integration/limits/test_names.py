@@ -110,7 +110,7 @@ async def test_names_work_in_every_feature(plait_broker):
 
 
 @pytest.mark.parametrize(
-    "name", sampled(["--json", "-5", "007", "null", '["a"]', "a\n\x1b[2J я"], quick=["--json", "007"])
+    "name", sampled(["--json", "-5", "007", "null", '["a"]', "a\n\x1b[2J я"], quick=["--json", "a\n\x1b[2J я"])
 )
 def test_cli_takes_and_prints_names_as_text(plait_broker, name):
     def cli(*arguments):

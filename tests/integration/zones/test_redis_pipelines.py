@@ -19,6 +19,7 @@ from tests.integration.zones.cluster import in_zones, simulate_zones
 from tests.sampling import sampled
 
 SEEDS = int(os.environ.get("PLAIT_HISTORIES", "4"))
+"""All but the first run only with `-m verify`."""
 
 
 async def replies(redis, commands):
