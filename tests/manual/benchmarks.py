@@ -7,6 +7,7 @@ from tests.tidy.repository import text_of
 
 RESULTS = "tests/compare/results/README.md"
 OMITTED_COLUMNS = ("p50, ms", "CPU ratio", "MB per node", "Ratio")
+BUSIEST_NODE = "On the busiest node, µs"
 MOCK = "Plait / moto"
 
 
@@ -31,11 +32,11 @@ def summary(heading: str, *also_omitted: str) -> str:
 
 
 def loopback_parts() -> dict[str, str]:
-    return {"loopback": summary("Loopback")}
+    return {"loopback": summary("Loopback", BUSIEST_NODE)}
 
 
 def cloud_parts() -> dict[str, str]:
-    costs = ("CPU per message, µs", "On the busiest node, µs", "Bytes between zones per message")
+    costs = ("CPU per message, µs", BUSIEST_NODE, "Bytes between zones per message")
     return {
         "zones": summary("Zones", "Nodes"),
         "regions": summary("Regions", "Nodes", *costs),
