@@ -8,6 +8,7 @@ import sys
 from pathlib import Path
 
 import pytest
+import structlog
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
@@ -29,6 +30,9 @@ os.environ.pop("PLAIT_CONTEXT", None)
 
 # By default the collector runs after every 700 new objects, which slows imports, parsing and simulations.
 gc.set_threshold(50_000)
+
+# By default structlog draws a traceback with its source and local variables, which takes a tenth of a second.
+structlog.dev.ConsoleRenderer.get_active().exception_formatter = structlog.dev.plain_traceback
 
 settings.register_profile("plait", deadline=None, print_blob=True, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("plait")

@@ -105,6 +105,11 @@ def strings(nodes) -> set[str]:
 
 
 @cache
+def source_strings() -> set[str]:
+    return strings(syntax_nodes())
+
+
+@cache
 def _calls_by_name() -> dict[str, list[ast.Call]]:
     found = defaultdict(list)
     for node in syntax_nodes():

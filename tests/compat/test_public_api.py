@@ -112,4 +112,4 @@ def test_log_events_keep_their_texts_and_fields(api):
 
 @pytest.mark.parametrize(("release", "kind"), each_of("strings"))
 def test_fixed_strings_are_still_in_the_source(release, kind):
-    assert set(APIS[release]["strings"][kind]) - surface.strings(surface.syntax_nodes()) == set()
+    assert set(APIS[release]["strings"][kind]) - surface.source_strings() == set()

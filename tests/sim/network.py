@@ -196,14 +196,14 @@ class SimStream(Stream):
         self._out = outgoing
         self._closed = False
         self._ended = False
-        self._sending = trio.Lock()
-        self._receiving = trio.Lock()
+        self._sending = _OneAtATime()
+        self._receiving = _OneAtATime()
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
         """See trio.abc.SendStream."""
         await trio.lowlevel.checkpoint()
         rest, self._unsent = self._unsent + bytes(data), b""
-        with _one_at_a_time(self._sending):
+        with self._sending:
             self._check_sending()
             while rest:
                 self._check_sending()
@@ -217,7 +217,7 @@ class SimStream(Stream):
     def send_nowait(self, data: Buffer) -> bool:
         """See environment.Stream."""
         assert not self._unsent, "send_all must come first"
-        assert not self._sending.locked(), "send_all is running"
+        assert not self._sending.is_busy, "send_all is running"
         try:
             self._check_sending()
         except (trio.BrokenResourceError, trio.ClosedResourceError):
@@ -240,7 +240,7 @@ class SimStream(Stream):
     async def wait_send_all_might_not_block(self) -> None:
         """See trio.abc.SendStream."""
         await trio.lowlevel.checkpoint()
-        with _one_at_a_time(self._sending):
+        with self._sending:
             self._check(self._out)
             while not self._out.reader_gone and self._out.size >= WINDOW_BYTES:
                 await self._out.change()
@@ -249,7 +249,7 @@ class SimStream(Stream):
     async def send_eof(self) -> None:
         """See trio.abc.HalfCloseableStream."""
         await trio.lowlevel.checkpoint()
-        with _one_at_a_time(self._sending):
+        with self._sending:
             self._check(self._out)
             if not self._ended:
                 self._ended = True
@@ -262,7 +262,7 @@ class SimStream(Stream):
         if max_bytes is not None and max_bytes < 1:
             raise ValueError("max_bytes must be at least 1")
         await trio.lowlevel.checkpoint()
-        with _one_at_a_time(self._receiving):
+        with self._receiving:
             return await self._take_next(max_bytes or 65_536)
 
     async def _take_next(self, max_bytes: int) -> bytes:
@@ -297,20 +297,19 @@ class SimStream(Stream):
             raise trio.BrokenResourceError("connection reset by peer")
 
 
-class _one_at_a_time:  # noqa: N801 - reads as a phrase
+class _OneAtATime:
     """Raises BusyResourceError if a second task uses the same direction of a stream."""
 
-    def __init__(self, lock: trio.Lock) -> None:
-        self._lock = lock
+    def __init__(self) -> None:
+        self.is_busy = False
 
     def __enter__(self) -> None:
-        try:
-            self._lock.acquire_nowait()
-        except (trio.WouldBlock, RuntimeError):
-            raise trio.BusyResourceError("another task is using this stream") from None
+        if self.is_busy:
+            raise trio.BusyResourceError("another task is using this stream")
+        self.is_busy = True
 
     def __exit__(self, *_: object) -> None:
-        self._lock.release()
+        self.is_busy = False
 
 
 class SimListener(trio.abc.Listener[trio.abc.Stream]):

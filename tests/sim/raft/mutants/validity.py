@@ -10,6 +10,7 @@ import ast
 import builtins
 import dis
 import re
+from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from functools import cache
@@ -73,13 +74,17 @@ def _instructions(code: CodeType) -> Iterator[dis.Instruction]:
 def _is_attribute(name: str) -> bool:
     if any(hasattr(kind, name) for kind in (dict, list, set, str)):
         return True
-    return any(name in _attributes(text) for text in _sources() if f".{name}" in text)
+    return any(name in _attributes(text) for text in _sources_by_word_after_dot()[name])
 
 
 @cache
-def _sources() -> list[str]:
+def _sources_by_word_after_dot() -> defaultdict[str, list[str]]:
     """Plait's source files, shortest first so that little is parsed."""
-    return sorted(map(repository.text_of, repository.python_files(*repository.PACKAGES)), key=len)
+    sources = defaultdict(list)
+    for text in sorted(map(repository.text_of, repository.python_files(*repository.PACKAGES)), key=len):
+        for word in set(re.findall(r"\.(\w+)", text)):
+            sources[word].append(text)
+    return sources
 
 
 @cache
