@@ -56,7 +56,6 @@ DEFAULTS = {
     "uid": None,
     "gid": None,
     "umask": -1,
-    "process_group": -1,
 }
 """Arguments of Popen that the server cannot apply."""
 
@@ -78,6 +77,8 @@ class Request(NamedTuple):
     folder: str
     import_path: list[str]
     starts_session: bool
+    process_group: int
+    """-1 keeps the server's."""
     descriptor_limits: tuple[int, int]
 
 
@@ -127,7 +128,9 @@ def _request(given: dict) -> Request | None:
     if any((each / name).exists() for each in others for name in ("plait", "sitecustomize.py")):
         return None
     limits = resource.getrlimit(resource.RLIMIT_NOFILE)
-    return Request(command, words, variables, folder, path, given["start_new_session"], limits)
+    return Request(
+        command, words, variables, folder, path, given["start_new_session"], given["process_group"], limits
+    )
 
 
 @cache
@@ -177,6 +180,8 @@ def _fork(request: Request, streams: list[int], client: socket.socket) -> bytes:
             os._exit(0)
         if request.starts_session:
             os.setsid()
+        if request.process_group != -1:
+            os.setpgid(0, request.process_group)
         os.write(writer, b"%d" % os.getpid())
         os.close(notify)
         os.read(adopted, 1)
