@@ -2,6 +2,9 @@
 
 pytest-xdist would collect them again in each worker, which costs too much for a suite of this size. A worker takes
 a whole file, so that its tests share their fixtures. When no file is left, it takes half of another's tests.
+
+The first worker takes its files from the end, where the unit tests are. Those seldom wait, so they use the CPU
+time that the integration tests leave.
 """
 
 from __future__ import annotations
@@ -97,7 +100,8 @@ class Scheduler:
     def _send_next(self, connection: Connection) -> None:
         reserved = self._reserved[connection]
         if not reserved and self._files:
-            reserved.extend(self._files.popleft())
+            is_first_worker = connection is next(iter(self._processes))
+            reserved.extend(self._files.pop() if is_first_worker else self._files.popleft())
         elif not reserved:
             longest = max(self._reserved.values(), key=len)
             reserved.extendleft([longest.pop() for _ in range((len(longest) + 1) // 2)])
