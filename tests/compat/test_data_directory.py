@@ -10,6 +10,8 @@ from tests.compat.processes import CURRENT, RELEASES, Broker, wait_until
 from tests.compat.recorded import NAMESPACES, REOPENED_AT_S, differences, load, missing, unpack_data
 from tests.sampling import sampled
 
+pytestmark = pytest.mark.slow
+
 PUBLISH, END_TRANSACTION = 21, 74
 
 

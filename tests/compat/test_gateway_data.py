@@ -10,6 +10,8 @@ from tests.compat.processes import CURRENT, FIXTURES, RELEASES
 from tests.compat.recorded import load, unpack_data
 from tests.sampling import sampled
 
+pytestmark = pytest.mark.slow
+
 WITH_GATEWAYS = RELEASES[1:]
 WITH_TENANTS = RELEASES[2:]
 WITH_ADMINISTRATION = RELEASES[3:]

@@ -9,6 +9,8 @@ from tests.compat.processes import CURRENT, RELEASES
 from tests.compat.recorded import unpack_data
 from tests.sampling import sampled
 
+pytestmark = pytest.mark.slow
+
 CASES = [f"{name} data" for name in sequences.HISTORIES]
 CASES += [f"{name} backup" for name in sequences.HISTORIES if name != RELEASES[0]]
 

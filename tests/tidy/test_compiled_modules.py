@@ -6,11 +6,14 @@ import ast
 import subprocess
 import sys
 
+import pytest
+
 from tests.tidy.repository import ROOT, fail_on, text_of
 
 MODULES = [line for line in text_of("compilation/modules.txt").splitlines() if line.endswith(".py")]
 
 
+@pytest.mark.slow
 def test_mypyc_accepts_the_modules():
     done = subprocess.run(
         [sys.executable, "compilation/build.py", "--check"], cwd=ROOT, capture_output=True, text=True

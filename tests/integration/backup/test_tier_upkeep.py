@@ -15,6 +15,8 @@ from tests.integration.virtual_time import in_virtual_time
 from tests.sampling import sampled
 from tests.sim.cluster.gateways.archives import restored_values
 
+pytestmark = pytest.mark.slow
+
 
 @asynccontextmanager
 async def tiered(broker):

@@ -14,6 +14,8 @@ from plait.client.client import Client
 from tests.integration.simulated_cluster import HOSTS, World, simulate
 from tests.sampling import sampled
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def _short_recovery(monkeypatch):

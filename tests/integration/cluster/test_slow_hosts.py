@@ -17,6 +17,8 @@ from tests.sim.hosts.world import HostWorld
 from tests.sim.pauses import Gate
 from tests.sim.run import run_sim
 
+pytestmark = pytest.mark.slow
+
 
 def leads(node):
     return sum(group.ready for group in node.groups.opened.values())

@@ -14,6 +14,8 @@ from plait.worker.sources import QueueSource, SubscriptionSource
 from tests.integration.simulated_cluster import CLIENT, HOSTS, simulate
 from tests.sampling import sampled, sampled_grid
 
+pytestmark = pytest.mark.slow
+
 PARTITIONS = 9
 
 

@@ -15,6 +15,8 @@ from tests.integration.comparison.world import counts, findings, simulate
 from tests.integration.nodes import batch_of
 from tests.sampling import sampled
 
+pytestmark = pytest.mark.slow
+
 FAULTS = ["missed creation", "extra creation", "missed deletion", "extra deletion"]
 
 

@@ -11,6 +11,8 @@ from replication.group.driver import Group
 from tests.integration.comparison.test_repair import fill, lose_messages
 from tests.integration.comparison.world import counts, findings, simulate, until
 
+pytestmark = pytest.mark.slow
+
 
 def test_idle_groups_are_compared_without_being_woken_or_written_to():
     async def scenario(world):

@@ -13,6 +13,8 @@ import plait.blocking
 from tests.integration.console.pages import act, button, cell, link, notice, row, stat, visit
 from tests.integration.secured import running
 
+pytestmark = pytest.mark.slow
+
 REFRESHED_MS = 1_900
 """Less than the time until the next periodic refresh."""
 POSITIVE_RATE = re.compile(r"^(?!0/s)[\d.]+/s")

@@ -17,6 +17,8 @@ from tests.integration.console.pages import button, link, row
 from tests.integration.http.client import Api
 from tests.integration.secured import running
 
+pytestmark = pytest.mark.slow
+
 BODY = '{"id":12345678901234567890,"total":1.10,"items":[]}'
 TRACEBACK = "Traceback (most recent call last):\n  File \"jobs.py\", line 7, in run\nKeyError: 'sku'"
 NOON = datetime(2026, 1, 31, 12, tzinfo=UTC)

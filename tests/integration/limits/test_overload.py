@@ -19,6 +19,8 @@ from tests.integration.disk_pressure import Machines
 from tests.integration.nodes import batch_of
 from tests.sampling import sampled
 
+pytestmark = pytest.mark.slow
+
 PLACES = ["at the leader", "at another node"]
 WHERE = pytest.mark.parametrize("at_leader", sampled([True, False], [False]), ids=PLACES)
 """Where the producer is connected."""

@@ -16,6 +16,8 @@ import pytest
 from plait.pytest_plugin import PlaitBroker
 from tests.integration.sdk.pytest_plugin_helpers import run_pytest
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).resolve().parents[3]
 PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").glob("**/*.md"))]
 BLOCK = re.compile(r"^```python\n(.*?)^```", re.MULTILINE | re.DOTALL)

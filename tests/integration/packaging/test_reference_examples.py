@@ -21,6 +21,8 @@ from tests.integration.kafka.broker import running
 from tests.integration.packaging.terminal import SESSION, ShownOutput, Terminal
 from tests.integration.packaging.test_docs_examples import BLOCK as PYTHON_BLOCK
 
+pytestmark = pytest.mark.slow
+
 PAGES = {path.stem: path.read_text(encoding="utf-8") for path in sorted((ROOT / "docs/reference").glob("*.md"))}
 WITHOUT_FEATURE = {
     "benchmark-method",

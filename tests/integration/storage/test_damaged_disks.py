@@ -19,6 +19,8 @@ from tests.integration.nodes import batch_of, consume, running_node
 from tests.integration.single_node.node_helpers import read_all
 from tests.sampling import sampled
 
+pytestmark = pytest.mark.slow
+
 SMALL = StorageSettings(wal_file_bytes=1 << 20, janitor_interval_ms=100)
 """Files so small that a few megabytes leave some of each kind."""
 RECORD_BYTES = 100_000

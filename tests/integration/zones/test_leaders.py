@@ -18,6 +18,8 @@ from tests.integration.zones.cluster import RACKS, in_zones
 from tests.sampling import sampled
 from tests.sim.environment import EPOCH_MS
 
+pytestmark = pytest.mark.slow
+
 PAUSE_S = 0.05
 FOLLOW_S = 3
 """Enough for a move, with `leader_locality_s` 1."""

@@ -8,6 +8,8 @@ import trio
 from tests.sim.hosts.world import DEAD_AFTER_MS, HostWorld
 from tests.sim.run import run_sim
 
+pytestmark = pytest.mark.slow
+
 LONG = pytest.mark.verify
 
 

@@ -41,6 +41,7 @@ def test_mutant_still_applies(mutant: Mutant) -> None:
     assert undefined_names(mutant) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mutant", sampled(MUTANTS, QUICK), ids=lambda mutant: mutant.name)
 def test_mutant_is_caught(mutant: Mutant) -> None:
     known = [FIRST_SEEDS[mutant.name]] if mutant.name in FIRST_SEEDS else []

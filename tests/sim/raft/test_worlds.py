@@ -15,6 +15,8 @@ import pytest
 from tests.sampling import sampled
 from tests.sim.raft.seeds import batch, missed
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[3]
 SEEDS = 400
 """Number of seeds that scripts/verify runs."""
