@@ -16,7 +16,7 @@ from collections.abc import Sequence
 
 from plait.wire.errors import FEATURE_LEVEL, Unavailable
 
-FEATURES = 10
+FEATURES = 11
 """The highest level this version supports. New commands and command fields need a new level.
 
 1: joining nodes, placement and reassignment.
@@ -77,6 +77,7 @@ LEVEL_7 = 7
 LEVEL_8 = 8
 LEVEL_9 = 9
 LEVEL_10 = 10
+LEVEL_11 = 11
 
 
 UPGRADE_RETRY_MS = 60_000

@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Self
 
-RELEASES = ("bf10a36", "e57d41de", "8c70b11f", "e93e791d", "b4a92729")
+RELEASES = ("bf10a36", "e57d41de", "8c70b11f", "e93e791d", "b4a92729", "c317a611")
 """The released commits, oldest first."""
 ROOT = Path(__file__).resolve().parents[2]
 FIXTURES = Path(__file__).parent / "fixtures"

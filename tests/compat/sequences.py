@@ -25,6 +25,8 @@ HISTORIES = {
     "8c70b11f-e93e791d": ("8c70b11f", "e93e791d"),
     "b4a92729": ("b4a92729",),
     "e93e791d-b4a92729": ("e93e791d", "b4a92729"),
+    "c317a611": ("c317a611",),
+    "b4a92729-c317a611": ("b4a92729", "c317a611"),
 }
 """The releases that have used a saved directory, in order. It is among the fixtures of the last one."""
 ROUND_S = 30

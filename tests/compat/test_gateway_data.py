@@ -21,7 +21,7 @@ CASES += [f"{release} shards" for release in WITH_TENANTS]
 CASES += [f"{release} archive" for release in WITH_ARCHIVES]
 
 
-@pytest.mark.parametrize("case", sampled(CASES, ["e57d41de wal", "b4a92729 archive"]))
+@pytest.mark.parametrize("case", sampled(CASES, ["e57d41de wal", "c317a611 archive"]))
 def test_clients_of_every_protocol_continue(tmp_path, case):
     release, source = case.split()
     saved, shards = load(release, "gateways"), 1

@@ -20,7 +20,7 @@ from tests.compat.processes import extract_release, wait_until
 from tests.compat.three_nodes import flush_wals
 from tests.levels.declarations import Declared, declarations
 
-LEVELS = {"e93e791d": 8, "b4a92729": 9}
+LEVELS = {"e93e791d": 8, "b4a92729": 9, "c317a611": 10}
 """The feature level of each release from which the test upgrades."""
 OLDEST_LEVEL = min(LEVELS.values())
 AT_ONCE_S = 10

@@ -17,7 +17,7 @@ from node.state.commands.table import COMMAND_LEVELS
 from tests.compat.processes import extract_release
 from tests.levels.declarations import declarations
 
-RELEASES = {"bf10a36": 5, "e57d41de": 6, "8c70b11f": 7, "e93e791d": 8, "b4a92729": 9}
+RELEASES = {"bf10a36": 5, "e57d41de": 6, "8c70b11f": 7, "e93e791d": 8, "b4a92729": 9, "c317a611": 10}
 TABLES = {
     ("CreateTopic", "settings"): ("TopicSettings", "QueueSettings"),
     ("CreateTopic", "settings", "overflow"): ("OVERFLOWS",),

@@ -14,7 +14,7 @@ from tests.snapshots.machines import MACHINES
 from tests.snapshots.recordings import Replay, generate, replay_here, replay_with
 from tests.snapshots.twins import compare
 
-RELEASE_LEVELS = dict(zip(RELEASES, [5, 6, 7, 8, 9], strict=True))
+RELEASE_LEVELS = dict(zip(RELEASES, [5, 6, 7, 8, 9, 10], strict=True))
 SEEDS = int(os.environ.get("PLAIT_SNAPSHOT_SEEDS", "20"))
 
 
