@@ -664,7 +664,9 @@ class Node:
         )
         self._ephemeral_subscriptions = EphemeralSubscriptions(scheduler, catalogue, self._auto_deleter.delete)
         self._feature_upgrader = FeatureUpgrader(scheduler, catalogue, metadata.replica)
-        self._comparer = Comparer(metadata, self.peers, self.groups, self.leader_moves.move)
+        self._comparer = Comparer(
+            metadata, self.peers, self.groups, self.leader_moves.move, self._controller.reconcile
+        )
         self.peers.on_node.append(self._node_changed)
         metadata.on_role_change = self._on_catalogue_leadership
         metadata.on_change = self._notify_background_services  # until `_open_replicas` replaces it

@@ -12,9 +12,11 @@ from functools import cached_property
 
 from msgspec.structs import replace
 
+from cluster.catalogue.comparisons import Mismatch
 from cluster.catalogue.machine import METADATA_GROUP, Catalogue
 from cluster.catalogue.topics import Topic
-from cluster.model.features import LEVEL_9
+from cluster.model.features import LEVEL_9, LEVEL_11
+from cluster.model.nodes import Node
 from cluster.model.topic_settings import REPLICAS_MAX, pinned_node
 from cluster.placement import rebalance
 from cluster.placement.assignment import Assignment, Placement, Replica
@@ -38,8 +40,7 @@ class ReplicaPlans:
         nodes = [replace(node, state="leaving") if node.host_id == leaving else node for node in catalogue.nodes()]
         self._nodes = nodes
         up = [node.node_id for node in nodes if is_up(node.node_id)]
-        loads = catalogue.assignments.node_loads(nodes)
-        self.cluster = rebalance.ClusterLoad(nodes, loads, up, catalogue.settings.default_replicas)
+        self.cluster = self._cluster_load(nodes, up)
         self.down = sorted({node.host_id for node in nodes if node.node_id not in self.cluster.up})
         """The hosts that are down, or have a shard that is."""
         self._host_count = self.cluster.size
@@ -56,6 +57,9 @@ class ReplicaPlans:
 
     def plan_move(self, group: int, assignment: Assignment) -> Move | None:
         """Return where a group should move, or None to leave it. Later plans count it as moved."""
+        mismatch = self._catalogue.comparisons.mismatches.get(group)
+        if mismatch is not None and self._holds_for_repair(assignment, mismatch):
+            return _promote(assignment, mismatch.kept_node)
         if group == METADATA_GROUP:
             placements = rebalance.plan_metadata_reassignment(assignment, self.cluster)
             return None if placements is None else Move(placements, Reason.FACTOR)
@@ -78,10 +82,15 @@ class ReplicaPlans:
             return move
         if stays_as_placed:
             return None
-        self.cluster.may_balance = not assignment.requested and not is_paused
+        # While replicas differ, a move could delete the only right one.
+        self.cluster.may_balance = not assignment.requested and not is_paused and mismatch is None
         return rebalance.plan_move(
             assignment, self._factor(group), self.cluster, first_group=topic.groups[0], partition=partition
         )
+
+    def _holds_for_repair(self, assignment: Assignment, mismatch: Mismatch) -> bool:
+        """Return whether a group stays on its nodes, until they have the replica that an administrator chose."""
+        return mismatch.kept_node in assignment.nodes and all(map(self.cluster.is_healthy, assignment.nodes))
 
     def _spread_of(self, topic: Topic) -> TopicSpread:
         if topic.topic_id not in self._spreads:
@@ -133,9 +142,13 @@ class ReplicaPlans:
     @cached_property
     def _with_all_up(self) -> rebalance.ClusterLoad:
         nodes = [replace(node, dead=False) for node in self._nodes]
-        loads = self._catalogue.assignments.node_loads(nodes)
-        up = [node.node_id for node in nodes]
-        return rebalance.ClusterLoad(nodes, loads, up, self._catalogue.settings.default_replicas)
+        return self._cluster_load(nodes, up=[node.node_id for node in nodes])
+
+    def _cluster_load(self, nodes: Sequence[Node], up: Collection[int]) -> rebalance.ClusterLoad:
+        catalogue = self._catalogue
+        loads = catalogue.assignments.node_loads(nodes)
+        pair_votes = catalogue.features_used >= LEVEL_11
+        return rebalance.ClusterLoad(nodes, loads, up, catalogue.settings.default_replicas, pair_votes=pair_votes)
 
     def is_deferred(self, group: int, assignment: Assignment) -> bool:
         """Return whether a change of a group's replicas waits for one of the nodes in `down`."""
@@ -216,6 +229,14 @@ class ReplicaPlans:
             return None
         topic, _ = topic_partition
         return self._catalogue.replication_factor(topic.settings, self._host_count)
+
+
+def _promote(assignment: Assignment, node: int) -> Move | None:
+    """Give a node's replica a vote, so that it can lead. Return None if it has one."""
+    if node in assignment.voters.values():
+        return None
+    placements = [Placement(each.node, each.votes or each.node == node) for each in assignment.target]
+    return Move(placements, Reason.REPAIR)
 
 
 def describe_down(nodes: Sequence[int]) -> str:

@@ -21,7 +21,7 @@ from cluster.model.commands import (
     ResizeTopic,
     RestoreTopic,
 )
-from cluster.model.features import LEVEL_6, LEVEL_10
+from cluster.model.features import LEVEL_6, LEVEL_10, LEVEL_11
 from cluster.model.redis_key_commands import MoveStrings
 from cluster.model.spread_commands import is_spread
 from cluster.model.topic_settings import Kind, Settings, pinned_node, settings_from
@@ -186,6 +186,7 @@ def place(
         loads=loads,
         replicas=catalogue.replication_factor(settings, len(hosts)),
         default_replicas=catalogue.settings.default_replicas,
+        pair_votes=catalogue.features_used >= LEVEL_11,
         pinned=pinned_node(settings) if catalogue.features_used >= LEVEL_6 else 0,
         home=command.home if isinstance(command, CreateLocalTopic) else 0,
         is_spread=is_spread(command),

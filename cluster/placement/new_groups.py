@@ -36,6 +36,8 @@ class NewGroups(Struct, frozen=True):
     """The host of the declaring client, which should get a voter of each group, or 0."""
     is_spread: bool
     """Whether to spread this topic evenly (spread.py). Older commands only even out the nodes' totals."""
+    pair_votes: bool
+    """Whether both of two replicas vote. Below feature level 11, one is a learner."""
 
 
 def place_new_groups(new: NewGroups) -> Steps[list[Assignment]]:
@@ -45,7 +47,7 @@ def place_new_groups(new: NewGroups) -> Steps[list[Assignment]]:
     candidates = _candidates(new)
     host_of = {node.node_id: node.host_id for node in new.nodes}
     host_count = len(candidates[new.groups[0]])  # every group has one candidate on each host
-    voters, learners = replica_counts(new.replicas, host_count, new.default_replicas)
+    voters, learners = replica_counts(new.replicas, host_count, new.default_replicas, pair_votes=new.pair_votes)
     has_spare_hosts = host_count > voters + learners
     if new.is_spread and has_spare_hosts:
         all_candidates: set[int] = set()
@@ -89,6 +91,7 @@ def _place_in_turn(
     for group, nodes in candidates.items():
         choices = [new.loads[node] for node in nodes]
         at_home = [load for load in choices if host_of[load.node] == new.home and not load.down]
-        placed[group] = place(new.replicas, choices, new.default_replicas, at_home[0] if at_home else None)
+        voter = at_home[0] if at_home else None
+        placed[group] = place(new.replicas, choices, new.default_replicas, voter, pair_votes=new.pair_votes)
         yield
     return placed

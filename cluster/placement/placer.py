@@ -58,16 +58,18 @@ def pick_leader(loads: Iterable[NodeLoad]) -> NodeLoad:
     return min(loads, key=_BY_LEADERSHIPS)
 
 
-def replica_counts(replicas: int | None, nodes: int, default: int = REPLICAS_DEFAULT) -> tuple[int, int]:
+def replica_counts(
+    replicas: int | None, nodes: int, default: int = REPLICAS_DEFAULT, *, pair_votes: bool = False
+) -> tuple[int, int]:
     """Return (voters, learners) for a replication factor (None for the default) and a node count.
 
-    The voter count is odd unless an even factor is requested and can be met. With two voters, losing either node
-    would stop the group.
+    The voter count is odd unless an even factor is requested and can be met. With `pair_votes`, both of two
+    replicas vote too. Losing either node then stops the group, but nothing is confirmed that only one disk has.
     """
     target = replicas or default
     count = max(1, min(target, nodes))
     is_explicit_and_met = count == target and replicas is not None
-    if is_explicit_and_met:
+    if is_explicit_and_met or (count == 2 and pair_votes):
         return count, 0
     if count % 2 == 0:  # one replica becomes a learner, which leaves an odd number of voters
         return count - 1, 1
@@ -80,13 +82,18 @@ def metadata_voters(nodes: int) -> int:
 
 
 def place(
-    replicas: int | None, loads: Sequence[NodeLoad], default: int = REPLICAS_DEFAULT, voter: NodeLoad | None = None
+    replicas: int | None,
+    loads: Sequence[NodeLoad],
+    default: int = REPLICAS_DEFAULT,
+    voter: NodeLoad | None = None,
+    *,
+    pair_votes: bool = False,
 ) -> list[Placement]:
     """Place a new group's replicas, preferred leader first, and add them to the nodes' loads.
 
     `voter`, if given, gets one of the voting replicas.
     """
-    voters, learners = replica_counts(replicas, len(loads), default)
+    voters, learners = replica_counts(replicas, len(loads), default, pair_votes=pair_votes)
     if voter is None:
         chosen = pick(voters + learners, loads, existing=())
     else:

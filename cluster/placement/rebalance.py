@@ -50,9 +50,12 @@ class ClusterLoad:
         loads: Iterable[NodeLoad],
         up: Collection[int],
         default_replicas: int = REPLICAS_DEFAULT,
+        *,
+        pair_votes: bool = False,
     ) -> None:
         """`up` lists the reachable nodes. `default_replicas` applies to groups without a replication factor."""
         self._default_replicas = default_replicas
+        self._pair_votes = pair_votes
         self.loads = {load.node: load for load in loads}
         self._states = {node.node_id: node.state for node in nodes}
         self.healthy = {node.node_id for node in nodes if node.state == "active" and not node.dead}
@@ -99,7 +102,7 @@ class ClusterLoad:
 
     def replica_counts(self, replicas: int | None, nodes: int) -> tuple[int, int]:
         """Return (voters, learners) for a replication factor and a node count."""
-        return replica_counts(replicas, nodes, self._default_replicas)
+        return replica_counts(replicas, nodes, self._default_replicas, pair_votes=self._pair_votes)
 
     def may_keep(self, node: int) -> bool:
         """Return whether a node may keep a replica that cannot move elsewhere."""

@@ -6,13 +6,14 @@ finish it, and restarts do not put the next one off.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 import structlog
 import trio
 from msgspec import msgpack
 
+from cluster.catalogue.machine import METADATA_GROUP
 from cluster.model.comparison_commands import KeepReplica, RequestComparison
 from cluster.model.features import LEVEL_10
 from node.comparison.hashes import ReplicaHashes
@@ -47,7 +48,16 @@ class AskProgress(Message):
 
 
 class Comparer:
-    def __init__(self, metadata: Metadata, peers: Peers, groups: GroupRegistry, move_leader: MoveLeader) -> None:
+    def __init__(
+        self,
+        metadata: Metadata,
+        peers: Peers,
+        groups: GroupRegistry,
+        move_leader: MoveLeader,
+        plan_moves: Callable[[], None],
+    ) -> None:
+        """`plan_moves` wakes the controller, whose plans depend on the mismatches (replica_plans.py)."""
+        self._plan_moves = plan_moves
         self._metadata = metadata
         self._catalogue = metadata.catalogue
         self._peers = peers
@@ -87,6 +97,7 @@ class Comparer:
         if not request:
             for choice in self._choices(keep):
                 await self._metadata.submit(choice)
+                self._plan_moves()
             await self._metadata.submit(RequestComparison(self._clock.wall_ms()))
             request = self._catalogue.comparisons.requests
             self.reconcile()
@@ -117,15 +128,20 @@ class Comparer:
     def _check_choice(self, name: str, group: int, node: object) -> None:
         if type(node) is not int:
             raise BadRequest(f"{name!r} must be mapped to a node id, got {node!r:.40}; nothing was changed")
-        voters = sorted(self._metadata.leader_hints.nodes_of(group))
-        if node not in voters:
+        assignment = self._catalogue.assignment(group)
+        assert assignment is not None, "deleting a group ends its mismatch"
+        # Every shard has a replica of the catalogue, but only a host's first one can vote and lead.
+        hosts = self._catalogue.hosts_by_node()
+        choices = sorted(each for each in assignment.nodes if group != METADATA_GROUP or hosts[each] == each)
+        if node not in choices:
             raise BadRequest(
-                f"node {node} has no voting replica of {name!r}; nothing was changed: choose among {voters}"
+                f"node {node} has no replica of {name!r} that can lead; nothing was changed: "
+                f"choose among {choices}"
             )
-        for voter in voters:
-            if not self._peers.is_up(voter):
+        for needed in sorted({node, *assignment.voters.values()}):
+            if not self._peers.is_up(needed):
                 raise InUse(
-                    f"node {voter} has a replica of {name!r} and is down; nothing was changed: start it first"
+                    f"node {needed} has a replica of {name!r} and is down; nothing was changed: start it first"
                 )
 
     # The schedule
@@ -167,10 +183,13 @@ class Comparer:
     async def _compare_what_is_due(self) -> None:
         if not self._metadata.replica.ready:
             return
+        mismatched = list(self._catalogue.comparisons.mismatches)
         if self._until_all_ms() == 0:
             await self._compare_all()
-        elif mismatched := list(self._catalogue.comparisons.mismatches):
+        elif mismatched:
             await self._new_sweep(mismatched).run_round(mismatched)
+        if any(group not in self._catalogue.comparisons.mismatches for group in mismatched):
+            self._plan_moves()
 
     async def _compare_all(self) -> None:
         request = self._catalogue.comparisons.requests

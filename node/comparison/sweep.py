@@ -107,10 +107,13 @@ class Sweep:
         is_single_node = len(self._catalogue.hosts_by_node()) == 1
         async for group in paced(self._clock, groups):
             assignment = self._catalogue.assignment(group)
+            local = self._groups.opened.get(group)
             if assignment is None:  # it has been deleted
                 del self._unsettled[group]
-            elif is_single_node:  # its empty queues may be closed, and need not be opened for this
+            elif is_single_node and local is None:  # the node has read this queue, found it empty and closed it
                 await self._settle(group, is_replicated=False)
+            elif is_single_node and local is not None and local.failure:
+                self._unsettled[group] = Verdict("unknown", f"its replica is out of service: {local.failure}")
             else:
                 by_leader[self._probable_leader(group)].append(group)
         for node, led in by_leader.items():

@@ -3,8 +3,9 @@
 Rules:
 - A group is equal only if every member, voter or learner, gave the same hash. A missing hash proves nothing.
 - A replica is rebuilt only if it gave another hash than the *source*. That is a majority of the voters, or the
-  side of the node that an administrator has chosen. A replica that was added after the mismatch was found does not
-  count toward a majority, since it has only copied the leader.
+  side of the node that an administrator has chosen. One replica is never a majority against another, even if it is
+  the only voter. A replica that was added after the mismatch was found does not count toward a majority, since it
+  has only copied the leader.
 - The source has a voter, which can lead and send its snapshot. A replica cannot lead while it is rebuilt, so if
   the source is no majority, only one replica is rebuilt at a time.
 """
@@ -91,14 +92,15 @@ def _sides(replicas: Sequence[ReplicaHash]) -> list[Side]:
 
 
 def _source(hashes: GroupHashes, sides: Sequence[Side], known: Mismatch | None) -> Side | None:
-    """An administrator's choice counts for more than a majority, as long as the chosen replica is a voter."""
+    """An administrator's choice counts for more than a majority. A chosen learner must first get its vote."""
     kept_node = known.kept_node if known is not None else 0
     for replica in hashes.replicas:
-        if replica.node == kept_node and _is_voter(hashes, replica):
-            return next((side for side in sides if replica in side), None)
+        if replica.node == kept_node:
+            chosen = next((side for side in sides if replica in side), None)
+            return chosen if _is_voter(hashes, replica) else None
     for side in sides:
         witnesses = [replica for replica in side if known is None or replica.replica in known.first_replicas]
-        if _is_majority(hashes, witnesses):
+        if len(witnesses) > 1 and _is_majority(hashes, witnesses):
             return side
     return None
 

@@ -389,6 +389,8 @@ class Group(Actor):
             capture.refuse("its replica is out of service")
         elif self._needs_snapshot:
             capture.refuse("its replica is being rebuilt")
+        elif self._log.damage is not None:
+            capture.refuse("some of its replica's data cannot be read")
         else:
             capture.on_applied(self.applied_index, self._machine)
         return promise

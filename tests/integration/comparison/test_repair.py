@@ -375,7 +375,7 @@ def test_wrong_choice_is_refused_and_changes_nothing():
             lose_messages(world, first, 5)
             await client.compare_replicas()
 
-            with pytest.raises(plait.BadRequest, match=rf"node {other} has no voting replica"):
+            with pytest.raises(plait.BadRequest, match=rf"node {other} has no replica of 'jobs/0'"):
                 await client.compare_replicas(keep={"jobs/0": other})
             with pytest.raises(plait.NotFound, match=r"'catalogue' is not a partition .* Those are: jobs/0"):
                 await client.compare_replicas(keep={"jobs/0": first, "catalogue": 1})

@@ -9,6 +9,7 @@ from node.comparison.verdict import GroupHashes, ReplicaHash, judge
 
 MEMBERSHIPS = {
     "two voters": ([[1, 2]], 2),
+    "one voter and a learner": ([[1]], 2),
     "three voters": ([[1, 2, 3]], 3),
     "one voter and two learners": ([[1]], 3),
     "three voters and two learners": ([[1, 2, 3]], 5),
@@ -18,7 +19,7 @@ MEMBERSHIPS = {
 
 
 def is_majority(voter_sets, nodes):
-    return all(2 * len(nodes & set(voters)) > len(voters) for voters in voter_sets)
+    return len(nodes) > 1 and all(2 * len(nodes & set(voters)) > len(voters) for voters in voter_sets)
 
 
 @pytest.mark.parametrize(("voter_sets", "size"), MEMBERSHIPS.values(), ids=MEMBERSHIPS)
@@ -38,14 +39,16 @@ def test_only_a_majority_or_a_choice_overrules_a_replica(voter_sets, size):
 
             assert (verdict.outcome == "equal") == (len(sides) == 1 and not silent)
             assert (verdict.outcome == "different") == (len(sides) > 1)
-            if kept not in voters:
+            if not kept:
                 assert bool(rebuilt) == (len(sides) > 1 and majority is not None)
+            elif kept not in voters:
+                assert not rebuilt
             if rebuilt:
                 source = sides[digests[kept]] if kept in voters else majority
                 assert not rebuilt & (source | silent)
                 assert verdict.successor in source & voters
                 assert rebuilt == {1} or 1 in source | silent
-                assert source == majority or (len(rebuilt) == 1 and not silent & voters)
+                assert source == majority or voters <= source or (len(rebuilt) == 1 and not silent & voters)
 
 
 def test_group_without_a_leader_is_unknown():
