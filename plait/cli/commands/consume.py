@@ -1,6 +1,7 @@
 """`plait consume`: print the messages of a queue or topic.
 
-A message of a queue is acknowledged when it has been written to the output, which includes a pipe's buffer.
+A message is acknowledged once it is in the output. If that is a pipe, the reader must also have taken it. The
+messages then go out one at a time, because a reader such as `head` takes all that it can get, and drops the rest.
 
 A shared subscription consumes a topic like a queue. Any other subscription only stores offsets.
 """
@@ -16,14 +17,25 @@ from typing import Annotated, Any
 import trio
 from cyclopts import Parameter
 
-from plait import Client, Consumer, Leased, Queue, Received, SettingInvalid, Subscription, Topic, WrongKind
+from plait import (
+    BadRequest,
+    Client,
+    Consumer,
+    Leased,
+    Queue,
+    Received,
+    SettingInvalid,
+    Subscription,
+    Topic,
+    WrongKind,
+)
 from plait.cli.common.completers import TargetName
 from plait.cli.common.delivery_options import ConsumerFlags
 from plait.cli.common.filter_options import FilterFlags, ReadFlags
 from plait.cli.common.message_format import to_json_line
 from plait.cli.common.message_text import describe_briefly
 from plait.cli.common.options import DEFAULT_OPTIONS, Flag, Options, flags_given, parse_position
-from plait.cli.common.pipes import stop_without_reader
+from plait.cli.common.pipes import is_pipe, stop_without_reader, wait_until_read
 from plait.cli.common.session import usage_error, with_client
 from plait.client.queues.browse import Browsable
 from plait.client.topics.subscription import AUTO_COMMIT_S
@@ -72,9 +84,10 @@ def consume(
         return usage_error(str(error))
 
     async def work(client: Client) -> None:
-        printer = Printer(max_, options.json)
         to_end = not follow and max_ is None  # stop when none are left; --max waits for more, as --follow does
         kind = (await client._look_up(target)).kind
+        acknowledges = not no_ack and (kind == "queue" or reading.subscription is not None)
+        printer = Printer(max_, options.json, waits_for_reader=_must_wait_for_reader(acknowledges, max_))
         unsupported = (
             flags_given(consumer_flags) if kind == "topic" else [*flags_given(reading), *flags_given(filters)]
         )
@@ -102,11 +115,25 @@ def consume(
     return with_client(options, work)
 
 
+def _must_wait_for_reader(acknowledges: bool, max_records: int | None) -> bool:
+    if not acknowledges or not is_pipe(sys.stdout.fileno()):
+        return False
+    if sys.platform != "win32":
+        return True
+    if max_records is None:
+        raise BadRequest(
+            "Windows does not tell which messages a pipe's reader has taken; nothing was consumed: "
+            "write to a file, or pass --no-ack or --max"
+        )
+    return False
+
+
 class Printer:
     """Writes messages to stdout, up to an optional limit."""
 
-    def __init__(self, max_records: int | None, as_json: bool) -> None:
+    def __init__(self, max_records: int | None, as_json: bool, waits_for_reader: bool = False) -> None:
         self.remaining = max_records
+        self._waits_for_reader = waits_for_reader
         self._as_json = as_json
         stop_without_reader()
         self._out = sys.stdout.buffer
@@ -123,6 +150,12 @@ class Printer:
         if self.remaining is not None:
             self.remaining -= 1
 
+    async def deliver(self, message: Received) -> None:
+        """Print one message, and return once it may be acknowledged. Raises BrokenPipeError."""
+        self.write(message)
+        if self._waits_for_reader:
+            await wait_until_read(self._out.fileno())
+
     @property
     def done(self) -> bool:
         """Whether the message limit has been reached."""
@@ -131,7 +164,7 @@ class Printer:
     async def print_all(self, messages: AsyncIterator[Received]) -> None:
         """Print messages until the iterator ends or the limit is reached."""
         async for message in messages:
-            self.write(message)
+            await self.deliver(message)
             if self.done:
                 return
 
@@ -218,7 +251,7 @@ async def _from_consumer(
             if message is None:
                 return
             try:
-                printer.write(message)
+                await printer.deliver(message)
             except OSError:
                 consumer.release_soon(message)
                 raise
@@ -272,7 +305,7 @@ async def _print_until_caught_up(reader: Subscription, printer: Printer) -> None
         with trio.move_on_after(IDLE_CHECK_S):
             message = await anext(reader)
         if message is not None:
-            printer.write(message)
+            await printer.deliver(message)
             remaining -= 1
         if message is None or remaining == 0:
             remaining = sum((await reader.lag()).values())

@@ -410,6 +410,23 @@ def test_closed_output_pipe_leaves_remaining_messages_queued(plait: CommandLine)
     assert "000000" not in rest
 
 
+@pytest.mark.parametrize(
+    ("kind", "flags"), [("queue", ""), ("topic", "--subscription s"), ("topic", "--subscription s --shared")]
+)
+def test_consume_into_head_acknowledges_only_what_head_printed(plait: CommandLine, kind, flags) -> None:
+    name = f"head-{len(flags)}"
+    lines = [f"{number:03}" for number in range(300)]
+    plait.run(kind, "create", name)
+    plait.run("publish", name, "--from", "-", given="\n".join(lines).encode())
+
+    command = f"{sys.executable} -m plait consume {name} {flags} | head -3"
+    variables = environment(PLAIT_SERVER=plait.server)
+    printed = subprocess.check_output(command, shell=True, env=variables, text=True, timeout=COMMAND_S)
+
+    assert printed.split() == lines[:3]
+    assert sorted(plait.run("consume", name, *flags.split()).split()) == lines[3:]
+
+
 @pytest.mark.parametrize("unbuffered", ["1", ""])
 @pytest.mark.parametrize(
     ("arguments", "code"), [(["queue", "describe", "missing"], 1), (["cluster", "status"], 0)]
