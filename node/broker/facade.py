@@ -118,6 +118,7 @@ class Broker:
         self.definitions = DefinitionAdmin(context, visibility)
         self.keys = KeyService(context, self.admin, visibility)
         self.strings = StringService(context, self.keys, self.access.is_registered, forwarder.incarnation)
+        self.admin.is_redis_string = self.strings.would_be_replaced
         self.backup = BackupEntries(context, self.keys, self.strings)
         self.issuers = IssuerService(context)
         self.auth = Authenticator(context, self.issuers, self.access.audit)

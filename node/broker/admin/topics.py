@@ -9,7 +9,7 @@ that a request may skip, because most of their voters are down.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any
 
@@ -43,7 +43,7 @@ from node.rpc.partition import DescribeRpc, IdempotentCommandRpc, SettingsBarrie
 from node.rpc.redis.stream_groups import GroupBacklogsRpc
 from node.state.commands import usage
 from node.state.machine import QUEUE_SUBSCRIPTION
-from plait.wire.errors import AlreadyExists, NotFound, OutcomeUnknown, PlaitError, Unavailable
+from plait.wire.errors import AlreadyExists, NotFound, OutcomeUnknown, PlaitError, Unavailable, WrongKind
 from replication.runtime.pacing import Pacer, paced
 
 LIST_WAIT_MS = 2_000
@@ -74,6 +74,8 @@ class TopicAdmin(BrokerService):
         self._partitioner = partitioner
         self._shared = shared
         self._visibility = visibility
+        self.is_redis_string: Callable[[str], Awaitable[bool]]
+        """Set by the facade, because the service of the strings depends on this one."""
 
     @spawned("create")
     async def create(
@@ -88,6 +90,8 @@ class TopicAdmin(BrokerService):
             # first, or this request would take the name from it.
             await self._metadata.create_deferred(name)
         was_known = self._catalogue.topic(name) is not None
+        if not was_known and await self.is_redis_string(name):
+            raise WrongKind(f"{name} is a Redis string; nothing was done: delete it, or choose another name")
         started_ms = self._clock.wall_ms()
         topic = await self._add_to_catalogue(kind, name, settings, user, is_local)
         # This node's copy of the catalogue may be behind, so an unknown topic need not be new. Check its time too.

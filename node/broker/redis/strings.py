@@ -3,8 +3,9 @@
 Older releases (below feature level 7) keep strings in the catalogue. The first write at level 7 creates a Raft
 group for them, and moves them there. That group divides them into hash *buckets*.
 
-Strings and topics share one key space, and a new topic deletes the string of its name. Call `KeyService.refresh`
-before an operation, and leave out the names that belong to topics.
+Strings and topics share one key space. A topic is not created while a string has its name. If two clients create
+both at the same moment, the topic stays. Call `KeyService.refresh` before an operation, and leave out the names
+that belong to topics.
 
 GROWING has the actions that can create a string or enlarge it: "set", "add" and "add_float".
 """

@@ -8,13 +8,13 @@ import pytest
 import trio
 from redis.exceptions import ResponseError
 
+import plait
 from node.broker.redis.strings import Operation, Value
 from node.node import Node, NodeSettings
 from plait.cli.main import main
 from plait.wire.errors import StorageFull
 from replication.runtime.real import real_environment
 from replication.storage.settings import StorageSettings
-from tests.integration.amqp.broker import wait_until
 from tests.integration.clusters import until
 from tests.integration.disk_pressure import LOW, Machine
 from tests.integration.nodes import crashing_node, disk_bytes, running_node
@@ -81,13 +81,15 @@ def test_scan_returns_each_lasting_key_once_while_others_change(broker):
         assert client.dbsize() == 0
 
 
-def test_new_queue_replaces_a_string(broker, client, key):
+@pytest.mark.parametrize("kind", ["queue", "topic"])
+def test_new_queue_or_topic_does_not_replace_a_string(broker, client, key, kind):
     client.set(key, "a")
     with broker.native() as native:
-        native.queue(key)
-        wait_until(lambda: not client.keys(key))
-        native.delete(key)
-    assert client.get(key) is None
+        with pytest.raises(plait.WrongKind, match="is a Redis string"):
+            getattr(native, kind)(key)
+        assert client.get(key) == b"a"
+        client.delete(key)
+        getattr(native, kind)(key)
 
 
 def test_backup_has_strings_of_any_size(tmp_path):
