@@ -130,7 +130,10 @@ class Merge:
         left = await _count_messages(cluster, self.staging)
         if left:
             cause = status.problem or "its redrive was stopped, or a consumer holds them"
-            raise InUse(f"{self.staging!r} still has {plural(left, 'message')} ({cause}); run the restore again")
+            raise InUse(
+                f"{plural(left, 'message')} did not move ({cause}), and {self.staging!r} keeps them: "
+                "run the restore again, or consume or delete that queue"
+            )
 
 
 def _live_queue(restore: Restore, name: str) -> str:

@@ -54,7 +54,7 @@ class Restore:
         self.existing_topics = topics_of(self.existing)
         self._user = user
         self._allow_anonymous = allow_anonymous
-        self._pause_expiry = pause_expiry
+        self.pauses_expiry = pause_expiry
         self.has_written = False
         self.resumed = False
         """Whether this run continues an interrupted one."""
@@ -133,7 +133,7 @@ class Restore:
         await loader.put_messages(loader.sections)
         await loader.put_entries("offsets", await backup.offsets())
         await loader.put_entries("settings", [entry for entry in entries if _could_throttle(entry)])
-        self.paused = await loader.finish(self._pause_expiry)
+        self.paused = await loader.finish(self.pauses_expiry)
         markers_to_delete = [*other_markers, marker]
         await advance(self.cluster, "unmarked", markers_to_delete)
 
@@ -174,7 +174,7 @@ class Restore:
                 self.warnings.append(f"left out the offsets of group {entry.group!r}, which has active consumers")
         # Bindings come last, because a publish that an exchange routes to a loading queue would have to wait.
         await loader.put_entries("bindings", routing)
-        self.paused = await loader.finish(self._pause_expiry)
+        self.paused = await loader.finish(self.pauses_expiry)
 
         self.warnings += backup.warnings(self.target.cluster_id, names)
         self._warn_of_missing(backup, names, definitions + routing)

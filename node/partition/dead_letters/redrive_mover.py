@@ -27,6 +27,7 @@ from cluster.admission.rates import TokenBucket
 from cluster.catalogue.topics import Topic
 from cluster.model.dead_letter_counts import COUNTS
 from cluster.model.features import LEVEL_6
+from cluster.model.topic_settings import QueueSettings
 from node.partition.context import PartitionContext, TargetPartition
 from node.partition.dead_letters.queue_mover import MOVE_RETRY_MS
 from node.partition.dead_letters.routing_headers import with_source_route
@@ -66,6 +67,7 @@ NOT_A_DEAD_LETTER = "no dead letter"
 NO_QUEUE = "its queue is gone"
 FROM_TOPIC = "it comes from a topic"
 OTHER_DEAD_LETTER_QUEUE = "its queue has other dead letters"
+PAST_TTL = "it is past its TTL"
 """Reasons for skipping a record. They are stored in the log and sent to clients, so they must not change."""
 
 
@@ -255,6 +257,8 @@ class RedriveMover:
         """Return the name of a message's target partition, or an empty name and the reason to skip it."""
         target, reason = self._choose_target(spec, letter.origins)
         if target is not None:
+            if self._would_be_dropped(target, spec, letter):
+                return "", PAST_TTL
             partition = self._partition_in(target, spec, letter)
             return f"{target.name}/{partition}/{target.groups[partition]}", ""
         if reason == FROM_TOPIC and self._context.features() >= LEVEL_6:
@@ -274,6 +278,15 @@ class RedriveMover:
         if letter.key is None:
             return 0
         return partition_for_key(letter.key, len(target.groups))
+
+    def _would_be_dropped(self, target: Topic, spec: RedriveSpec, letter: _DeadLetter) -> bool:
+        """Return whether a message is past its TTL, as in a restored queue, and `target` drops such messages."""
+        drops = isinstance(target.settings, QueueSettings) and target.settings.expired == "drop"
+        if not drops or not self._keeps_schedule(spec, letter.headers, letter.producer_id):
+            return False
+        expiry = self._state.shared[QUEUE_SUBSCRIPTION].window.attributes.expiry
+        now_ms = self._context.clock.wall_ms()
+        return any(expires_at_ms <= now_ms for _, _, expires_at_ms in expiry.within(letter.offset, letter.offset))
 
     def _keeps_schedule(self, spec: RedriveSpec, headers: Headers, producer_id: int) -> bool:
         """Return whether a message keeps its delay, TTL and partition. A dead-lettered message never does."""

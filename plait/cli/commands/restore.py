@@ -75,7 +75,7 @@ class Choices:
     promote: Flag = False
     """Load the last complete checkpoint into a standby, and open it for clients."""
     pause_expiry: bool | None = None
-    """Keep messages that are past their TTL or retention. The default, except for a whole backup directory."""
+    """Keep messages that are past their TTL or retention. This is the default."""
     resume_expiry: Flag = False
     """Only resume the expiry that restores have paused: all, or that of --only. Takes no backup."""
     key_file: KeyFile = None
@@ -224,10 +224,7 @@ async def _restore(
 ) -> None:
     cluster = cluster_of(client)
     target = await describe_target(cluster)
-    pause_expiry = choices.pause_expiry
-    if pause_expiry is None:
-        is_whole_directory = not isinstance(source, _Archived) and not choices.only
-        pause_expiry = not is_whole_directory
+    pause_expiry = choices.pause_expiry is not False
     run = Restore(cluster, target, client.user, allow_anonymous=choices.allow_anonymous, pause_expiry=pause_expiry)
     selection = Selection(choices.only, choices.new_name, choices.into)
     with explaining_failure(run):
@@ -269,7 +266,7 @@ def _print_outcome(options: Options, run: Restore, manifest: Manifest) -> None:
         print_line(f"kept the cluster's own {', '.join(run.kept)}")
     if run.paused:
         print_line(f"nothing expires in {abridged(run.paused)} until you run: plait restore --resume-expiry")
-    elif manifest.counts.get("message"):
+    elif manifest.counts.get("message") and not run.pauses_expiry:
         print_line("messages keep their original times, so any that are past their TTL or retention expire now")
 
 

@@ -39,6 +39,7 @@ def test_format_1_is_restored_after_an_interruption(tmp_path, cli, monkeypatch):
         assert "incomplete restore" in cli("restore", tmp_path / "empty", server=cluster, code=1)
         assert "incomplete" in cli("backup", tmp_path / "refused", server=cluster, code=1)
         assert "resumed" in cli("restore", FIXTURE, "--allow-anonymous", server=cluster)
+        cli("restore", "--resume-expiry", server=cluster)
 
         assert "not empty" in cli("restore", FIXTURE, "--allow-anonymous", server=cluster, code=1)
         scenario.check(node)
@@ -180,7 +181,9 @@ def test_messages_that_expired_since_the_backup_are_dead_lettered(tmp_path, cli)
         cli("backup", tmp_path / "copy", server=cluster)
         wait_until(lambda: not jobs.backlog().records)
     with running_nodes(tmp_path / "new", 1) as cluster, cluster.native() as client:
-        cli("restore", tmp_path / "copy", server=cluster)
+        assert "nothing expires in failed, jobs" in cli("restore", tmp_path / "copy", server=cluster)
+        assert client.queue("jobs").backlog().records == 1
+        cli("restore", "--resume-expiry", server=cluster)
         wait_until(lambda: not client.queue("jobs").backlog().records)
         wait_until(lambda: client.queue("failed").backlog().records >= 2)
         assert {each.value for each in client.queue("failed").receive()} == {b"earlier", b"expires"}

@@ -79,7 +79,7 @@ def test_early_clients_cannot_wreck_a_restore(tmp_path, cli, source, monkeypatch
             await original(*arguments)
 
         monkeypatch.setattr(Loader, "put_messages", after_publish)
-        assert "expire now" in cli("restore", tmp_path / "copy", server=cluster)
+        assert "nothing expires in" in cli("restore", tmp_path / "copy", server=cluster)
         client.queue("other").publish(b"accepted")
         assert [each.value for each in client.queue("jobs").receive()] == [b"old"]
         with pytest.raises(plait.NameInvalid, match="reserved"):

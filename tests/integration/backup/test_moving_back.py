@@ -65,6 +65,17 @@ async def test_ttls_end_when_they_would_have(plait_broker):
 
 
 @in_virtual_time
+async def test_a_message_that_would_be_dropped_on_arrival_stays(plait_broker):
+    async with plait_broker.connect() as client:
+        orders = await client.queue("orders")
+        await orders.publish("expired meanwhile", ttl_s=5)
+        await orders.publish("lasting")
+        await purge_and_undo(client, orders)
+        assert await drain(orders) == ["lasting"]
+        assert await drain(await client.queue("recovered", create=False)) == ["expired meanwhile"]
+
+
+@in_virtual_time
 async def test_priorities_and_groups_hold_and_deduplication_drops_only_duplicates(plait_broker):
     async with plait_broker.connect() as client:
         orders = await client.queue("orders")
