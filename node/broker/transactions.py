@@ -9,21 +9,19 @@ there, so it can end the transaction everywhere after any crash.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from functools import partial
 from typing import Any
 
 from msgspec import Struct, convert
 
 from cluster.auth.producer_ids import bind_producer_id
-from cluster.model.features import LEVEL_7, LEVEL_8, LEVEL_10
+from cluster.model.features import LEVEL_7, LEVEL_8
 from cluster.model.names import check_subscription_name, check_transaction_name
 from cluster.transactions.fences import LATE_MS
 from cluster.transactions.table import FENCED, TRANSACTION_MS_MIN, Decision, ProducerEpoch
 from node.broker.consume.offsets import check_positions
 from node.broker.results import TransactionInfo
-from node.broker.service import BrokerContext, BrokerService, spawned
-from node.broker.usual_participants import UsualParticipants
+from node.broker.service import BrokerService, spawned
 from node.coordinator.offsets import ANY_SEEK, resolve_seek_epoch
 from node.coordinator.registry import coordinator_groups, coordinator_of
 from node.delivery.subscription import Settled
@@ -32,7 +30,6 @@ from node.rpc.transactions import (
     AddParticipantsRpc,
     BeginAttemptRpc,
     BeginTransactionRpc,
-    BeginWithParticipantsRpc,
     DescribeTransactionsRpc,
     EndTransactionRpc,
     StageOffsetsRpc,
@@ -41,7 +38,6 @@ from node.rpc.transactions import (
 from node.state.commands import transactions
 from plait.wire.errors import NotFound, ProducerFenced, SettingInvalid, TransactionAborted
 from replication.runtime.pacing import paced
-from replication.runtime.promise import all_of
 
 
 class TransactionKey(Struct, frozen=True):
@@ -59,10 +55,6 @@ class TransactionKey(Struct, frozen=True):
 class BrokerTransactions(BrokerService):
     """Routes transaction requests to coordinators and partitions (`Broker.transactions`)."""
 
-    def __init__(self, context: BrokerContext) -> None:
-        super().__init__(context)
-        self._usual = UsualParticipants()
-
     @spawned("begin")
     async def begin(self, name: str, timeout_ms: int, user: str = "", attempt: int = 0) -> ProducerEpoch:
         """Begin a transaction that aborts after `timeout_ms`. An open one with the same id is aborted and fenced.
@@ -74,31 +66,10 @@ class BrokerTransactions(BrokerService):
         check_transaction_name(name)
         self.check_timeout(timeout_ms, TRANSACTION_MS_MIN)
         producer_id = await self.new_producer_id(user)
-        numbered = BeginAttemptRpc(name, producer_id, timeout_ms, user, attempt)
-        previous = self._usual.latest(name)
-        guess = [] if previous is None else previous.guess()
-        if previous is not None and guess and self._catalogue.features >= LEVEL_10:
-            expected = ProducerEpoch(previous.producer.producer_id, previous.producer.epoch + 1)
-            return await self._begin_with_guess(BeginWithParticipantsRpc(numbered, expected, guess))
         request: Rpc[ProducerEpoch] = BeginTransactionRpc(name, producer_id, timeout_ms, user)
         if attempt and self._catalogue.features >= LEVEL_8:  # older nodes know only the unnumbered request
-            request = numbered
-        producer = await self._rpc.call(self._coordinator(name), request).wait()
-        self._usual.track(name, producer)
-        return producer
-
-    async def _begin_with_guess(self, request: BeginWithParticipantsRpc) -> ProducerEpoch:
-        """Begin a transaction with its usual participants. Its partitions open it while the client works."""
-        name = request.begin.name
-        producer, until_ms = await self._rpc.call(self._coordinator(name), request).wait()
-        tracked = self._usual.track(name, producer)
-        if until_ms is not None:
-            tracked.registered = frozenset(request.groups)
-            tracked.until_ms = until_ms
-            for group in request.groups:
-                if self._catalogue.partition_of(group) is not None:
-                    tracked.openings[group] = self._rpc.call(group, self.begin_request(*producer, until_ms))
-        return producer
+            request = BeginAttemptRpc(name, producer_id, timeout_ms, user, attempt)
+        return await self._rpc.call(self._coordinator(name), request).wait()
 
     async def new_producer_id(self, user: str) -> int:
         """Allocate a producer id that only `user` may use.
@@ -122,13 +93,6 @@ class BrokerTransactions(BrokerService):
             if not 0 <= number < len(topic.groups):
                 raise NotFound(f"{name} has no partition {number}; nothing was done")
             groups.append(topic.groups[number])
-        tracked = self._usual.find(key.name, key.producer)
-        if tracked is not None and tracked.has_registered(groups):
-            tracked.note_use(groups)
-            openings = [tracked.openings.get(group) for group in groups]
-            await all_of(openings).wait()
-            if all(opening is not None and opening.error is None for opening in openings):
-                return
         await self._join_and_open(key, groups, partial(self.begin_request, key.producer_id, key.epoch))
 
     @spawned("acknowledge")
@@ -187,9 +151,6 @@ class BrokerTransactions(BrokerService):
         Rejects with TransactionAborted or ProducerFenced on committing an aborted transaction, and with
         OutcomeUnknown if the decision is no longer recorded.
         """
-        tracked = self._usual.find(key.name, key.producer)
-        if tracked is not None:
-            tracked.registered = frozenset()  # so that the coordinator refuses a late request
         request = EndTransactionRpc(key.name, key.producer_id, key.epoch, committed, reason)
         decision = await self._rpc.call(self._coordinator(key.name), request).wait()
         if committed and not decision.committed:
@@ -244,12 +205,6 @@ class BrokerTransactions(BrokerService):
     async def _join_and_open(
         self, key: TransactionKey, groups: Sequence[int], begin: Callable[[int], Rpc[Any]]
     ) -> None:
-        tracked = self._usual.find(key.name, key.producer)
-        if tracked is not None:
-            tracked.note_use(groups)
-            if tracked.has_registered(groups):
-                with suppress(TransactionAborted):  # the coordinator knows why it has ended
-                    return await self.open_in_groups(key, key.epoch, groups, begin, tracked.until_ms)
         until_ms = await self._join_groups(key, key.epoch, groups)
         return await self.open_in_groups(key, key.epoch, groups, begin, until_ms)
 

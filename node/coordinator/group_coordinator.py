@@ -306,6 +306,7 @@ class Coordinator(Actor):
         features: Callable[[], int] = lambda: LEVEL_6,
         clock_status: ClockStatus | None = None,
         configs_of: Callable[[str], GroupConfig] = lambda group: GroupConfig({}),
+        has_same_voters: Callable[[int], bool] = lambda group: True,
     ) -> None:
         """`partition_count` takes a topic id, and returns 0 for a deleted topic and None for an unknown one.
 
@@ -335,6 +336,8 @@ class Coordinator(Actor):
         """Returns the cluster's feature level."""
         self._find_topic = find_topic
         self._configs_of = configs_of
+        self.has_same_voters = has_same_voters
+        """Whether another Raft group votes on the same hosts as this one."""
         self._refusal = refusal
         self._on_leadership = on_leadership
         self.wall_ms = wall_ms

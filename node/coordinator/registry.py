@@ -73,7 +73,7 @@ class CoordinatorRegistry:
                 drop_removed(group_id)
             if assignment is None or replica is None or group_id in self._open:
                 continue
-            coordinator = self._create(number)
+            coordinator = self._create(number, group_id)
             self._open[group_id] = _OpenCoordinator(replica.replica, coordinator)
             members = initial_membership(assignment, replica)
             eager = assignment.preferred == self._groups.node_id  # the preferred leader campaigns first
@@ -105,7 +105,7 @@ class CoordinatorRegistry:
         for entry in self._open.values():
             entry.coordinator.rewind_if_ahead()
 
-    def _create(self, number: int) -> Coordinator:
+    def _create(self, number: int, group_id: int) -> Coordinator:
         return Coordinator(
             self._scheduler,
             f"{COORDINATOR_TOPIC}/{number}",
@@ -118,7 +118,12 @@ class CoordinatorRegistry:
             features=lambda: self._catalogue.features,
             clock_status=self._clock_status,
             configs_of=self._catalogue.definitions.group_configs.of,
+            has_same_voters=lambda other: self._voting_hosts(other) == self._voting_hosts(group_id),
         )
+
+    def _voting_hosts(self, group_id: int) -> set[int]:
+        assignment = self._catalogue.assignment(group_id)
+        return set() if assignment is None else set(map(self._catalogue.host_of, assignment.voters.values()))
 
     def _find_topic(self, key: str | int) -> Topic | None:
         return self._catalogue.topic(key) if isinstance(key, str) else self._catalogue.topic_by_id(key)

@@ -41,7 +41,7 @@ from node.rpc.encodings import HEADER, HEADER_NO_RESULT, Header
 from node.rpc.partition import IdempotentCommandRpc
 from node.state.commands import transactions
 from plait.wire.errors import PermissionDenied
-from replication.runtime.promise import Promise, all_of, resolved
+from replication.runtime.promise import Promise, resolved
 
 
 @rpc(40, Header(omits_default=True), idempotent=False)
@@ -82,20 +82,17 @@ class Begun(NamedTuple):
 
 @rpc(428, since=LEVEL_10, idempotent=False)
 class BeginWithParticipantsRpc(CoordinatorRpc[Begun]):
-    """Begin a transaction, and add participants in the same round if it gets the `expected` id and epoch."""
+    """Sent only by 0.5.0, during a rolling upgrade. Begins a transaction, and declines the guessed participants.
+
+    A transaction waits for all its participants, so one that it does not use could block it.
+    """
 
     begin: BeginAttemptRpc
     expected: ProducerEpoch
     groups: list[int]
 
     def execute(self, coordinator: Coordinator) -> Promise[Begun]:
-        begun = self.begin.execute(coordinator)
-        joined = coordinator.transactions.join(self.begin.name, *self.expected, tuple(self.groups))
-
-        def on_both(_: object) -> Begun:
-            return Begun(begun.result(), joined.result() if joined.error is None else None)
-
-        return all_of([begun, joined]).map(on_both)
+        return self.begin.execute(coordinator).map(lambda producer: Begun(producer, until_ms=None))
 
 
 @rpc(41, Header(payload="groups"))
@@ -241,7 +238,8 @@ def join_with_usual_groups(
     is_first = latest is not None and latest.has_ended
     usual = []
     if is_first and not is_for_offsets:
-        usual = transactions.usual_groups.for_next_transaction(name)
+        # The transaction will wait for these groups, so they must be available whenever this coordinator is.
+        usual = list(filter(coordinator.has_same_voters, transactions.usual_groups.for_next_transaction(name)))
 
     def on_extended(registered: tuple[int, int]) -> Joined:
         if is_for_offsets:

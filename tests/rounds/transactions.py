@@ -1,12 +1,8 @@
 """Transactions of one record. The partition and the coordinators of transaction and group are on three nodes."""
 
-import trio
-
 from tests.integration.zones.producer import start_producer
 from tests.rounds import prepared
 from tests.rounds.measure import operation
-
-WORK_S = 0.005
 
 
 @operation("Kafka transaction, protocol 1", leader=(6, 4))
@@ -58,27 +54,13 @@ async def kafka_transaction_2_with_offsets(zones, case):
     return request
 
 
-@operation("SDK transaction", leader=(8, 5))
+@operation("SDK transaction", leader=(10, 6))
 async def sdk_transaction(zones, case):
     client, topic, name = await _start_sdk(zones, case)
 
     async def request():
         async with client.transaction(name) as transaction:
             await transaction.publish(topic, b"m")
-
-    return request
-
-
-@operation("SDK transaction, from the commit after some work", leader=(5, 3))
-async def sdk_commit(zones, case):
-    client, topic, name = await _start_sdk(zones, case)
-
-    async def request():
-        async with client.transaction(name) as transaction:
-            await trio.sleep(WORK_S)
-            await transaction.publish(topic, b"m")
-            start_s = trio.current_time()
-        return trio.current_time() - start_s
 
     return request
 

@@ -164,7 +164,7 @@ NO_CLIENT: dict[str, list[str]] = {
         "rpc JoinWithUsualGroupsRpc",
         "rpc NoteRegistrationRpc",
     ],
-    "Below its level, a transaction begins without a guess. See zones/test_sdk_transactions.py.": [
+    "Only 0.5.0 sends it.": [
         "rpc BeginWithParticipantsRpc",
     ],
     "An archive's writer uses it once the cluster offers it. See test_archive_upgrade.py.": [
