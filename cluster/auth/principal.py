@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
+from ipaddress import IPv6Address, ip_address
+
 from msgspec import Struct
+
+GUEST = "guest"
+"""RabbitMQ's first administrator, whose password everybody knows."""
 
 
 class Principal(Struct, frozen=True):
@@ -25,3 +30,16 @@ class Principal(Struct, frozen=True):
 
 ANONYMOUS = Principal()
 """Has every permission while authentication is off, and none once it is on."""
+
+
+def is_remote_guest(user: str, source: str) -> bool:
+    """Return whether a login must be refused because, as in RabbitMQ, `guest` may come only from loopback."""
+    if user != GUEST:
+        return False
+    try:
+        address = ip_address(source)
+    except ValueError:
+        return True
+    if isinstance(address, IPv6Address) and address.ipv4_mapped:  # an IPv4 client of a listener on "::"
+        address = address.ipv4_mapped
+    return not address.is_loopback

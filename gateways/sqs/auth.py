@@ -14,6 +14,7 @@ from gateways.sqs.errors import AwsError
 from gateways.sqs.request import Context, Request
 from gateways.sqs.sigv4 import Signature, parse_signature
 from node.broker import BrokerSession
+from plait.wire.errors import AuthenticationFailed
 
 SESSIONS_MAX = 4_096
 """Maximum cached broker sessions. There is one per pair of user and client address. The oldest is closed first."""
@@ -65,6 +66,10 @@ class Authenticator:
         except AwsError:
             self._auth.record_failure(_client(request, Principal(key.user)), "credentials")
             raise
+        try:
+            self._auth.check_source(_client(request, Principal(key.user)))
+        except AuthenticationFailed as error:
+            raise AwsError("InvalidClientTokenId", error.message) from None
         self._attach(request, self._auth.accounts.principal(key.user))
         request.http.user = key.user
 

@@ -50,7 +50,9 @@ class Logins:
             token = self._tokens.get(_digest(credentials))
             if token is None or token.expires_ns <= self._clock.monotonic_ns():
                 raise AuthenticationFailed("the token has expired or is from another node; log in again")
-            return replace(token.login.principal, source=request.peer_host)
+            principal = replace(token.login.principal, source=request.peer_host)
+            self._auth.check_source(principal)
+            return principal
         return await check_credentials(self._auth, request, "http")
 
     async def log_in(self, request: HttpRequest, user: str, password: str) -> tuple[Principal, str]:

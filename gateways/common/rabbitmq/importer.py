@@ -303,13 +303,6 @@ class Importer:
         missing = [detail for detail in user.not_exported if detail not in users.not_exportable(name)]
         if missing:
             self._note("login", None, name, f"an export cannot restore its {', '.join(missing)}; a backup can")
-        if old is None and name == "guest":
-            self._note(
-                "user",
-                None,
-                name,
-                "it is imported, and unlike in RabbitMQ can log in from any host; delete it unless you need it",
-            )
         if not self._dry_run:
             await self._admin.topology.through_election(lambda: accounts.put_user(self._admin, user))
             return self._outcome(old, users.stored(name))

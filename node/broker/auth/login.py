@@ -22,7 +22,7 @@ from msgspec.structs import replace
 from cluster.auth.access_keys import AccessKey
 from cluster.auth.accounts import Accounts
 from cluster.auth.passwords import is_imported, readable_at
-from cluster.auth.principal import Principal
+from cluster.auth.principal import GUEST, Principal, is_remote_guest
 from cluster.auth.throttle import LoginThrottle
 from cluster.model.account_commands import EnableAuthentication
 from cluster.model.features import LEVEL_6, LEVEL_8
@@ -205,6 +205,13 @@ class Authenticator(BrokerService):
                 self.record_failure(who, "credentials", **details)
             return hashes
 
+    def check_source(self, who: Principal) -> None:
+        """Raise AuthenticationFailed if a user with valid credentials may not come from this address."""
+        if is_remote_guest(who.user, who.source):
+            why = f"user {who.user!r} can only connect from loopback; create a user of another name for this host"
+            self.log_failure(who, "credentials", why=why)
+            raise AuthenticationFailed(why)
+
     def check_rate(self, who: Principal, **details: str) -> None:
         wait_ms = self._throttle.wait_ms(who.source, who.user[:USER_CHARACTERS_MAX], self._now_ms())
         if wait_ms:
@@ -380,13 +387,15 @@ class Login:
         A failure is not logged, because the client may still send a password.
         """
         accounts = self._auth.accounts
-        user = next((name for name in names if accounts.exists(name)), None)
-        if user is None or not accounts.enabled:
+        user = self._certificate_user(names)
+        if user is None or not accounts.enabled or is_remote_guest(user, self.principal.source):
             return False
         self._admit(user, credential=None)
         return True
 
     def refuse_certificate(self, names: tuple[str, ...]) -> PlaitError:
+        if is_remote_guest(self._certificate_user(names) or "", self.principal.source):
+            return self.refuse(f"the client certificate names user {GUEST!r}, who can only connect from loopback")
         # Several names are spellings of one subject. The last is the current one, as Kafka writes it.
         user = names[-1]
         return self.refuse(f"the client certificate names user {user!r:.300}, who does not exist", user)
@@ -433,6 +442,9 @@ class Login:
         self._is_closed = True
         self._auth.logins.pop(self, None)
         self._auth.expiring.pop(self, None)
+
+    def _certificate_user(self, names: tuple[str, ...]) -> str | None:
+        return next((name for name in names if self._auth.accounts.exists(name)), None)
 
     def _why_revoked(self) -> str:
         """Return why the login is no longer valid, or ""."""
@@ -524,6 +536,7 @@ class Login:
             assert auth.accounts.exists(user), "a token or certificate must select an existing user"
         if self._is_closed:
             raise Unavailable("the connection is closing")
+        auth.check_source(self._principal_named(user))
         self.principal = replace(
             auth.accounts.principal(user),
             source=self.principal.source,
