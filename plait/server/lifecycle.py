@@ -35,6 +35,7 @@ from plait.config.settings import Settings
 from plait.server import garbage_collection, logging
 from plait.server.console import http_routes, warn_if_open
 from plait.server.gateways import Gateways
+from plait.server.peer_guard import guard_open_node
 from plait.server.self_check import SelfCheck
 from plait.server.startup.plan import GATEWAY_RECORD_BYTES, HTTP, Address, StartupPlan, check_authentication
 from plait.server.startup.ready import Ready, print_banner, remove_ready_file, write_ready_file
@@ -99,6 +100,7 @@ async def serve_node(settings: Settings, plan: StartupPlan, link: SupervisorLink
             if node is None:  # a signal came first
                 nursery.cancel_scope.cancel()
                 return
+            guard_open_node(settings, plan, node, is_first_shard=node_config.shard.number == 0)
             if testing is not None:
                 await testing.controls.start(node, testing.is_restart)
             nursery.start_soon(CatchUpCheck(environment.clock, health, node.peers, node.groups).run)
@@ -328,7 +330,9 @@ def node_settings(settings: Settings, plan: StartupPlan) -> NodeSettings:
         secret=plan.secret,
         previous_secret=plan.previous_secret,
         authentication=authentication if plan.admin_hash else None,
-        peers=PeerSettings(handshakes_max=plan.descriptors.transient),
+        peers=PeerSettings(
+            handshakes_max=plan.descriptors.transient, is_key_provisional=plan.is_secret_provisional
+        ),
         controller=ControllerSettings(dead_after_s * 1_000 if dead_after_s is not None else None),
     )
 

@@ -57,9 +57,16 @@ def serve(settings: Settings) -> int:
     gc.disable()  # until startup is done (garbage_collection.py): imports create many objects but no garbage
     reuse_large_buffers()
     _start_logging(settings, plan)
+    return _report_errors(settings, partial(_run_host, settings, plan, count))
+
+
+def _run_host(settings: Settings, plan: StartupPlan, count: int) -> int:
+    from plait.server.peer_guard import with_own_secret
+
+    plan = with_own_secret(settings, plan)
     # A *shard* is one of several nodes on a host. Shards that joined in an earlier run need the supervisor too.
     if count > 1 or joined_shards(settings.data):
-        return _report_errors(settings, partial(_supervise, settings, plan, count))
+        return _supervise(settings, plan, count)
     return _run(settings, plan)
 
 

@@ -20,7 +20,7 @@ import trio
 
 from plait.wire.errors import PlaitError, Unavailable
 from replication.peers.acceptor import Acceptor
-from replication.peers.auth import Authenticator, ClusterKey
+from replication.peers.auth import ACCEPTOR, Authenticator, ClusterKey
 from replication.peers.campaign_scheduler import CampaignScheduler
 from replication.peers.campaigns import CampaignLimiter
 from replication.peers.channels import ReceivedResponse, Response
@@ -94,6 +94,7 @@ class Peers:
         "_quiesced_by_group",
         "_quiesced_by_node",
         "_removed",
+        "_requires_key",
         "_scheduler",
         "_unsaved",
         "_up",
@@ -155,6 +156,8 @@ class Peers:
         """Whether to drop appends because the disk cannot take them. Their leaders send them again."""
         self._unsaved: dict[int, Promise[None]] = {}  # peers whose incarnations are still being saved
         self._key = key
+        self._requires_key: bool | None = None if self.settings.is_key_provisional else False
+        """Whether an optional key is required all the same, or None until that is known."""
         self.secret_fingerprint = "" if key is None else key.fingerprint()
         self._scheduler = scheduler
         self._links: dict[int, PeerLink] = {}
@@ -186,6 +189,13 @@ class Peers:
         listeners = await self.environment.network.listen(host, port)
         self._acceptor.start(listeners)
         return self.environment.network.address_of(listeners[0])
+
+    def settle_key(self, is_required: bool) -> None:
+        """Say whether peers need a provisional key."""
+        assert self._requires_key is None, "the key must be provisional"
+        self._requires_key = is_required
+        if not is_required:  # other hosts will not have it
+            self.secret_fingerprint = ""
 
     async def close(self) -> None:
         """Close the listeners, then the links, so that peers that redial see at once that this node is gone."""
@@ -440,7 +450,10 @@ class Peers:
     # called by the links (the `LinkOwner` protocol in link.py)
 
     def authenticator(self, role: str) -> Authenticator:
-        return Authenticator(self._key, role, self.environment.random)
+        random = self.environment.random
+        if self._requires_key is None and role == ACCEPTOR:
+            return Authenticator(self._key, role, random, requires_key=True, refusal="busy")
+        return Authenticator(self._key, role, random, requires_key=bool(self._requires_key))
 
     def last_incarnation(self, node: int) -> Incarnation:
         return self.incarnations.get(node, Incarnation(0))

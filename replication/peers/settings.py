@@ -28,6 +28,8 @@ class PeerSettings:
     """Upper bound of the reconnect delay."""
     stall_ms: int = 10_000
     """Time that a write may block before the connection is closed."""
+    is_key_provisional: bool = False
+    """Whether peers without an optional key must retry until `Peers.settle_key` has said if they need it."""
     handshakes_max: int = 64
     """Maximum pending incoming handshakes. A further one evicts the oldest."""
     peers_max: int = 1_024

@@ -30,7 +30,7 @@ from plait.server.startup.listeners import (
     peer_listener,
     resolve_host,
 )
-from plait.server.startup.secret import cluster_secret, previous_cluster_secret
+from plait.server.startup.secret import NO_PREVIOUS, cluster_secret, previous_cluster_secret
 from plait.wire.addresses import PORT_MAX, join_address
 
 WILDCARD_HOSTS = ("0.0.0.0", "::")
@@ -113,6 +113,10 @@ class StartupPlan:
     """Whether the host serves another protocol than Plait's own."""
     previous_secret: bytes = field(default=b"", repr=False)
     """The cluster secret that a rotation replaces, if any."""
+    verifies_peers: bool = False
+    """Whether every peer must present a certificate."""
+    is_secret_provisional: bool = False
+    """Whether the host has just made `secret`, which it needs only if logins are on (peer_guard.py)."""
 
 
 def plan_startup(settings: Settings) -> StartupPlan:
@@ -128,10 +132,16 @@ def plan_startup(settings: Settings) -> StartupPlan:
     # `check_authentication` repeats the check once the node is open.
     authenticated = tls or bool(settings.admin_password_file)
     listeners = [native_listener(address, tls, authenticated, name) for name, address in addresses.guarded.items()]
-    listeners.append(peer_listener(addresses.peer, bool(secret) or peers_verified))
+    makes_secret = addresses.standalone and bool(settings.admin_password_file)
+    listeners.append(peer_listener(addresses.peer, bool(secret) or peers_verified or makes_secret))
     if addresses.http is not None:
         listeners.append(http_listener(addresses.http, tls, settings.console))
     warnings = check_exposure(listeners, settings.insecure, resolve_host)
+    if settings.previous_cluster_secret_file == NO_PREVIOUS and not peers_verified:
+        warnings.append(
+            "nodes without the cluster secret are admitted; once every node has it, restart each without "
+            "--previous-cluster-secret-file"
+        )
     return StartupPlan(
         addresses,
         secret,
@@ -142,6 +152,7 @@ def plan_startup(settings: Settings) -> StartupPlan:
         admin_password_hash(settings),
         has_gateway=len(addresses.clients) > 1,  # the native listener is always one of them
         previous_secret=previous_cluster_secret(settings),
+        verifies_peers=peers_verified,
     )
 
 

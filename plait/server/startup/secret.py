@@ -12,6 +12,8 @@ SECRET_CHARACTERS_MIN = 16
 """A shorter secret could be brute-forced."""
 SECRET_CHARACTERS_MAX = 1_024
 """A longer secret suggests that the wrong file was given."""
+NO_PREVIOUS = "none"
+"""As --previous-cluster-secret-file, this admits nodes without a secret while a cluster gets its first one."""
 _GENERATE_HINT = "generate one with: openssl rand -base64 32"
 
 
@@ -20,7 +22,7 @@ def cluster_secret(settings: Settings) -> bytes:
     if settings.cluster_secret and settings.cluster_secret_file:
         raise SettingsError("cluster_secret and cluster_secret_file are both set; remove one")
     if settings.cluster_secret_file:
-        return _validate(_read(settings.cluster_secret_file), f"the file {settings.cluster_secret_file}")
+        return read_secret(settings.cluster_secret_file)
     if settings.cluster_secret:
         return _validate(settings.cluster_secret, "setting cluster_secret")
     return b""
@@ -38,6 +40,10 @@ def previous_cluster_secret(settings: Settings) -> bytes:
         return _validate(BOM_UTF8.decode() + _read(current), f"the file {current}") if has_mark else b""
     if not (settings.cluster_secret or settings.cluster_secret_file):
         raise SettingsError("setting previous_cluster_secret_file: give the new one with --cluster-secret-file")
+    return NO_PREVIOUS.encode() if path == NO_PREVIOUS else read_secret(path)
+
+
+def read_secret(path: str) -> bytes:
     return _validate(_read(path), f"the file {path}")
 
 

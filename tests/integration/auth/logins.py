@@ -6,6 +6,8 @@ from tests.integration.cli.command_line import run_cli
 SECRET = "s3cr3t"
 """Part of every password in this file."""
 ADMIN = {"user": "admin", "password": f"{SECRET}-admin"}
+CLUSTER_SECRET = ("--cluster-secret", "shared by the nodes of a test")
+"""The flags without which several nodes cannot require logins."""
 
 
 def password_flags(folder, password=ADMIN["password"]):

@@ -16,7 +16,7 @@ from plait.client.network import login
 from plait.wire.native import responses
 from plait.wire.native.frames import FrameReader, encode_frame
 from plait.wire.native.requests import core, users
-from tests.integration.auth.logins import ADMIN, SECRET, assert_no_secret, cli, password_flags
+from tests.integration.auth.logins import ADMIN, CLUSTER_SECRET, SECRET, assert_no_secret, cli, password_flags
 from tests.integration.clusters import free_port
 
 
@@ -239,7 +239,7 @@ def test_invalid_password_file_stops_the_start(tmp_path):
 def test_one_node_turns_authentication_on_for_the_cluster(tmp_path):
     peers = [f"127.0.0.1:{free_port()}" for _ in range(3)]
     nodes = [
-        BrokerProcess(tmp_path / str(number), ["--peer", peer, "--initial", ",".join(peers)])
+        BrokerProcess(tmp_path / str(number), ["--peer", peer, "--initial", ",".join(peers), *CLUSTER_SECRET])
         for number, peer in enumerate(peers)
     ]
     with ExitStack() as stack:

@@ -7,7 +7,7 @@ import pytest
 
 import plait.blocking
 from plait.broker_process import BrokerProcess
-from tests.integration.auth.logins import ADMIN, password_flags
+from tests.integration.auth.logins import ADMIN, CLUSTER_SECRET, password_flags
 from tests.integration.clusters import free_port
 
 
@@ -15,7 +15,7 @@ def test_consumers_lose_only_their_connection(tmp_path):
     peers = [f"127.0.0.1:{free_port()}" for _ in range(3)]
     amqp = f"127.0.0.1:{free_port()}"
     nodes = [
-        BrokerProcess(tmp_path / str(number), ["--peer", peer, "--initial", ",".join(peers)])
+        BrokerProcess(tmp_path / str(number), ["--peer", peer, "--initial", ",".join(peers), *CLUSTER_SECRET])
         for number, peer in enumerate(peers)
     ]
     nodes[1].flags += ["--amqp", amqp]

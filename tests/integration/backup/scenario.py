@@ -14,6 +14,7 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 
 import plait
 from tests.integration.amqp.broker import wait_until
+from tests.integration.auth.logins import CLUSTER_SECRET
 from tests.integration.clusters import free_port
 from tests.integration.kafka.broker import KafkaCluster, running
 from tests.integration.sqs.broker import SqsBroker
@@ -54,7 +55,9 @@ class Node(SqsBroker):
 def running_nodes(folder, count, *common):
     folder.mkdir()
     peers = [f"127.0.0.1:{free_port()}" for _ in range(count)]
-    flags = [["--peer", peer, "--initial", ",".join(peers)] if count > 1 else [] for peer in peers]
+    flags = [
+        ["--peer", peer, "--initial", ",".join(peers), *CLUSTER_SECRET] if count > 1 else [] for peer in peers
+    ]
     nodes = [Node(folder / str(number), *each, *common) for number, each in enumerate(flags)]
     with running(*nodes):
         yield KafkaCluster(nodes)

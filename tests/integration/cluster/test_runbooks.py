@@ -17,6 +17,7 @@ import plait
 import plait.blocking
 from plait.child_process import kill_and_reap
 from tests.compat.processes import CURRENT, ROOT, TIMEOUT_S, Version, wait_until
+from tests.integration.auth.logins import CLUSTER_SECRET
 from tests.integration.brokers import page
 from tests.integration.clusters import free_port
 
@@ -109,7 +110,7 @@ def wait_until_replicated(machine, nodes):
 @pytest.mark.verify
 def test_status_names_the_missing_nodes_before_and_after_a_restart(machines, tmp_path):
     (tmp_path / "password").write_text("correct horse battery")
-    flags = bootstrap(machines, f"--admin-password-file={tmp_path}/password")
+    flags = bootstrap(machines, f"--admin-password-file={tmp_path}/password", *CLUSTER_SECRET)
     survivor, second, third = machines
     server = f"plait://admin:correct%20horse%20battery@{survivor.native},{second.native}"
     second.kill()

@@ -15,7 +15,7 @@ from botocore.credentials import Credentials
 import plait
 from gateways.sqs.handlers import HANDLERS
 from plait.broker_process import environment
-from tests.integration.auth.logins import ADMIN, password_flags
+from tests.integration.auth.logins import ADMIN, CLUSTER_SECRET, password_flags
 from tests.integration.cli.command_line import run_cli
 from tests.integration.sqs.auth_helpers import client_of, code_of, new_user
 from tests.integration.sqs.broker import running_broker, running_cluster
@@ -198,7 +198,7 @@ def test_command_line_creates_lists_and_deletes_keys(node, admin):
 
 @pytest.mark.verify
 def test_new_key_works_at_once_on_every_node_and_after_a_restart(tmp_path):
-    with running_cluster(tmp_path, *password_flags(tmp_path)) as cluster:
+    with running_cluster(tmp_path, *password_flags(tmp_path), *CLUSTER_SECRET) as cluster:
         with cluster.nodes[0].native(**ADMIN) as admin:
             for each in cluster.nodes:
                 created = admin.create_access_key()

@@ -20,6 +20,7 @@ from plait.wire.batch.builder import encode_batch
 from plait.wire.batch.header import read_header
 from plait.wire.errors import InUse, PermissionDenied
 from tests.integration.amqp.broker import wait_until
+from tests.integration.auth.logins import CLUSTER_SECRET
 from tests.integration.clusters import free_port
 from tests.integration.kafka.broker import running_broker, running_cluster
 from tests.integration.kafka.fetching.fetch_helpers import fetch, values
@@ -316,7 +317,9 @@ def test_producer_id_of_another_users_sdk_is_refused(broker, admin, name):
 @pytest.mark.verify
 def test_producer_id_stays_bound_on_every_node_after_failover(tmp_path):
     (tmp_path / "password").write_text(PASSWORD)
-    with running_cluster(tmp_path, "--admin-password-file", str(tmp_path / "password")) as cluster:
+    with running_cluster(
+        tmp_path, *CLUSTER_SECRET, "--admin-password-file", str(tmp_path / "password")
+    ) as cluster:
         with cluster.native(user="admin", password=PASSWORD) as admin:
             admin.topic("orders")
             ann, bob = (new_user(admin, write="orders") for _ in range(2))
