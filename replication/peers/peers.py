@@ -102,6 +102,7 @@ class Peers:
         "can_say_goodbye",
         "counters",
         "drops_entries",
+        "eagerly_dialed",
         "environment",
         "hosts",
         "identity",
@@ -109,6 +110,7 @@ class Peers:
         "members_only",
         "on_join",
         "on_node",
+        "on_other_cluster",
         "on_removed",
         "on_stale_disk",
         "process",
@@ -144,6 +146,10 @@ class Peers:
         """Called with the refusal message when a peer reports that this node's disk was rolled back."""
         self.on_removed: Callable[[str], None] = lambda message: None
         """Called with the refusal message when a peer reports that this node was removed from the cluster."""
+        self.on_other_cluster: Callable[[Hello, bool], None] = lambda hello, is_authentic: None
+        """Called with each HELLO from a node of another cluster, and whether it has passed authentication."""
+        self.eagerly_dialed = 0
+        """A node that is redialed without a growing delay while its address refuses connections, or 0."""
         self.on_join: Callable[[Join], Awaitable[Joined]] = _refuse_join
         """Hook that handles a join request. Raises Refusal."""
         self.on_node: list[Callable[[int, bool], None]] = []
