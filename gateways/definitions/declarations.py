@@ -22,7 +22,8 @@ from cluster.model.topic_settings import (
     settings_from,
     settings_to_mapping,
 )
-from gateways.definitions.schema import Table, as_texts, convert, with_units
+from gateways.definitions.schema import Table, as_texts, convert
+from gateways.definitions.values import unquoted, with_units
 from gateways.kafka.errors import KafkaError
 from gateways.kafka.topic_configs import CONFIGS, TopicConfigs
 from gateways.redis.keys import STREAM_SETTINGS
@@ -129,7 +130,7 @@ class Declarations:
         declaration = parse_declaration(
             self._name,
             self._vhost.amqp_name,
-            {name: value for name, value in arguments.items() if name != "durable"},
+            {name: value for name, value in unquoted(arguments).items() if name != "durable"},
             durable=convert(arguments.get("durable", True), bool),
             auto_delete=auto_delete,
             default_type="stream" if self._kind == "topic" else default_type,

@@ -37,6 +37,9 @@ class Document:
         """Return whether the file has an item at this place."""
         return place in self.items[place.kind]
 
+    def has_error_at(self, place: Place) -> bool:
+        return any(error.place == place for error in self.errors)
+
     @contextmanager
     def errors_at(self, place: Place) -> Iterator[None]:
         """Catch an error that the `with` block raises, and add it to `errors` as a mistake at `place`.

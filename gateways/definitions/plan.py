@@ -32,6 +32,7 @@ from gateways.definitions.export import items_of
 from gateways.definitions.password_files import record_file_passwords
 from gateways.definitions.places import Place
 from gateways.definitions.pruning import Ownership, find_unlisted, in_removal_order
+from gateways.definitions.schema import Binding, convert
 from gateways.definitions.state import State
 from plait.backup_protocol.entries import Entry
 from plait.wire.errors import NotFound, PlaitError
@@ -157,6 +158,8 @@ class Plan:
         """Add a step for each of these items that must be created, changed or replaced."""
         for place in places:
             body = self.document.items[place.kind][place]
+            if any(map(self.document.has_error_at, _needed_by(place, body))):  # it would only repeat that error
+                continue
             with self.document.errors_at(place):
                 commands = self._simulate(_PUT[place.kind](self.after, place, body))
                 action = self._action_of_put(place)
@@ -276,3 +279,15 @@ class Plan:
         new = self.after.settings_of(topic)
         if new != self.before.settings_of(old) and new not in self.interim_settings[topic.topic_id]:
             self.interim_settings[topic.topic_id].append(new)
+
+
+def _needed_by(place: Place, body: Any) -> list[Place]:
+    """Return the places at which the file may define what a binding or a subscription refers to."""
+    if place.kind == "subscriptions":
+        return [place.parent]
+    if place.kind != "bindings":
+        return []
+    namespace = place.parent.parent
+    binding = convert(body, Binding)
+    queues = [namespace.child(kind, binding.queue) for kind in ("queues", "topics")]
+    return [place.parent, namespace.child("exchanges", binding.exchange), *queues]

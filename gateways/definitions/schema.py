@@ -8,7 +8,6 @@ from typing import Annotated, Any, TypeVar
 import msgspec
 from msgspec import Meta, Struct
 
-from plait.config.values import parse_duration_ms, parse_size
 from plait.wire.errors import BadRequest
 from plait.wire.native.requests.users import KEEP_OLD_MS_MAX
 
@@ -110,7 +109,7 @@ def convert(value: object, kind: type[T]) -> T:
         value = {}
     _check_keys(value, kind)
     try:
-        return msgspec.convert(value, kind)
+        return msgspec.convert(value, kind, strict=False)  # reads quoted numbers and booleans
     except msgspec.ValidationError as error:
         raise BadRequest(_in_yaml_terms(str(error))) from None
 
@@ -132,20 +131,6 @@ def _in_yaml_terms(problem: str) -> str:
     if "str`, got" in problem:  # as in "Expected `str`, got `int`"
         problem += "; put the text in quotes"
     return problem[0].lower() + problem[1:]
-
-
-def with_units(values: Table) -> Table:
-    """Parse the durations and sizes that are given as text, such as 7d or 1GiB. Raises BadRequest."""
-    parsed = dict(values)
-    for name, value in values.items():
-        try:
-            if isinstance(value, str) and "bytes" in name:
-                parsed[name] = parse_size(value)
-            elif isinstance(value, str) and name.endswith("_ms"):
-                parsed[name] = parse_duration_ms(value)
-        except ValueError as error:
-            raise BadRequest(f"{name} is {value!r:.60}: {error}") from None
-    return parsed
 
 
 def as_texts(values: object) -> dict[str, str]:

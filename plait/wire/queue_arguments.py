@@ -71,6 +71,13 @@ Such a setting is left out unless its argument is given, because a cluster accep
 """
 _GROUP_SIZE_OF = {"quorum": "x-quorum-initial-group-size", "stream": "x-initial-cluster-size"}
 """By queue type, the argument that gives the number of replicas."""
+NUMBER_AND_BOOLEAN_ARGUMENTS = (
+    *_INTEGERS,
+    *_BOOLEANS,
+    *_GROUP_SIZE_OF.values(),
+    "x-delayed-retry-min",
+    "x-delayed-retry-max",
+)
 _STREAM_ARGUMENTS = ("x-queue-type", "x-max-age", "x-max-length-bytes", "x-consumer-timeout")
 _NEVER_COMPARED = ("x-consumer-timeout", "x-dead-letter-strategy", *_EXTENSIONS)
 """Arguments that may differ in a repeated declaration.

@@ -15,8 +15,9 @@ from cluster.model.account_commands import PutAccountKeepingLogins, PutIssuer, R
 from cluster.model.commands import Command
 from gateways.definitions import schema
 from gateways.definitions.places import Place
-from gateways.definitions.schema import Table, convert, with_units
+from gateways.definitions.schema import Table, convert
 from gateways.definitions.state import State
+from gateways.definitions.values import with_units
 from node.broker.auth.users import check_new_name
 from plait.wire.errors import NotFound
 

@@ -23,8 +23,9 @@ from cluster.model.definition_commands import (
 from cluster.policies.policy import Policy, check_policy
 from gateways.definitions import schema
 from gateways.definitions.places import Place
-from gateways.definitions.schema import Table, as_texts, convert, with_units
+from gateways.definitions.schema import Table, as_texts, convert
 from gateways.definitions.state import State
+from gateways.definitions.values import with_units
 from node.broker.admin.virtual_hosts import check_new_namespace
 from plait.wire.errors import SettingInvalid
 from plait.wire.quotas import NAMESPACE, QUOTAS, USER

@@ -16,6 +16,7 @@ from cluster.model.topic_settings import settings_to_mapping, without_newest_def
 from gateways.definitions.places import Place
 from gateways.definitions.schema import Table, convert
 from gateways.definitions.state import State
+from gateways.definitions.values import unquoted
 from plait.wire.errors import BadRequest, InUse
 from plait.wire.native.requests.backup import is_restore_marker
 
@@ -79,7 +80,7 @@ def put_subscription(state: State, place: Place, body: Any) -> Iterator[Command]
 
 def with_dead_letter_key(state: State, place: Place, body: Any) -> Table:
     """Return an item's settings, with the dead-letter queue's name qualified by its namespace."""
-    settings = convert(body, Table)
+    settings = unquoted(convert(body, Table))
     target = settings.get("dead_letter")
     if not isinstance(target, str):
         return settings

@@ -317,3 +317,36 @@ def test_report_is_printed_in_an_ascii_locale(cluster, apply, flags, shown):
     with redirect_stdout(TextIOWrapper(BytesIO(), "ascii", write_through=True)) as output:
         apply(cluster, r'queues: {"caf\u00e9": }', "--dry-run", *flags)
     assert shown in output.buffer.getvalue()
+
+
+QUOTED = """
+queues: {
+  jobs: {max_deliveries: "5", dead_letter: '404', message_ttl_ms: "60000", single_active_consumer: "true"},
+  '404': {amqp: {x-max-length: "10", x-note: '7', durable: "true"}}
+},
+topics: {events: {partitions: "2", subscriptions: {billing: {max_deliveries: "3"}}}},
+exchanges: {work: {type: topic, durable: "true", bindings: [{queue: jobs, routing_key: '007'}]}},
+policies: {short: {pattern: ^x, priority: "2", definition: {max-length: "9", dead-letter-routing-key: '1'}}},
+quotas: {connections: "500"}
+"""
+
+
+def test_quoted_numbers_and_booleans_mean_the_same_as_plain_ones(team):
+    client, put = team
+    put(QUOTED)
+    assert "no changes" in put(QUOTED.replace('"', ""))
+    assert client.describe("jobs").settings["max_deliveries"] == 5
+    assert client.describe("jobs").settings["dead_letter"] == "404"
+
+
+def test_a_mistake_is_not_reported_again_for_the_items_that_need_its_item(team):
+    _, put = team
+    sections = """
+        queues: {jobs: {max_deliveries: many}}, exchanges: {work: {bindings: [{queue: jobs}]}},
+        topics: {events: {partitions: many, subscriptions: {billing: {}}}}
+    """
+    output = put(sections, code=2)
+    assert "queues/jobs" in output
+    assert "topics/events" in output
+    assert "bindings" not in output
+    assert "billing" not in output
