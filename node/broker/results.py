@@ -302,6 +302,7 @@ class GroupPartition(Struct, frozen=True):
     """The owner after the rebalance."""
     position: int
     """The committed offset, or -1 if there is none."""
+    lag: int | UnsetType = UNSET
 
 
 class GroupTopic(Struct, frozen=True):

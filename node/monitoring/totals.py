@@ -10,6 +10,7 @@ from msgspec import Struct, field
 from node.monitoring.partition_health import LeaderHealth
 from node.partition.actor import Partition
 from node.partition.counters import TrafficCounters
+from node.partition.counts import count_subscription
 from replication.group.driver import Group
 from replication.machine.interface import Role
 
@@ -40,9 +41,8 @@ class PartitionSum(Struct):
         self.backlog_bytes += state.backlog_bytes()
         self.archived_bytes += state.archived_bytes()
         # `state.shared` has the subscriptions whose consumers compete for messages. A queue has exactly one.
-        for name, shared in state.shared.items():
-            # A soft lease is a delivery that only the leader's memory records so far.
-            self.leased += shared.window.leased_count + partition.dispatcher.soft.records(name)
+        for name in state.shared:
+            self.leased += count_subscription(partition, name).leased
             self.consumers += partition.dispatcher.consumer_count(name)
 
     def add(self, other: PartitionSum) -> None:

@@ -17,6 +17,8 @@ from node.delivery.inflight_window import WINDOW_LIMIT, InflightWindow
 from node.delivery.record_state import DEAD_LETTER_PENDING, DELAYED, HELD, RETURNED, UNDELIVERED
 from node.partition.actor import Partition
 from node.partition.consuming.tenant_scan import TENANT_LIMIT
+from node.partition.counts import count_subscription, count_unread, first_unread
+from node.state.machine import PartitionState
 from node.state.redis.stream_groups import StreamGroup
 from plait.wire.errors import Unavailable
 
@@ -34,6 +36,8 @@ REDELIVERIES = 5
 """The delivery count at which the oldest message is reported."""
 OF_SUBSCRIPTION = "of_subscription"
 """An extra item in `stuck`, after "paused". It tells a paused subscription of a topic from a paused queue."""
+AWAITS_COMMIT = "awaits_commit"
+"""A code that reports no problem. A reader's next record is in a transaction that has only just begun."""
 PROGRESS = "progress"
 """A code that reports no problem. It is listed in `stuck` if a consumer has settled a message recently. When the
 partitions' reports are combined, it overrides the stalls that other partitions report.
@@ -64,15 +68,12 @@ def report_delivery(partition: Partition, name: str, now_ms: int) -> DeliveryRep
     consumers = dispatcher.consumer_count(name)
     if not consumers and now_ms - polled_ms < POLLED_MS:
         consumers = 1  # a pull consumer, which has polled recently
+    backlog, leased, delayed, dead_letters = count_subscription(partition, name)
     if state.is_queue:
-        backlog = state.backlog_records()
-        dead_letters = state.outbox.records
         problem = partition.movers.dead_letter_problem
     else:
-        subscribed = state.topic_subscriptions[name]
-        backlog = shared.backlog_records(state.next_offset)
-        dead_letters = subscribed.outbox.records
-        problem = partition.subscription_sync.dead_letter_problem(subscribed.subscription_id)
+        subscription_id = state.topic_subscriptions[name].subscription_id
+        problem = partition.subscription_sync.dead_letter_problem(subscription_id)
     since_settled_ms = now_ms - shared.history.last_settled_ms()
     stuck = [PROGRESS] if since_settled_ms < STALLED_MS else []
     if shared.rules.paused:
@@ -89,9 +90,8 @@ def report_delivery(partition: Partition, name: str, now_ms: int) -> DeliveryRep
             stuck=stuck,
             dead_letters=dead_letters,
         )
-    leased = dispatcher.in_flight_records(name, window)
-    oldest_age_ms = age_ms(partition, window.floor, now_ms)
-    report = DeliveryReport(backlog, leased, window.counts[DELAYED], consumers, oldest_age_ms, stuck, dead_letters)
+    oldest_age_ms = age_ms(partition, _oldest_offset(state, window), now_ms)
+    report = DeliveryReport(backlog, leased, delayed, consumers, oldest_age_ms, stuck, dead_letters)
     is_full = not window.free_capacity(dispatcher.allows_large_windows())
     # Report a full window only if it holds back records that could otherwise be delivered.
     if is_full and window.end < min(state.last_stable_offset, window.filtered_until):
@@ -103,6 +103,22 @@ def report_delivery(partition: Partition, name: str, now_ms: int) -> DeliveryRep
     if code := _diagnose(partition, name, report, since_settled_ms, now_ms):
         stuck.append(code)
     return report
+
+
+def _oldest_offset(state: PartitionState, window: InflightWindow) -> int:
+    return window.floor if window.floor < window.end else first_unread(state, window.end)
+
+
+def report_unread(partition: Partition, offset: int, now_ms: int) -> DeliveryReport:
+    """Report the lag of a reader or consumer group that has got as far as `offset`."""
+    state = partition.state
+    lag = count_unread(state, offset)
+    first = first_unread(state, offset)
+    age = age_ms(partition, first, now_ms)
+    if not lag or first < state.last_stable_offset:
+        return DeliveryReport(lag, leased=0, delayed=0, consumers=0, oldest_age_ms=age, stuck=[])
+    stuck = ["open_transaction" if age >= TRANSACTION_MS else AWAITS_COMMIT]
+    return DeliveryReport(lag, leased=0, delayed=0, consumers=0, oldest_age_ms=age, stuck=stuck)
 
 
 def _tenant_limit(partition: Partition, name: str) -> str:
@@ -120,9 +136,10 @@ def _diagnose(partition: Partition, name: str, report: DeliveryReport, since_set
     deliverable_end = min(state.last_stable_offset, window.filtered_until)
     # Never-delivered records that the leader has already picked for a consumer.
     assigned = sum(last - first + 1 for first, last in window.reserved.ranges_from(window.end))
-    never_delivered = deliverable_end - window.end
-    has_ready = window.ready.count > 0 or never_delivered > assigned
-    awaits_filter = deliverable_end < state.last_stable_offset  # the filter runs only while there are consumers
+    undelivered = first_unread(state, window.end)
+    has_ready = window.ready.count > 0 or deliverable_end - undelivered > assigned
+    # The filter runs only while there are consumers.
+    awaits_filter = max(deliverable_end, undelivered) < state.last_stable_offset
     if not report.consumers and (has_ready or awaits_filter):
         return "no_consumers"
     archive_problem = dispatcher.archive_problem(name)
@@ -134,7 +151,7 @@ def _diagnose(partition: Partition, name: str, report: DeliveryReport, since_set
     last_assigned_ms, _ = dispatcher.activity(name)
     # Delivery has stalled if the oldest lease is old, and no consumer was given a record lately. Without any
     # lease, the oldest record's age counts instead.
-    waited_ms = lease_age_ms if report.leased > window.counts[HELD] else age
+    waited_ms = lease_age_ms if window.leased_count or dispatcher.soft.records(name) else age
     is_stalled = waited_ms >= STALLED_MS and now_ms - last_assigned_ms >= STALLED_MS
     if is_stalled:
         if has_ready and dispatcher.is_out_of_credit(name, single=partition.policy.single):
@@ -147,7 +164,7 @@ def _diagnose(partition: Partition, name: str, report: DeliveryReport, since_set
         return "unacknowledged"
     oldest = window.states.get(window.floor) or UNDELIVERED
     # Either an open transaction has acked the oldest record (HELD), or that record is not stable yet.
-    awaits_transaction = oldest.kind == HELD or state.last_stable_offset <= window.floor
+    awaits_transaction = oldest.kind == HELD or state.last_stable_offset <= _oldest_offset(state, window)
     if awaits_transaction:
         return "open_transaction" if age >= TRANSACTION_MS else ""
     is_retried = oldest.deliveries >= REDELIVERIES and oldest.kind != DEAD_LETTER_PENDING

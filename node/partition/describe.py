@@ -21,6 +21,7 @@ from cluster.model.topic_settings import local_retention, settings_to_mapping
 from cluster.policies.settings import Overlay
 from node.delivery.fairness.fair_order import BUSIEST_TENANTS
 from node.partition.actor import Partition
+from node.partition.counts import count_subscription
 from node.partition.delivery_report import is_disk_full, report_delivery
 from node.state.machine import QUEUE_SUBSCRIPTION
 from replication.machine.interface import Role
@@ -53,16 +54,10 @@ class PartitionStats(Struct, frozen=True):
 
 def partition_stats(partition: Partition) -> PartitionStats:
     state = partition.state
-    dispatcher = partition.dispatcher
-    shared = {
-        name: (
-            subscription.backlog_records(state.next_offset),
-            # Add the "soft" leases, which exist only in the leader's memory and not in the replicated state.
-            subscription.window.leased_count + dispatcher.soft.records(name),
-            dispatcher.consumer_count(name),
-        )
-        for name, subscription in state.shared.items()
-    }
+    shared = {}
+    for name in state.shared:
+        counts = count_subscription(partition, name)
+        shared[name] = counts.backlog, counts.leased, partition.dispatcher.consumer_count(name)
     fields: dict[str, Any] = {
         "partition": partition.number,
         "start": state.start_offset,
@@ -228,6 +223,7 @@ def _policies(overlay: Overlay) -> dict[str, Any]:
 def describe_subscriptions(
     partitions: Sequence[PartitionStats],
     positions: Mapping[str, Mapping[int, int]],
+    lags: Mapping[str, Mapping[int, int]],
     shared: Mapping[str, Subscription],
 ) -> list[dict[str, Any]]:
     """Describe stream subscriptions with their lag, and shared subscriptions with their backlog and settings.
@@ -235,13 +231,13 @@ def describe_subscriptions(
     If a partition is out of service, the figures are incomplete and each subscription has its `failure`.
 
     A stream subscription reads in order, like a Kafka consumer group. `positions` has its committed offsets, by
-    subscription and then by partition.
+    subscription and then by partition. `lags` has the leaders' counts in the same form.
     """
     descriptions: list[dict[str, Any]] = [
         {
             "subscription": name,
             "kind": "stream",
-            "lag_records": sum(_lag(stats.partition, offsets) for stats in partitions),
+            "lag_records": sum(lags[name].values()),
             "positions": [[number, offsets[number]] for number in sorted(offsets)],
         }
         for name, offsets in sorted(positions.items())
@@ -305,12 +301,6 @@ def _topic_subscription_fields(
         "durable": subscription.settings.durable,
         "settings": non_default_settings(subscription.settings),
     }
-
-
-def _lag(partition: Mapping[str, Any], committed_offsets: Mapping[int, int]) -> int:
-    offset: int = max(committed_offsets.get(partition["partition"], 0), partition["start"])
-    end: int = partition["end"]
-    return max(0, end - offset)
 
 
 def _failure(partition: Partition) -> str:

@@ -11,10 +11,11 @@ from __future__ import annotations
 from typing import Any, Self
 
 from cluster.catalogue.subscriptions import Subscription, subscription_from
-from cluster.model.features import LEVEL_7
+from cluster.model.features import LEVEL_7, LEVEL_11
 from node.delivery.record_state import CRASHED, Loss
 from node.delivery.subscription import Settled
 from node.partition.actor import Partition
+from node.partition.counts import count_unread
 from node.partition.describe import PartitionStats, leader_stats
 from node.partition.mailbox import ConsumersGone, Submit
 from node.partition.reading.fetch import Fetch, Fetched, Locate, Located
@@ -144,6 +145,16 @@ class DescribeRpc(PartitionRpc[PartitionStats]):
             if consumers or is_attended:
                 attended.add(name)
         return PartitionStats(partition, counts, stuck, frozenset(attended))
+
+
+@rpc(460, since=LEVEL_11, read_only=True)
+class CountUnreadRpc(PartitionRead[list[int]]):
+    """Return a reader's lag from each of some offsets of a topic's partition."""
+
+    offsets: list[int]
+
+    def read(self, partition: Partition) -> list[int]:
+        return [count_unread(partition.state, offset) for offset in self.offsets]
 
 
 @rpc(13, HEADER, idempotent=False)

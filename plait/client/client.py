@@ -555,9 +555,9 @@ class Client:
         result = await self._connection.request(lambda: DescribeGroup(subscription), Described)
         for topic in result.description["topics"]:
             for partition in topic["partitions"]:
-                located = await locate(self._connection, topic["name"], partition["partition"], "end")
-                first_unread = max(partition["position"], located.start)
-                partition["lag"] = max(0, located.end - first_unread)
+                if "lag" not in partition:  # a broker before 0.6.0 does not count it
+                    located = await locate(self._connection, topic["name"], partition["partition"], "end")
+                    partition["lag"] = max(0, located.end - max(partition["position"], located.start))
         return result.description
 
     async def delete_group(self, name: str) -> None:

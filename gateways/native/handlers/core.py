@@ -311,7 +311,7 @@ def groups(session: Session, request: core.Groups, _: memoryview) -> None:
 
 @handles(core.DescribeGroup)
 def describe_group(session: Session, request: core.DescribeGroup, _: memoryview) -> None:
-    promise = session.broker.groups.describe(request.subscription)
+    promise = session.broker.groups.describe(request.subscription, with_lag=True)
     session.reply(request.correlation, promise)
 
 

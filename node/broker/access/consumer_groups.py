@@ -78,14 +78,14 @@ class SessionGroups(GuardedService):
 
         return spawn(self._broker.tasks, "broker/visible groups", visible())
 
-    def describe(self, group: str) -> Promise[GroupInfo]:
+    def describe(self, group: str, with_lag: bool = False) -> Promise[GroupInfo]:
         key = self._guard.viewed_group_key(group)
 
         def check(info: GroupInfo) -> GroupInfo:
             self._guard.require_group_topics(key, (topic.name for topic in info.topics))
             return info
 
-        return self._guard.localized(self._broker.groups.describe(key).map(check))
+        return self._guard.localized(self._broker.groups.describe(key, with_lag).map(check))
 
     def _key(self, group: str) -> str:
         return self._guard.used_group_key(group)

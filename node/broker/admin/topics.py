@@ -22,6 +22,7 @@ from cluster.catalogue.topics import Expected, Topic
 from cluster.model.features import LEVEL_6, LEVEL_7
 from cluster.model.topic_settings import QueueSettings, settings_from
 from cluster.placement.leaders import unknown_rack_warnings
+from node.broker.consume.lag import LagService
 from node.broker.consume.subscriptions import TopicSubscriptions
 from node.broker.overview.collector import ClusterOverview
 from node.broker.overview.stuck import MAY_DELAY, explain, explain_stats, with_purpose
@@ -71,6 +72,7 @@ class TopicAdmin(BrokerService):
         super().__init__(context)
         self._overview = overview
         self._quotas = quotas
+        self._lag = LagService(context)
         self._partitioner = partitioner
         self._shared = shared
         self._visibility = visibility
@@ -281,7 +283,7 @@ class TopicAdmin(BrokerService):
         stats = await self._leader_stats(topic, available)
         stored = await self._committed_offsets(topic)
         shared = self._catalogue.subscriptions.of_topic(topic.topic_id)
-        rows = describe_subscriptions(stats, stored, shared)
+        rows = describe_subscriptions(stats, stored, await self._lag.lags(topic, stored, stats), shared)
         for row in rows:
             if row["kind"] == "shared" and row["subscription"] in shared:
                 row |= missing_dead_letter(self._catalogue, shared[row["subscription"]].settings)

@@ -6,15 +6,16 @@ These are the groups of native clients. `topic.groups` are the topic's Raft grou
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from msgspec import Struct, convert
 
 from cluster.consumer_groups.membership import MEMBER_TOPICS_MAX, SESSION_MS_MAX, SESSION_MS_MIN, MemberAssignment
 from cluster.model.names import check_subscription_name
+from node.broker.consume.lag import LagService
 from node.broker.consume.offsets import check_positions
 from node.broker.results import GroupInfo, GroupSummary
-from node.broker.service import BrokerService, spawned
+from node.broker.service import BrokerContext, BrokerService, spawned
 from node.coordinator.offsets import ANY_SEEK, resolve_seek_epoch
 from node.coordinator.registry import coordinator_groups, coordinator_of
 from node.rpc.base import Rpc
@@ -38,6 +39,10 @@ class GroupAssignment(Struct, frozen=True):
 
 class ConsumerGroups(BrokerService):
     """Consumer group membership and commits (`Broker.groups`)."""
+
+    def __init__(self, context: BrokerContext) -> None:
+        super().__init__(context)
+        self._lag = LagService(context)
 
     @spawned("join")
     async def join(
@@ -114,8 +119,11 @@ class ConsumerGroups(BrokerService):
         return await paced_sorted(self._clock, summaries, lambda group: group.name)
 
     @spawned("group")
-    async def describe(self, name: str) -> GroupInfo:
-        """Describe a group's members, assignments and offsets. Rejects with NotFound if it has no members."""
+    async def describe(self, name: str, with_lag: bool = False) -> GroupInfo:
+        """Describe a group's members, assignments and offsets. Rejects with NotFound if it has no members.
+
+        `with_lag` needs the leaders of all the group's partitions.
+        """
         check_subscription_name(name)
         rows = await self._call(name, DescribeGroupsRpc(name)).wait()
         if not rows:
@@ -124,12 +132,23 @@ class ConsumerGroups(BrokerService):
             )
         row = rows[0]
         topics = [
-            {"name": self._name_of(topic_id), "partitions": partitions}
+            {
+                "name": self._name_of(topic_id),
+                "partitions": await self._with_lag(topic_id, partitions) if with_lag else partitions,
+            }
             for topic_id, partitions in row["topics"]
             if not self._is_internal(topic_id)
         ]
         topics.sort(key=lambda topic: str(topic["name"]))
         return convert({**row, "topics": topics}, GroupInfo)
+
+    async def _with_lag(self, topic_id: int, partitions: list[dict[str, Any]]) -> list[dict[str, Any]]:
+        topic = self._catalogue.topic_by_id(topic_id)
+        if topic is None:
+            return partitions
+        positions = {partition["partition"]: partition["position"] for partition in partitions}
+        lags = (await self._lag.lags(topic, {"": positions}))[""]
+        return [partition | {"lag": lags.get(partition["partition"], 0)} for partition in partitions]
 
     def _call(self, group: str, request: Rpc[T]) -> Promise[T]:
         try:

@@ -19,7 +19,7 @@ import trio
 from msgspec import Struct, msgpack
 
 from cluster.catalogue.machine import COORDINATOR_TOPIC
-from cluster.model.features import LEVEL_7, LEVEL_8, LEVEL_10
+from cluster.model.features import LEVEL_7, LEVEL_8, LEVEL_10, LEVEL_11
 from node.broker.audit import AuditEntry, AuditLog
 from node.broker.exchanges.traffic import ExchangeCounts, ExchangeKey, ExchangeTraffic, add_counts
 from node.broker.overview.ack_totals import AckTotals
@@ -29,6 +29,7 @@ from node.broker.overview.leader_reports import (
     LEVEL_6_FIELDS,
     LEVEL_6_GROUP_FIELDS,
     LEVEL_7_FIELDS,
+    LEVEL_10_FIELDS,
     GroupReport,
     LeaderReports,
     PartitionReport,
@@ -250,7 +251,7 @@ class ClusterOverview(BrokerService):
         destination = await self._recent_destination(topic)
         if destination is None:
             return {}
-        unread_codes = ("no_consumers", "uncommitted")
+        unread_codes = ("no_consumers", "uncommitted", "open_transaction")
         reasons = {}
         for subscription in destination.subscriptions:
             if subscription.kind in ("group", "stream"):
@@ -473,6 +474,8 @@ class ClusterOverview(BrokerService):
         if query == "partitions" and self._catalogue.features < LEVEL_8:
             field_count = LEVEL_6_FIELDS if self._catalogue.features < LEVEL_7 else LEVEL_7_FIELDS
             result = {group: report[:field_count] for group, report in result.items()}
+        elif query == "partitions" and self._catalogue.features < LEVEL_11:
+            result = {group: report[:LEVEL_10_FIELDS] for group, report in result.items()}
         if query == "groups" and self._catalogue.features < LEVEL_7:
             result = {
                 group: [report[:LEVEL_6_GROUP_FIELDS] for report in reports] for group, reports in result.items()

@@ -16,10 +16,10 @@ from node.monitoring.partition_health import LeaderHealth
 from node.partition.actor import Partition
 from node.partition.delivery_report import (
     DeliveryReport,
-    age_ms,
     is_disk_full,
     report_delivery,
     report_redis_groups,
+    report_unread,
 )
 from node.replicas import Replicas
 from node.state.machine import QUEUE_SUBSCRIPTION
@@ -60,11 +60,14 @@ class PartitionReport(NamedTuple):
     acked: dict[str, int] = {}  # noqa: RUF012 - never changed
     """The acks of each shared subscription since this replica started."""
     archived_bytes: int = 0
+    unread: dict[int, DeliveryReport] = {}  # noqa: RUF012 - never changed
+    """The lag from each requested offset. From feature level 11 on, this replaces `ages_ms`."""
 
 
 # How many fields the nodes of older releases know. They refuse a report with more. The index of the first field
 # that a feature level lacks is the number of fields before it.
 LEVEL_6_GROUP_FIELDS = GroupReport._fields.index("committed_ms")
+LEVEL_10_FIELDS = PartitionReport._fields.index("unread")
 LEVEL_7_FIELDS = PartitionReport._fields.index("archived_bytes")
 LEVEL_6_FIELDS = PartitionReport._fields.index("limits")
 
@@ -124,6 +127,7 @@ class LeaderReports:
             except PlaitError:  # the log cannot be read, so the partition counts as unavailable
                 continue
             acked = {name: subscription.history.acked_records for name, subscription in state.shared.items()}
+            unread = {offset: report_unread(partition, offset, now_ms) for offset in offsets.get(group.group, ())}
             reports[group.group] = PartitionReport(
                 start=state.start_offset,
                 end=state.next_offset,
@@ -133,11 +137,12 @@ class LeaderReports:
                 disk_full=is_disk_full(partition),
                 shared={name: report_delivery(partition, name, now_ms) for name in state.shared},
                 redis=redis,
-                ages_ms={offset: age_ms(partition, offset, now_ms) for offset in offsets.get(group.group, ())},
+                ages_ms={offset: report.oldest_age_ms or 0 for offset, report in unread.items()},
                 limits=partition.limits.codes(),
                 traffic=self._traffic(partition, group.term, acked=sum(acked.values())),
                 acked=acked,
                 archived_bytes=state.archived_bytes(),
+                unread=unread,
             )
         return reports
 

@@ -164,7 +164,9 @@ def _group_subscription(
 
 def _lag(partition: PartitionReport, offset: int, members: int) -> DeliveryReport:
     """Describe a group's lag in one partition in the same form as a shared subscription's backlog."""
-    lag = max(0, partition.end - max(offset, partition.start))
+    if offset in partition.unread:
+        return partition.unread[offset]._replace(consumers=members)
+    lag = max(0, partition.end - max(offset, partition.start))  # a node of 0.5.0 leads the partition
     age_ms = partition.ages_ms.get(offset, 0)  # the age of the first unread record
     return DeliveryReport(backlog=lag, leased=0, delayed=0, consumers=members, oldest_age_ms=age_ms, stuck=[])
 
@@ -174,7 +176,8 @@ def _idle_group_codes(group: GroupReport, lags: Sequence[DeliveryReport | None],
 
     A reader need not join the group, so a recent commit counts as activity even without members.
     """
-    ages_ms = [lag.oldest_age_ms or 0 for lag in lags if lag is not None and lag.backlog]
+    # A partition reports a code only if the group waits for a transaction there, and so cannot read.
+    ages_ms = [lag.oldest_age_ms or 0 for lag in lags if lag is not None and lag.backlog and not lag.stuck]
     if not ages_ms:
         return []
     # The group is idle for as long as it has both had records to read and made no commit.

@@ -164,6 +164,7 @@ NO_CLIENT: dict[str, list[str]] = {
         "rpc JoinWithUsualGroupsRpc",
         "rpc NoteRegistrationRpc",
     ],
+    "Below its level, a lag is the distance to the end. See test_counts.py.": ["rpc CountUnreadRpc"],
     "Only 0.5.0 sends it.": [
         "rpc BeginWithParticipantsRpc",
     ],
