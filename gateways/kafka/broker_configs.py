@@ -15,6 +15,7 @@ from gateways.kafka.errors import Code, KafkaError
 from gateways.kafka.options import LISTENERS
 from gateways.kafka.session import Request
 from gateways.kafka.topic_configs import CONFIGS, LONG_MAX, TopicConfigs, Type, integer
+from node.broker import OFFSET_RETENTION_MS
 from plait.wire.addresses import join_address
 from plait.wire.errors import SettingInvalid
 from plait.wire.setting_limits import QUANTITY_MAX
@@ -135,6 +136,7 @@ def _static(request: Request, broker: str) -> dict[str, tuple[Type, str]]:
         "default.replication.factor": (Type.INT, str(topology.default_replicas())),
         "delete.topic.enable": (Type.BOOLEAN, "true"),
         "node.id": (Type.INT, broker),
+        "offsets.retention.minutes": (Type.INT, str(OFFSET_RETENTION_MS // 60_000)),
         "num.partitions": (Type.INT, str(options.default_partitions)),
         **{name: (CONFIGS[config].kind, topic.default(config)) for name, config in SYNONYMS.items()},
     }

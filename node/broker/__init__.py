@@ -52,6 +52,7 @@ from node.broker.results import (
 from node.broker.transactions import TransactionKey
 from node.coordinator.kafka.offset_log import OffsetPage, OffsetRecord
 from node.coordinator.kafka.tickets import NO_TICKET
+from node.coordinator.offsets import RETENTION_MS as OFFSET_RETENTION_MS
 from node.coordinator.seek_watchers import Position
 from node.delivery.lease_owners import COUNTED_REQUEST
 from node.delivery.subscription import Settled
@@ -76,6 +77,7 @@ __all__ = [
     "NO_QUEUE",
     "NO_TICKET",
     "OFFSETS_TOPIC",
+    "OFFSET_RETENTION_MS",
     "PARTITIONS_MAX",
     "RECEIVE_RECORDS_MAX",
     "REPLICAS_MAX",

@@ -216,6 +216,14 @@ class StagedOffsets:
                     partitions.update((commit.topic_id, partition) for partition, _ in commit.positions)
         return partitions
 
+    def topic_ids_by_subscription(self) -> dict[str, set[int]]:
+        """Return the topics in which open transactions have staged each subscription's offsets."""
+        topic_ids: dict[str, set[int]] = {}
+        for staged in self._open.values():
+            for commit in staged.commits.values():
+                topic_ids.setdefault(commit.subscription, set()).add(commit.topic_id)
+        return topic_ids
+
     def check_decided(self, subscription: str, topic_id: int) -> None:
         """Raise Overloaded if an open transaction has staged offsets for this subscription and topic."""
         for staged in self._open.values():

@@ -8,6 +8,7 @@ import subprocess
 import time
 from base64 import b64encode
 from contextlib import closing, contextmanager, suppress
+from decimal import Decimal
 from itertools import count, pairwise
 from urllib.request import Request, urlopen
 
@@ -1092,10 +1093,20 @@ def test_a_void_value_in_a_headers_binding_still_matches_any_value(operator, old
     with old.channel() as channel:
         channel.exchange_declare(name, "headers", durable=True)
         channel.queue_bind(name, name, "", {"tenant": None})
-    operator.mirror("from", "--once")
+    assert f"does not list the binding of {name}" in operator.mirror("from", "--once", code=1)
+    operator.mirror("from", "--once", "--force")
     new.send("", [1], name, headers={"tenant": "acme"})
     new.send("", [2], name, headers={"other": "acme"})
     assert new.numbers(name) == [1]
+
+
+@pytest.mark.parametrize("value", [b"\xff", Decimal("1.50"), "undefined"], ids=["bytes", "decimal", "text"])
+def test_a_headers_binding_that_is_not_listed_exactly_is_an_objection(operator, old, name, value):
+    old.declare(name, {})
+    with old.channel() as channel:
+        channel.exchange_declare(name, "headers", durable=True)
+        channel.queue_bind(name, name, "", {"tenant": value})
+    assert f"does not list the binding of {name}" in operator.mirror("from", "--once", code=1)
 
 
 def test_headers_that_exceed_a_frame_stop_only_their_queue(operator, old, new, name):

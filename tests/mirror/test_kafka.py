@@ -5,6 +5,7 @@ import signal
 import socket
 import struct
 import time
+import zlib
 from collections import defaultdict
 from contextlib import closing, suppress
 from itertools import islice
@@ -1032,6 +1033,7 @@ def test_a_deletion_behind_the_remembered_gaps_is_an_objection(operator, old, ne
     producer.flush(WAIT_S)
     until(lambda: new.send(name, ["replaced"], key="same") or len(new.read(name)) < ANCHORS_MAX + 1_050)
     operator.mirror("to", "--once")
+    assert "cannot be compared" in operator.mirror("verify", code=1)
     new.trim(name, 200)
     assert "too many gaps ago" in operator.mirror("to", "--once", code=1)
 
@@ -1133,3 +1135,54 @@ def test_share_groups_are_listed_as_left_behind(operator, old, name):
     )
     consumer.close()
     assert f"share group {name} cannot be copied" in operator.mirror("from", "--once", code=1)
+
+
+@pytest.mark.parametrize("has_committed", [True, False])
+@pytest.mark.parametrize("direction", ["from", "to"])
+def test_offsets_in_an_open_transaction_are_an_objection(operator, old, new, name, direction, has_committed):
+    source, target = (old, new) if direction == "from" else (new, old)
+    source.create(name)
+    source.send(name, range(10))
+    if has_committed:
+        source.commit(name, name, 2)
+    producer = source.transact(name)
+    with closing(Consumer(source.settings(group_id=name))) as consumer:
+        producer.begin_transaction()
+        producer.send_offsets_to_transaction([Position(name, 0, 10)], consumer.consumer_group_metadata())
+    operator.start(direction)
+    operator.catch_up()
+
+    assert f"group {name} has offsets in an open transaction" in operator.refusal()
+
+    producer.commit_transaction(WAIT_S)
+    operator.finish()
+    assert target.committed(name) == (10, "")
+
+
+def test_broker_configs_that_keep_more_at_the_source_are_objections(tmp_path, plait, name):
+    port, controller_port = free_ports(2)
+    settings = "offsets.retention.minutes=43200", "log.cleaner.enable=false"
+    with Processes(tmp_path / "kafka") as processes:
+        start_peer(processes, *settings, port=port, controller_port=controller_port)
+        old = Kafka(f"127.0.0.1:{port}")
+        old.create(name, cleanup_policy="compact")
+        old.send(name, range(3), key="key")
+        old.commit(name, name, 3)
+        with closing(Operator(tmp_path, plait, f"kafka://{old.bootstrap}", name)) as operator:
+            output = operator.mirror("from", "--once", code=1)
+    assert "for 43,200 minutes (offsets.retention.minutes), and the target for 10,080" in output
+    assert "log.cleaner.enable=false" in output
+
+
+def test_a_record_of_format_0_has_no_timestamp_in_the_copy(operator, old, new, peer, name):
+    old.create(name, retention_ms=-1)
+    assert old.offset(name) == 0
+    message = struct.pack(">bbii", 0, 0, -1, 3) + b"old"
+    record = struct.pack(">qiI", 0, 4 + len(message), zlib.crc32(message)) + message
+    (peer.folder / "data" / f"{name}-0" / f"{0:020}.log").write_bytes(record)
+    peer.kill_and_restart()
+    until(lambda: old.offset(name) == 1)
+
+    operator.mirror("from", "--once")
+
+    assert new.read(name) == [(0, None, b"old", None, -1)]

@@ -192,6 +192,21 @@ def test_a_queue_whose_dead_letter_queue_was_deleted_is_refused(operator, old, n
     assert f"{name}-dead, which does not exist" in operator.mirror("from", "--once", code=1)
 
 
+def test_a_queue_whose_dead_letter_queue_was_created_again_is_refused(operator, old, name):
+    dead = f"{name}-dead"
+    old.create(dead)
+    old.create(name, RedrivePolicy=redrive_to(old, dead))
+
+    def is_created_later():
+        old.client.delete_queue(QueueUrl=old.url(dead))
+        old.create(dead)
+        return old.attributes(dead)["CreatedTimestamp"] > old.attributes(name)["CreatedTimestamp"]
+
+    until(is_created_later)
+    assert operator.dry_run(code=1)[name]["source"] == "refused"
+    assert "is newer than the queue" in operator.mirror("from", "--dry-run", code=1)
+
+
 def test_a_queue_waits_if_its_dead_letter_queue_is_deleted_during_the_move(operator, old, new, name):
     old.create(f"{name}-dead")
     old.create(name, RedrivePolicy=redrive_to(old, f"{name}-dead"))

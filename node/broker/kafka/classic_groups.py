@@ -119,7 +119,12 @@ class ClassicGroupService(BrokerService):
         pacer = Pacer(self._clock)
         await pacer.admit(ITEMS_PER_CHECK)  # gives other work a chance to run, as `pacer.each` does below
         state = coordinator.state
-        tables = state.classic, state.groups, state.positions
+        tables = (
+            state.classic,
+            state.groups,
+            state.positions,
+            state.transactions.staged.topic_ids_by_subscription(),
+        )
         reports = []
         async for name in pacer.each(group_names(*tables)):
             report = report_group(*tables, name, coordinator.wall_ms(), with_members=False)

@@ -5,7 +5,7 @@ In a *classic* group, a Kafka client assigns the partitions. In an *assigned* gr
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from msgspec import Struct
@@ -44,32 +44,44 @@ class GroupReport(Struct, frozen=True):
     """The members of a classic group. Empty in a list of all groups."""
 
 
+StagedTopics = Mapping[str, set[int]]
+"""By group, the topics in which it has offsets in open transactions. As in Kafka, those make a group exist."""
+
+
 def report_groups(
-    classic: ClassicGroups, assigned: GroupMembership, offsets: OffsetStore, name: str, now_ms: int
+    classic: ClassicGroups,
+    assigned: GroupMembership,
+    offsets: OffsetStore,
+    staged: StagedTopics,
+    name: str,
+    now_ms: int,
 ) -> list[GroupReport]:
     """Report one group if it exists, or all groups if `name` is empty."""
-    names = [name] if name else group_names(classic, assigned, offsets)
+    names = [name] if name else group_names(classic, assigned, offsets, staged)
     reports = (
-        report_group(classic, assigned, offsets, group_name, now_ms, with_members=bool(name))
+        report_group(classic, assigned, offsets, staged, group_name, now_ms, with_members=bool(name))
         for group_name in names
     )
     return [report for report in reports if report is not None]
 
 
-def group_names(classic: ClassicGroups, assigned: GroupMembership, offsets: OffsetStore) -> list[str]:
-    return sorted({*classic.names(), *assigned.names(), *offsets.names()})
+def group_names(
+    classic: ClassicGroups, assigned: GroupMembership, offsets: OffsetStore, staged: StagedTopics
+) -> list[str]:
+    return sorted({*classic.names(), *assigned.names(), *offsets.names(), *staged})
 
 
 def report_group(
     classic: ClassicGroups,
     assigned: GroupMembership,
     offsets: OffsetStore,
+    staged: StagedTopics,
     name: str,
     now_ms: int,
     *,
     with_members: bool,
 ) -> GroupReport | None:
-    topic_ids = offsets.topic_ids(name)
+    topic_ids = sorted({*offsets.topic_ids(name), *staged.get(name, ())})
     broker_assigned = assigned.group(name)
     if broker_assigned is not None:
         topic_ids = sorted({*topic_ids, *broker_assigned.partitions})

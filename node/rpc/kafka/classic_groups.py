@@ -97,4 +97,7 @@ class ReportGroupsRpc(CoordinatorRead[list[GroupReport]]):
 
     def read(self, coordinator: Coordinator) -> list[GroupReport]:
         state = coordinator.state
-        return report_groups(state.classic, state.groups, state.positions, self.group, coordinator.wall_ms())
+        staged = state.transactions.staged.topic_ids_by_subscription()
+        return report_groups(
+            state.classic, state.groups, state.positions, staged, self.group, coordinator.wall_ms()
+        )

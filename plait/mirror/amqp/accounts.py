@@ -39,6 +39,12 @@ class QueueAccounts:
             if in_target.get(exchange.name, exchange) != exchange
         ]
         self._missing_exchanges = [each for each in brokers.source.vhost.exchanges if each.name not in in_target]
+        by_headers = {each.name for each in brokers.source.vhost.exchanges if each.type == "headers"}
+        self._uncertain_bindings = [
+            binding
+            for binding in brokers.source.vhost.bindings
+            if binding.source in by_headers and any(map(_is_uncertain, binding.arguments.values()))
+        ]
 
     def of_queue(self, task: Task) -> Account:
         account = self._own_account(task.name)
@@ -76,6 +82,15 @@ class QueueAccounts:
                 account.doubts.append(
                     f"the exchange {name} has another type or alternate exchange in Plait, and would route "
                     "messages elsewhere; import its policy, or delete it there"
+                )
+        for binding in self._uncertain_bindings:
+            is_reached = binding.destination == task.name
+            if binding.destination_type != "queue":
+                is_reached = task.name in brokers.source.route(binding.destination, None).queues
+            if is_reached and not task.was_finished:
+                account.doubts.append(
+                    f"RabbitMQ does not list the binding of {binding.destination} to {binding.source} exactly; "
+                    "check its arguments in Plait, and pass --force"
                 )
         was_created = bool(task.run) or (task.previous is not None and not task.was_finished)
         for missing in self._missing_exchanges:
@@ -134,6 +149,16 @@ class QueueAccounts:
                 Share(Fate.WAITING, elsewhere, BEING_DEAD_LETTERED),
             )
         return account
+
+
+def _is_uncertain(argument: object) -> bool:
+    """Return whether the management API lists other values of a binding's argument in the same way.
+
+    A void value looks like the text "undefined", a decimal like a float, and bytes like a note in text.
+    """
+    if isinstance(argument, str):
+        return argument.startswith("Not UTF-8")
+    return argument is None or isinstance(argument, float)
 
 
 def _add_delayed(account: Account, exchange: dict[str, Any]) -> None:

@@ -12,6 +12,7 @@ from plait.mirror.context import Context
 from plait.mirror.group_notes import undeleted_doubt
 from plait.mirror.kafka import configs
 from plait.mirror.kafka.broker import KafkaBroker
+from plait.mirror.kafka.broker_configs import compaction_doubts
 from plait.mirror.kafka.config_copier import ConfigCopier
 from plait.mirror.kafka.configs import Configs
 from plait.mirror.kafka.group_account import GroupAccount
@@ -56,6 +57,8 @@ class KafkaAudit:
         in_target = {} if self._context.is_inbound else configs.describe(self._target, names)
         self._context.refresh()
         hiding_doubts = self._hiding_doubts()
+        has_compacted = any(map(configs.is_compacted, at_source.values()))
+        cleaner_doubts = compaction_doubts(self._source) if has_compacted and self._context.is_inbound else []
         accounts = {}
         for task, of_task in coverages.items():
             source_configs = at_source.get(task.name, {})
@@ -78,6 +81,8 @@ class KafkaAudit:
             hidden.add_to(account, of_task, source_configs)
             if not task.was_finished:
                 account.doubts += self._config_doubts(source_configs)
+                if configs.is_compacted(source_configs):
+                    account.doubts += cleaner_doubts
                 account.doubts += self._retention_doubts(task, source_configs)
                 self._add_trims(account, of_task)
                 self._add_removed_records(account, task, of_task, source_configs)

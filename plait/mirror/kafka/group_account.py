@@ -15,12 +15,13 @@ from plait.mirror.group_notes import (
 )
 from plait.mirror.groups_left_behind import share_group_left_behind
 from plait.mirror.kafka.broker import OFFSETS_TOPIC, KafkaBroker
+from plait.mirror.kafka.broker_configs import offset_expiry_doubts
 from plait.mirror.kafka.group_client import Commit
 from plait.mirror.kafka.group_requests import list_groups, read_commits, topics_being_read
 from plait.mirror.kafka.placements import is_placed
 from plait.mirror.link import Task
 from plait.mirror.logs.coverage import Coverage, Need
-from plait.mirror.logs.interface import Log, Partition
+from plait.mirror.logs.interface import Log, Partition, partitions_of
 
 NO_NAME = ""
 """The group of older Java consumers that set none. librdkafka cannot ask for it, so `list_groups` omits it."""
@@ -59,6 +60,9 @@ class GroupAccount:
             names = names.union([any_name], *self._to_delete.values())
         if is_list_whole and source.group_client.can_log_in:
             names.add(NO_NAME)
+        # These are read first, so that a transaction which commits meanwhile is in one of the two.
+        partitions = [partition for task in tasks for partition in partitions_of(task)]
+        self._uncommitted = source.offset_reader.uncommitted(names - {any_name, NO_NAME}, partitions)
         at_source = read_commits(source, names, topics)
         for groups in self._to_delete.values():  # a group that cannot be read may still exist
             groups.intersection_update(names - at_source.refusals.keys())
@@ -87,6 +91,7 @@ class GroupAccount:
         in_target = read_commits(target, wanted - {NO_NAME}, topics)
         self._in_target = in_target.commits
         self._refusals = {**refusals, **in_target.refusals}
+        self._expiry_doubts = offset_expiry_doubts(source, target) if self._by_topic else []
         self._read_in_target = topics_being_read(target, in_target.commits.keys())
 
     def need(self, partition: Partition, coverage: Coverage) -> Need | None:
@@ -104,14 +109,19 @@ class GroupAccount:
     def add_to(self, account: Account, task: Task, coverages: Mapping[Partition, Coverage]) -> None:
         groups = self._by_topic.get(task.name, {})
         ends = self._current_ends(groups, coverages)
+        uncommitted = self._uncommitted.get(task.name, set())
         shares = [
             _beyond_the_end(group, commits, ends) or self._share(task, group, commits, coverages)
             for group, commits in groups.items()
+            if group not in uncommitted
         ]
+        shares += map(_in_open_transaction, sorted(uncommitted))
         if self._context.is_inbound:  # no client library can tell which topics a share group reads
             shares += map(share_group_left_behind, self._share_groups)
         account.add(GROUPS, len(shares), *shares)
         account.doubts += self._doubts
+        if groups and not task.was_finished:
+            account.doubts += self._expiry_doubts
         for group in sorted(self._to_delete[task] - groups.keys()):
             has_copy = any(partition.name == task.name for partition in self._in_target.get(group, ()))
             has_moved_in = self._context.is_inbound and task.name in self._read_in_target.get(group, ())
@@ -176,6 +186,11 @@ class GroupAccount:
         if fate is Fate.CONSUMED and has_moved_since_finish(self._context, task, note, offsets):
             return Share(Fate.LEFT_BEHIND, 1, moved_cause(group))
         return Share(fate, 1)
+
+
+def _in_open_transaction(group: str) -> Share:
+    cause = f"group {group} has offsets in an open transaction at the source; let its producer end it, or abort it"
+    return Share(Fate.WAITING, 1, cause)
 
 
 def _beyond_the_end(

@@ -8,7 +8,7 @@ from collections.abc import Collection, Mapping
 from functools import cached_property
 from typing import Any
 
-from confluent_kafka import Consumer, IsolationLevel, KafkaError, TopicPartition
+from confluent_kafka import TIMESTAMP_NOT_AVAILABLE, Consumer, IsolationLevel, KafkaError, TopicPartition
 from confluent_kafka.admin import OffsetSpec
 
 from plait.mirror.context import Context
@@ -18,6 +18,7 @@ from plait.mirror.logs.interface import Bounds, Chunk, Partition
 from plait.mirror.records import Record
 from plait.mirror_protocol.operations import RECORDS_MAX
 
+NO_TIMESTAMP = -1
 POLL_S = 0.05
 POLL_BYTES = 2 << 20
 SETTLE_S = 3.0
@@ -139,8 +140,10 @@ class KafkaLog:
                     f"a header's name at offset {offset} of partition {message.partition()} is not UTF-8"
                 )
                 continue
-            _, timestamp_ms = message.timestamp()  # any negative value becomes -1, Kafka's "no timestamp"
-            chunk.records.append(Record(offset, message.key(), message.value(), headers, max(-1, timestamp_ms)))
+            kind, timestamp_ms = message.timestamp()
+            if kind == TIMESTAMP_NOT_AVAILABLE or timestamp_ms < 0:
+                timestamp_ms = NO_TIMESTAMP
+            chunk.records.append(Record(offset, message.key(), message.value(), headers, timestamp_ms))
             chunk.end = offset + 1
         # Size the next poll to about POLL_BYTES, going by the mean size of these messages.
         # The limit leaves room for the one message that a poll waits for.

@@ -11,6 +11,7 @@ from plait.mirror.logs.coverage import Coverage, Coverages, cover
 from plait.mirror.logs.interface import Log, Partition, partitions_of
 from plait.mirror.logs.tombstones import DeletedKeys
 from plait.mirror_protocol.operations import Inspect
+from plait.mirror_protocol.plans import ANCHORS_MAX
 
 CHECKED_OFFSETS = 20
 """How many of a partition's last copied offsets are compared without `verify`."""
@@ -104,6 +105,12 @@ class LogAudit:
                 first_source, first_target = coverage.plan.anchors[0]
                 shared = range(originals.start, min(coverage.plan.same_until, first_source))
                 findings.append(self.comparison.first_difference(partition, shared, shared, is_compacted))
+                last_forgotten = first_source - 1
+                if last_forgotten >= originals.start and coverage.has_forgotten(last_forgotten):
+                    findings.append(
+                        f"the records below offset {first_source} cannot be compared, "
+                        f"because over {ANCHORS_MAX:,} gaps follow them"
+                    )
                 originals = range(max(originals.start, first_source), originals.stop)
                 copies = range(max(copies.start, first_target), copies.stop)
             findings.append(

@@ -24,7 +24,14 @@ from plait.mirror.link import Item, Level, Link, MirrorError, Preview, Task
 from plait.mirror.queue_accounts import check_moved_safely
 from plait.mirror.sqs.audit import SqsAudit
 from plait.mirror.sqs.mover import RECEIVE_MESSAGES, Mover
-from plait.mirror.sqs.service import CONNECTIONS_MAX, COUNT_DELAY_S, Counts, SqsService, dead_letter_queue
+from plait.mirror.sqs.service import (
+    CONNECTIONS_MAX,
+    COUNT_DELAY_S,
+    Counts,
+    SqsService,
+    created_s,
+    dead_letter_queue,
+)
 from plait.mirror_protocol.operations import PartitionStatus
 from plait.wire.errors import PlaitError, Unavailable
 from plait.wire.plural import plural
@@ -120,9 +127,20 @@ class SqsLink(Link):
         risk = f"the mirror's receives can send its messages to {dlq}"
         if dlq is not None and self._is_excluded(dlq):
             return f"{risk}, which is excluded. Mirror that too, or accept it with --force"
-        if dlq is not None and self.context.is_inbound and not self._source.attributes(dlq):
-            return f"{risk}, which does not exist. Set its RedrivePolicy again, or accept the risk with --force"
+        if dlq is not None and self.context.is_inbound and (fault := self._fault_of_target(name, dlq)):
+            return f"{risk}, which {fault}"
         return self._audit.reason_not_to_move(name)
+
+    def _fault_of_target(self, name: str, dlq: str) -> str:
+        """Return why the source would drop a queue's dead letters, or ""."""
+        target = self._source.attributes(dlq)
+        if not target:
+            return "does not exist. Set its RedrivePolicy again, or accept the risk with --force"
+        # ElasticMQ keeps sending them to a deleted queue, even after one of the same name is created. It does not
+        # tell when a policy was set.
+        if self._source.is_elasticmq and created_s(target) > created_s(self._source.attributes(name)):
+            return "is newer than the queue. Set its RedrivePolicy again, and then pass --force"
+        return ""
 
     def account(self, tasks: list[Task]) -> dict[Task, Account]:
         accounts = self._audit.account(tasks)

@@ -18,8 +18,9 @@ from plait.wire.errors import BadRequest
 CONNECTIONS_MAX = 32
 COUNT_DELAY_S = 60.0
 """Amazon's counts of messages may be wrong for this long."""
-_EXACT_SERVERS = ("Plait", "pekko-http", "akka-http")
-"""How the services that count exactly name themselves. The last two are ElasticMQ."""
+_ELASTICMQ_SERVERS = ("pekko-http", "akka-http")
+_EXACT_SERVERS = ("Plait", *_ELASTICMQ_SERVERS)
+"""How the services that count exactly name themselves."""
 _REGION_IN_HOST = re.compile(r"(?:^|\.)sqs(?:-fips)?\.([a-z]+(?:-[a-z]+)+-[0-9]+)\.")
 
 
@@ -38,6 +39,10 @@ def region_of(endpoint: Endpoint) -> str | None:
 def dead_letter_queue(attributes: dict[str, str]) -> str | None:
     policy = json.loads(attributes.get("RedrivePolicy") or "{}")
     return str(policy["deadLetterTargetArn"]).rpartition(":")[2] if policy else None
+
+
+def created_s(attributes: dict[str, str]) -> int:
+    return int(attributes.get("CreatedTimestamp", 0))
 
 
 def counts_of(attributes: dict[str, str]) -> Counts:
@@ -82,6 +87,7 @@ class SqsService:
         self._urls: dict[str, str] = {}
         self.counts_exactly = False
         """Whether its counts are known to be current. `names` finds that out."""
+        self.is_elasticmq = False
         self.cluster_id = ""
         """The same for its ID, if it is Plait."""
 
@@ -89,6 +95,7 @@ class SqsService:
         pages = list(self.client.get_paginator("list_queues").paginate(PaginationConfig={"PageSize": 1_000}))
         headers = pages[0]["ResponseMetadata"]["HTTPHeaders"]
         self.counts_exactly = headers.get("server", "").startswith(_EXACT_SERVERS)
+        self.is_elasticmq = headers.get("server", "").startswith(_ELASTICMQ_SERVERS)
         self.cluster_id = headers.get(CLUSTER_HEADER, "")
         listed = {url.rpartition("/")[2]: url for page in pages for url in page.get("QueueUrls", ())}
         self._urls |= listed
