@@ -113,6 +113,7 @@ class Fetcher:
         reader: ChunkReader,
         stop_at: int | None,
     ) -> None:
+        self.topic_name = topic.name
         self.partition = partition
         self._unresolved_start = start if start < 0 else None
         """A negative `start` encodes a position, such as a time. It is kept here until LOCATE gives its offset."""

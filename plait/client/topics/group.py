@@ -67,6 +67,8 @@ class GroupSubscription(Subscription):
         self._on_assigned = on_assigned
         self._on_revoked = on_revoked
         self._membership: Membership | None = None
+        self._ends: dict[int, int] = {}
+        """Where to start in the partitions that had no committed offset when this member started."""
         self._active: set[int] = set()
         self._losses = 0
         """How often the group session has expired. Compared before and after an await to detect an expiry."""
@@ -103,8 +105,10 @@ class GroupSubscription(Subscription):
         if self._fetching is None:
             if self._closed:
                 raise closed_error()
+            self._connection.check_usable()
+            await self._note_ends()
+        if self._fetching is None:  # a concurrent call may have started it
             connection = self._connection
-            connection.check_usable()
             fetching = self._fetching = FetcherSet(connection, self._nearest, self._filter, endless=True)
             weakref.finalize(self, connection.schedule_cleanup, fetching.close).atexit = False
             membership = Membership(connection, self._topic, self.name, self._session_s)
@@ -115,6 +119,15 @@ class GroupSubscription(Subscription):
             self._begin_auto_commit()
         assert self._membership is not None, "the membership is created with the fetchers"
         await self._membership.joined()
+
+    async def _note_ends(self) -> None:
+        """Resolve `from_="end"` now. The first assignment comes later, and would skip the records until then."""
+        if self._from == "end":
+            committed = await self._seek_watcher.fetch_committed()
+            uncommitted = [
+                partition for partition in range(await self._topic.refresh()) if partition not in committed
+            ]
+            self._ends = {partition: await self._start_of(partition, committed) for partition in uncommitted}
 
     def take_ready(self, limit: int) -> list[Received]:
         """Return up to `limit` prefetched messages without waiting. See `Reader.take_ready`."""
@@ -242,7 +255,7 @@ class GroupSubscription(Subscription):
         known = await self._seek_watcher.fetch_committed()
         if self._topic.unavailable and not known.keys() >= set(partitions):
             await self._topic.refresh()
-        offsets = {partition: await self._start_of(partition, known) for partition in partitions}
+        offsets = {partition: await self._start_of(partition, self._ends | known) for partition in partitions}
         movable = {
             partition: start
             for partition, start in offsets.items()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import weakref
 from collections.abc import Callable, Iterator, Sequence
 from datetime import datetime
@@ -22,6 +23,8 @@ from plait.wire.filters import Filter
 from plait.wire.native.pending import LOG_TIME, OFFSET, TIMESTAMP, pending_start
 from plait.wire.native.requests.core import Locate
 from plait.wire.native.responses import Located
+
+_logger = logging.getLogger("plait")
 
 Position = int | datetime | Literal["beginning", "end"]
 """A start position: an offset, an aware datetime (the first record at or after it), "beginning" or "end"."""
@@ -85,6 +88,13 @@ class FetcherSet:
         if type(start) is not int or start <= fetcher.position:
             return None
         self.skipped_records += start - fetcher.position
+        _logger.warning(
+            "Offsets %d to %d of partition %d of %s were removed before they were read; raise its retention.",
+            fetcher.position,
+            start - 1,
+            fetcher.partition,
+            fetcher.topic_name,
+        )
         return start
 
     def take(self) -> Chunk | None:

@@ -345,3 +345,23 @@ def test_groups_work_on_asyncio(plait_broker: PlaitBroker) -> None:
                 return [(await anext(subscription)).value for _ in range(2)]
 
     assert sorted(anyio.run(main, backend="asyncio")) == [b"a", b"b"]
+
+
+@in_virtual_time
+async def test_a_new_group_reads_what_is_published_before_its_first_assignment(plait_broker, monkeypatch):
+    is_published = anyio.Event()
+    assign = GroupSubscription._assign
+
+    async def assign_late(self, new):
+        await is_published.wait()
+        await assign(self, new)
+
+    monkeypatch.setattr(GroupSubscription, "_assign", assign_late)
+    async with plait_broker.connect() as client:
+        topic = await client.topic("events")
+        await topic.publish("before")
+        async with topic.subscribe("billing", group=True, from_="end") as subscription:
+            await topic.publish("after")
+            is_published.set()
+            with anyio.fail_after(WAIT_S):
+                assert (await anext(subscription)).text == "after"

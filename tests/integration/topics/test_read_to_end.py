@@ -5,7 +5,7 @@ from __future__ import annotations
 import anyio
 
 
-async def test_read_ends_when_retention_removed_all_remaining_records(plait_broker):
+async def test_read_ends_when_retention_removed_all_remaining_records(plait_broker, caplog):
     async with plait_broker.connect() as client:
         topic = await client.topic("events", retention_ms=1)
         await topic.publish(b"old")
@@ -15,3 +15,4 @@ async def test_read_ends_when_retention_removed_all_remaining_records(plait_brok
             async with topic.read(from_=0, to_end=True) as reader:
                 assert [message async for message in reader] == []
         assert reader.skipped_records == 1
+        assert "Offsets 0 to 0 of partition 0 of events were removed" in caplog.text
