@@ -158,7 +158,6 @@ def _resume(name: str, topic_id: int, partitions: int, query: Query) -> tuple[ra
 async def _range(source: Source, partition: int, query: Query, resume_at: int | None) -> tuple[int, int, int]:
     """Return the first offset to scan, the one after the last, and the partition's end."""
     since_ms = query.search.since_ms
-    until_ms = query.search.until_ms
     is_backward = query.order == "newest"
     # `since_ms` gives the lower bound, except in a resumed forward scan, whose cursor is already past that time.
     if since_ms is not None and (is_backward or resume_at is None):
@@ -174,12 +173,8 @@ async def _range(source: Source, partition: int, query: Query, resume_at: int | 
     if is_backward:
         if resume_at is not None:
             high = min(high, resume_at)
-        else:
-            if until_ms is not None:
-                until = await source.locate(partition, max(0, until_ms))
-                high = min(high, until.offset)
-            if offset is not None:
-                high = max(0, min(high, offset + 1))
+        elif offset is not None:  # `until_ms` gives no bound, because a later message may have an older timestamp
+            high = max(0, min(high, offset + 1))
     elif resume_at is not None:
         low = max(low, resume_at)
     elif offset is not None:

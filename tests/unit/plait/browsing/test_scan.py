@@ -164,3 +164,9 @@ def test_a_partition_that_returns_is_scanned_from_its_beginning(order, rest):
     second = trio.run(scan, source, "events", 1, 2, Query(9, order, after=first.after))
     assert [(each.partition, each.record.offset) for each in second.messages] == rest
     assert not trio.run(scan, source, "events", 1, 2, Query(9, "tail", after=first.tail)).messages
+
+
+def test_newest_first_until_a_time_finds_an_older_timestamp_behind_a_newer_one():
+    records = [[record(offset, time_ms, b"") for offset, time_ms in enumerate([10, 30, 15])]]
+    pages = pages_of(Partitions(records, 1), Query(10, "newest", Search(until_ms=20)))
+    assert [each.record.offset for page in pages for each in page.messages] == [2, 0]
