@@ -67,17 +67,19 @@ async def create(call: Call, *, kind: str) -> Configured:
 
 
 async def change(call: Call, name: str, *, kind: str) -> Configured:
-    """Change settings. `partitions` and `replicas` are changed last, in a step of their own."""
+    """Change settings. `partitions` and `replicas` change first, so that their refusal changes nothing."""
     settings, size = await _checked_change(call, name, kind)
+    if settings and size:
+        await call.broker.previews.of_settings(name, settings)  # raises if they are invalid
     admin = call.broker.admin
     results = []
-    if settings:
-        results.append(await admin.change(name, settings).wait())
     if size:
         replicas = size.get("replicas", 0)  # 0 keeps the current number
         if replicas is None:  # null asks for the cluster's default
             replicas = call.broker.topology.default_replicas()
         results.append(await admin.resize(name, size.get("partitions", 0), replicas).wait())
+    if settings:
+        results.append(await admin.change(name, settings).wait())
     if not results:
         results.append(await admin.describe(name, local=True).wait())
     return _configured(*results)
