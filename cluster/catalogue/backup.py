@@ -31,6 +31,7 @@ from cluster.model.definition_commands import (
     Bind,
     ChangeClusterSettings,
     ChangeGroupConfigs,
+    ClaimGroup,
     ConfigureFanout,
     CreateVirtualHost,
     DeclareExchange,
@@ -54,6 +55,7 @@ from plait.backup_protocol.entries import (
     Entry,
     ExchangeEntry,
     GroupConfigsEntry,
+    GroupOwnerEntry,
     IssuerEntry,
     NamespaceEntry,
     OwnerEntry,
@@ -109,6 +111,7 @@ def entries_of(catalogue: Catalogue, *, with_loading: bool) -> Iterator[Entry]:
             for name, subscription in subscriptions
         ),
         [GroupConfigsEntry(*row) for row in catalogue.definitions.group_configs.to_snapshot()],
+        [GroupOwnerEntry(*claim) for claim in sorted(catalogue.definitions.group_owners)],
         list(_routing_entries(catalogue, names)),
         [OwnerEntry(*row) for row in sorted(catalogue.definitions.owners.items.items())],
         [DeadlineEntry(name, deadline_ms) for name, deadline_ms in deadlines.items() if name in names],
@@ -284,6 +287,8 @@ def restore_commands(entry: Entry, catalogue: Catalogue, now_ms: int, avoid: lis
             return [Subscribe(topic, name, settings, now_ms)]
         case OwnerEntry(name, items):
             return [SetOwnedItems(name, items, now_ms)]
+        case GroupOwnerEntry(name, topic, user):
+            return [ClaimGroup(name, topic, user, now_ms)]
         case GroupConfigsEntry(name, values):
             return [ChangeGroupConfigs(name, values, now_ms)]
         case ExchangeEntry(vhost, name, kind, durable, auto_delete, internal, arguments, attributes):

@@ -125,6 +125,7 @@ _CONTENTS: dict[type, dict[str, Rule]] = {
         "policies": Each(struct_row(Policy, {"priority": PLAIN, "operator": PLAIN} | POLICY_LEVELS))
     },
     definitions.ChangeGroupConfigs: {"values": Keys({name: config.since for name, config in CONFIGS.items()})},
+    definitions.ReleaseGroups: {"claims": PLAIN},
     definitions.SetQuota: {"limits": _QUOTAS},
     accounts.EnableAuthentication: {"password_hash": _HASHES, "decoy_key": PLAIN},
     accounts.CreateAccount: {"password_hash": _HASHES},

@@ -12,6 +12,7 @@ from typing import Any
 
 from cluster.auth.users import Users
 from cluster.catalogue.group_configs import GroupConfigs
+from cluster.catalogue.group_owners import GroupClaim, GroupOwners
 from cluster.catalogue.owners import Owners
 from cluster.catalogue.quotas import Quotas
 from cluster.catalogue.topics import Topic, Topics
@@ -20,6 +21,7 @@ from cluster.exchanges.virtual_hosts import VirtualHost
 from cluster.model.definition_commands import (
     Bind,
     ChangeGroupConfigs,
+    ClaimGroup,
     ClearPermissions,
     ConfigureFanout,
     CreateVirtualHost,
@@ -33,6 +35,7 @@ from cluster.model.definition_commands import (
     PutPolicy,
     PutUser,
     PutVirtualHost,
+    ReleaseGroups,
     ReplacePermissions,
     SetOwnedItems,
     SetPermissions,
@@ -62,6 +65,7 @@ class Definitions:
         self.exchanges.policy_of = lambda vhost, name: policies.of_exchange(vhost, name).definition
         self.users = Users()
         self.group_configs = GroupConfigs()
+        self.group_owners = GroupOwners()
         self.quotas = Quotas(topics, self.vhosts)
         self.owners = Owners()
 
@@ -79,6 +83,10 @@ class Definitions:
                 return self._delete_vhost(command.name)
             case ChangeGroupConfigs():
                 return self.group_configs.change(command.group, command.values)
+            case ClaimGroup():
+                return self.group_owners.add(GroupClaim(command.group, command.topic, command.user))
+            case ReleaseGroups():
+                return self.group_owners.remove(command.claims)
             case PutUser():
                 return self.users.put(command)
             case DeleteUser():
@@ -205,7 +213,7 @@ class Definitions:
             )
 
     def to_snapshot(self) -> list[list[Any]]:
-        # The catalogue stores `policies`, `group_configs`, `quotas` and `owners` in separate snapshot sections.
+        # The catalogue stores the other tables in separate snapshot sections.
         return [self.vhosts.to_snapshot(), self.exchanges.to_snapshot(), self.users.to_snapshot()]
 
 

@@ -402,6 +402,8 @@ class Catalogue:
         sections |= self.accounts.to_sections()
         if group_configs := self.definitions.group_configs.to_snapshot():
             sections["group_configs"] = group_configs
+        if group_owners := self.definitions.group_owners.to_snapshot():
+            sections["group_owners"] = group_owners
         if self.keys:
             sections["keys"] = self.keys.to_snapshot()
         if policies := self.definitions.policies.to_snapshot():
@@ -476,6 +478,7 @@ class Catalogue:
         sections = parts.sections
         self.accounts.restore(sections)
         self.definitions.group_configs.restore(sections.get("group_configs", []))
+        self.definitions.group_owners.restore(sections.get("group_owners", {}))
         self.keys.restore(sections.get("keys", b""))
         self.definitions.policies.restore(sections.get("policies", []))
         self.definitions.quotas.restore(sections.get("quotas", []))

@@ -225,6 +225,23 @@ class ChangeGroupConfigs(Struct, frozen=True):
     log_time_ms: int = 0
 
 
+@command(CATALOGUE, 470, since=11)
+class ClaimGroup(Struct, frozen=True):
+    """Give a group or subscription to a user, unless another has it (see cluster/catalogue/group_owners.py)."""
+
+    group: str
+    topic: str
+    user: str
+    log_time_ms: int = 0
+
+
+@command(CATALOGUE, 471, since=11)
+class ReleaseGroups(Struct, frozen=True):
+    claims: list[list[str]]
+    """The fields of each `GroupClaim`."""
+    log_time_ms: int = 0
+
+
 @command(CATALOGUE, 340, since=7)
 class SetQuota(Struct, frozen=True):
     """Change some quotas of a user or namespace (see cluster/catalogue/quotas.py)."""
@@ -255,5 +272,7 @@ Definition = (
     | PutPolicies
     | DeletePolicy
     | ChangeGroupConfigs
+    | ClaimGroup
+    | ReleaseGroups
     | SetQuota
 )

@@ -15,6 +15,7 @@ from node.broker.admin.purge_and_redrive import QueueAdmin
 from node.broker.admin.topics import TopicAdmin
 from node.broker.admin.virtual_hosts import VhostAdmin
 from node.broker.auth.access_control import AccessControl
+from node.broker.auth.group_claims import GroupClaims
 from node.broker.auth.issuers import IssuerService
 from node.broker.auth.login import Authenticator
 from node.broker.auth.permissions import PermissionAdmin
@@ -155,6 +156,7 @@ class Broker:
         self.kafka_groups = KafkaGroups(context)
         self.share_groups = ShareGroups(context, self.subscriptions)
         self.groups = ConsumerGroups(context)
+        self.claims = GroupClaims(context, self.access, self.classic_groups, self.share_groups, self.stream_groups)
         self.transactions = BrokerTransactions(context)
         self.producers = TransactionalProducers(context, self.transactions)
 

@@ -158,6 +158,14 @@ class BindingEntry(_Entry, tag="binding"):
     attributes: dict[str, str]
 
 
+class GroupOwnerEntry(_Entry, tag="group_owner"):
+    """The user to whom a group or subscription belongs, on one topic or, if `topic` is "", on all."""
+
+    name: str
+    topic: str
+    user: str
+
+
 class OwnerEntry(_Entry, tag="owner"):
     """The items, such as queues, that `plait apply` has applied from a definitions file with the owner `name`."""
 
@@ -210,6 +218,7 @@ Entry = (
     | QueueEntry
     | SubscriptionEntry
     | GroupConfigsEntry
+    | GroupOwnerEntry
     | ExchangeEntry
     | BindingEntry
     | OwnerEntry

@@ -1,11 +1,14 @@
 """The upgrade steps for clusters of release 0.5.0 that require logins."""
 
 from contextlib import ExitStack
+from pathlib import Path
+from tempfile import mkdtemp
 
 import pytest
 
 import plait
-from tests.compat.processes import CURRENT, Broker, extract_release
+from tests.compat.processes import CURRENT, Broker, extract_release, wait_until
+from tests.compat.three_nodes import three_nodes
 from tests.integration.clusters import free_port
 
 pytestmark = pytest.mark.verify
@@ -38,6 +41,12 @@ def assert_refuses_stranger(release, folder, broker):
     with Broker(release, folder, peer=f"127.0.0.1:{free_port()}", join=broker.settings["peer"]) as stranger:
         assert stranger.wait() != 0
     assert "you showed none" in (folder / "log").read_text()
+
+
+def has_group_owner(broker, folder):
+    backup = Path(mkdtemp(dir=folder)) / "backup"
+    CURRENT.run("plait", "backup", backup, "--server", broker.url)
+    return "group_owner" in (backup / "manifest.json").read_text()
 
 
 @pytest.mark.parametrize("shards", ["1", "2"])
@@ -81,3 +90,45 @@ def test_a_cluster_gets_its_first_secret_in_two_rolling_restarts(release, tmp_pa
         with connect(brokers[0]) as client:
             assert client.queue("jobs").backlog().records == 6
         assert_refuses_stranger(release, tmp_path / "stranger", brokers[2])
+
+
+def test_services_keep_sharing_a_reserved_subscription_and_others_get_their_own(release, tmp_path):
+    (tmp_path / "password").write_text(PASSWORD)
+    with (
+        three_nodes(release, tmp_path, admin_password_file=tmp_path / "password") as brokers,
+        ExitStack() as stack,
+    ):
+        with connect(brokers[0]) as admin:
+            admin.topic("orders").publish("first")
+            for user in ("billing", "helper", "intern"):
+                admin.create_user(user, PASSWORD)
+                admin.grant(user, read="orders")
+            for user in ("billing", "helper"):  # the upgrade step
+                admin.grant(user, group="shared")
+
+        with (
+            connect(brokers[0], "billing") as client,
+            client.topic("orders").subscribe("shared", from_="beginning") as reader,
+        ):
+            next(reader)
+            reader.commit()
+
+        def seek(user, subscription):
+            with connect(brokers[0], user) as client:
+                client.topic("orders").seek_subscription(subscription, "beginning")
+
+        restart(brokers[0], CURRENT)
+        billing = stack.enter_context(connect(brokers[0], "billing"))
+        running = stack.enter_context(billing.topic("orders").subscribe("running", from_="beginning"))
+        assert next(running).text == "first"
+        running.commit()
+        for user in ("billing", "helper"):
+            seek(user, "shared")
+        for broker in brokers[1:]:
+            restart(broker, CURRENT)
+        wait_until(lambda: has_group_owner(brokers[0], tmp_path), "the running consumer's claim")
+        for user in ("billing", "helper"):
+            seek(user, "shared")
+        for subscription in ("shared", "running"):
+            with pytest.raises(plait.PermissionDenied, match="group permission"):
+                seek("intern", subscription)

@@ -120,6 +120,8 @@ UNORDERED = {
     "Member.held": _INDEPENDENT,
     "StagedOffsets._open": _SORTED,
     "TransactionTable.active": _INDEPENDENT,
+    "GroupOwners._users": _INDEPENDENT,
+    "GroupOwners._counts": _LOOKED_UP,
 }
 
 

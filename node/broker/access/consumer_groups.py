@@ -23,7 +23,7 @@ class SessionOffsets(GuardedService):
         self, subscription: str, name: str, positions: Sequence[tuple[int, int]], seek_epoch: int
     ) -> Promise[None]:
         key = self._guard.key("read", name)
-        subscription = self._guard.group_key(subscription)
+        subscription = self._guard.moved_group_key(subscription, key)
         return self._broker.offsets.commit(subscription, key, positions, seek_epoch)
 
     def committed(self, subscription: str, name: str) -> Promise[list[tuple[int, int]]]:
@@ -43,12 +43,17 @@ class SessionGroups(GuardedService):
         self, group: str, member: str, client: str, topics: Sequence[str], session_ms: int
     ) -> Promise[GroupAssignment]:
         keys = [self._guard.key("read", name) for name in topics]
-        return self._checked(self._broker.groups.join(self._key(group), member, client, keys, session_ms))
+        return self._checked(self._broker.groups.join(self._member_key(group), member, client, keys, session_ms))
 
     def heartbeat(
         self, group: str, member: str, acknowledged: int, known: int, wait_ms: int
     ) -> Promise[GroupAssignment]:
-        return self._checked(self._broker.groups.heartbeat(self._key(group), member, acknowledged, known, wait_ms))
+        def claim(assigned: GroupAssignment) -> GroupAssignment:
+            self._guard.consumed_group_key(group)  # the member may have joined while the group had no owner
+            return assigned
+
+        heartbeat = self._broker.groups.heartbeat(self._key(group), member, acknowledged, known, wait_ms)
+        return self._checked(heartbeat.map(claim))
 
     def leave(self, group: str, member: str) -> Promise[None]:
         return self._broker.groups.leave(self._key(group), member)
@@ -89,6 +94,10 @@ class SessionGroups(GuardedService):
 
     def _key(self, group: str) -> str:
         return self._guard.used_group_key(group)
+
+    def _member_key(self, group: str) -> str:
+        self._key(group)
+        return self._guard.consumed_group_key(group)
 
     def _checked(self, promise: Promise[GroupAssignment]) -> Promise[GroupAssignment]:
         """Fail a member that is assigned a topic which it may no longer read, so that it gives up the topic."""

@@ -6,7 +6,8 @@ The rules:
 - Any other user needs a *grant* (a pattern of names for one right in one namespace) or a Kafka ACL that allows the
   request. An ACL that denies it overrides a grant.
 - Groups and transactions are *shared*: without an ACL, a right on any name in their namespace is enough. But a
-  group that some user's `group` pattern matches is *reserved* for the users with such a pattern.
+  group that some user's `group` pattern matches is *reserved* for the users with such a pattern. Any other group
+  or subscription *belongs* to the first user who consumes through it or moves it, and is refused to the others.
 - Reply queues have implicit rights (`Guard.may`).
 - Only successful checks are cached, and `reconcile` drops them whenever permissions change.
 
@@ -23,6 +24,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from struct import Struct
 from typing import Any, NoReturn, TypeVar
 
@@ -31,17 +33,18 @@ from cluster.auth.acls import CLUSTER
 from cluster.auth.patterns import EVERY_NAME, Rule
 from cluster.auth.principal import Principal
 from cluster.auth.producer_ids import is_foreign, owner_tag
+from cluster.catalogue.group_owners import ALL_TOPICS, GroupClaim
 from cluster.catalogue.topics import Topic
 from node.broker.access.localize import localize
 from node.broker.audit import AuditedRequest
-from node.broker.auth.access_control import AccessControl
+from node.broker.auth.access_control import AccessControl, claimed_name
 from node.broker.auth.rights import CONFIGURE, DENIED_BY, Right, decide
 from node.broker.consume.attachment import Attachment
 from node.broker.exchanges.temporary_queues import node_of_queue
 from node.broker.facade import Broker
 from node.broker.namespace import Namespace
 from node.partition.publish import mirrored_error
-from plait.wire.errors import AuthenticationFailed, InUse, PermissionDenied, PlaitError, Unavailable
+from plait.wire.errors import AuthenticationFailed, InUse, LimitReached, PermissionDenied, PlaitError, Unavailable
 from plait.wire.native.pinning import parse_pinned
 from plait.wire.reply_queues import reply_queue_owner, user_tag
 from replication.runtime.environment import Buffer
@@ -76,7 +79,8 @@ class Guard:
         """Whether the user's monitoring tag counts in this session, as it does in RabbitMQ's management API."""
         self._allowed: dict[Right, dict[str, str]] = defaultdict(dict)
         """The cache of successful checks: `_allowed[right][name]` is the name's key."""
-        self._groups: dict[str, str] = {}  # the same for groups: maps an allowed name to its key
+        self._groups: dict[tuple[str, str], str] = {}
+        """The same for `consumed_group_key`, by its arguments."""
         self._latest_transaction: dict[str, tuple[str, str | None]] = {}
         """Has at most one item: the name that was last passed to `transaction_owner`, and its result."""
         self.checks_routes = True
@@ -140,15 +144,46 @@ class Guard:
             self._refuse_name(right, key)
         return key
 
-    def group_key(self, name: str) -> str:
-        """Return the key of a group or subscription, unless it is reserved for other users."""
-        key = self._groups.get(name)
+    def group_key(self, name: str, topic_key: str = ALL_TOPICS) -> str:
+        """Return the key of a group or subscription, unless it is reserved for other users or belongs to one."""
+        key = self.names.qualify(name)
+        self._require_group(key, topic_key)
+        return key
+
+    def consumed_group_key(self, name: str, topic_key: str = ALL_TOPICS) -> str:
+        """Like `group_key`, for a consumer. A group that belongs to nobody is the user's from now on."""
+        key = self._groups.get((name, topic_key))
         if key is None:
-            key = self.names.qualify(name)
-            self._require_group(key)
+            key = self.group_key(name, topic_key)
+            self._claim_group(key, topic_key)
             if len(self._groups) >= NAMES_CACHED:
                 self._groups.clear()
-            self._groups[name] = key
+            self._groups[name, topic_key] = key
+        return key
+
+    def moved_group_key(self, name: str, topic_key: str) -> str:
+        """Like `consumed_group_key`, for a commit or a seek, which an administrator may make for another user."""
+        return self.names.qualify(name) if self.unrestricted else self.consumed_group_key(name, topic_key)
+
+    def created_group_key(self, name: str, topic_key: str) -> str:
+        """Like `consumed_group_key`, for a declaration, which a user with configure may make for another user."""
+        if self.may(topic_key, "configure"):
+            return self.group_key(name, topic_key)
+        return self.consumed_group_key(name, topic_key)
+
+    def configured_group_key(self, name: str, topic_key: str, operation: str) -> str:
+        """Return the key of a subscription that is changed or deleted. `operation` is that in Kafka's ACLs."""
+        key = self.names.qualify(name)
+        if key and not self.check_acl("group", operation, key) and not self.is_granted(key, "group"):
+            self._require_unreserved(key)
+            self._require_no_rival(key, topic_key)
+        return key
+
+    def inspected_group_key(self, name: str) -> str:
+        """Return the key of a Redis group that is only looked at, which need not belong to the user."""
+        key = self.names.qualify(name)
+        if not self._has_group_right(key):
+            self._require_unreserved(key)
         return key
 
     def used_group_key(self, name: str, operation: str = "read") -> str:
@@ -517,18 +552,52 @@ class Guard:
     def _forget_poll(self, promise: Promise[Any]) -> None:
         self._polls.pop(promise, None)
 
-    def _require_group(self, key: str) -> None:
-        """Refuse a group that an ACL denies, or that is reserved for other users."""
-        if not key or self.check_acl("group", "read", key) or self.is_granted(key, "group"):
-            return
-        namespace, name = self._split_key(key)
-        if self._control.is_reserved(namespace, name):
+    def _require_group(self, key: str, topic_key: str) -> None:
+        """Refuse a group that an ACL denies, that is reserved for other users, or that belongs to one."""
+        if not self._has_group_right(key):
+            self._require_unreserved(key)
+            self._require_no_rival(key, topic_key)
+
+    def _has_group_right(self, key: str) -> bool:
+        """Raises if an ACL denies the group. An empty key names none."""
+        return not key or self.check_acl("group", "read", key) or self.is_granted(key, "group")
+
+    def _require_unreserved(self, key: str) -> None:
+        if self._control.is_reserved(*self._split_key(key)):
             self._refuse_name("group", key)
+
+    def _require_no_rival(self, key: str, topic_key: str) -> None:
+        if self._control.rival(self._claim_on(key, topic_key)):
+            _, name = self._split_key(key)
+            self.refuse(
+                f"group permission on {name!r:.300}, which belongs to another user",
+                "choose another name, or ask an administrator to run `plait user grant --group` for each user "
+                "who shares it",
+                resource="group",
+                asked=("group", key),
+            )
+
+    def _claim_group(self, key: str, topic_key: str) -> None:
+        """Give a group to the user, who has been allowed to use it. A reserved group needs no owner."""
+        if not key or not self.user or self._control.is_reserved(*self._split_key(key)):
+            return
+        claim = self._claim_on(key, topic_key)
+        if not self.unrestricted:
+            self._control.claim(claim)
+        elif not self.mirror_run:  # a mirror copies groups for their own users
+            with suppress(LimitReached):  # other users' groups must not lock an administrator out
+                self._control.claim(claim)
+
+    def _claim_on(self, key: str, topic_key: str) -> GroupClaim:
+        pinned = parse_pinned(topic_key)
+        topic = topic_key if pinned is None else pinned.name
+        return GroupClaim(claimed_name(key), claimed_name(topic), self.user)
 
     def _read_error(self, key: str, group: str = "") -> PlaitError | None:
         try:
             self.require("read", key)
-            self._require_group(group)
+            self._require_group(group, key)
+            self._claim_group(group, key)  # it may have lost its reservation, or be from before an upgrade
         except PlaitError as error:
             return error
         return None

@@ -153,7 +153,7 @@ class SessionConsumerService(MeteredService):
         """Attach a consumer. It ends with PermissionDenied when the user loses read permission."""
         guard = self._guard
         key = guard.key("read", name)
-        subscription = guard.group_key(subscription)
+        subscription = guard.consumed_group_key(subscription, key)
         metered = _MeteredReceiver(receiver, self._meter, key)
 
         def attached(promise: Promise[Attachment]) -> None:
@@ -179,7 +179,7 @@ class SessionReceiver(MeteredService):
 
     def receive(self, name: str, subscription: str, options: ReceiveOptions) -> Promise[ReceivedRecords]:
         key = self._guard.key("read", name)
-        subscription = self._guard.group_key(subscription)
+        subscription = self._guard.consumed_group_key(subscription, key)
 
         def received(promise: Promise[ReceivedRecords]) -> None:
             if promise.value is not None and promise.value.runs:
@@ -239,7 +239,7 @@ class SessionReceiver(MeteredService):
         last offset).
         """
         key = self._guard.key("read", name)
-        subscription = self._guard.group_key(subscription)
+        subscription = self._guard.consumed_group_key(subscription, key)
         return self._broker.receiver.settle(key, subscription, source, partition, action, span_ms, items, text)
 
 

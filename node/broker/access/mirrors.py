@@ -36,4 +36,4 @@ class SessionMirrors(GuardedService):
         A mirror locks the streams that it copies against other clients. This connection may then change those that
         its run has locked. It still needs the usual permissions.
         """
-        self._guard.mirror_run = name.removeprefix(CONNECTION_PREFIX)
+        self._guard.mirror_run = name.removeprefix(CONNECTION_PREFIX) if name.startswith(CONNECTION_PREFIX) else ""

@@ -210,16 +210,22 @@ class SessionQueues(GuardedService):
 class SessionSubscriptions(GuardedService):
     def read_keys(self, topic: str, name: str) -> tuple[str, str]:
         """Check that the user may consume through a subscription. Return the keys of (topic, subscription)."""
-        return self._guard.key("read", topic), self._guard.group_key(name)
+        key = self._guard.key("read", topic)
+        return key, self._guard.group_key(name, key)
 
     def configure_keys(self, topic: str, name: str, operation: str) -> tuple[str, str]:
         """Like `read_keys`, for a change or deletion. `operation` is its name in Kafka's ACLs."""
-        return self._guard.key("configure", topic), self._guard.subscription_key(name, operation)
+        key = self._guard.key("configure", topic)
+        return key, self._guard.configured_group_key(name, key, operation)
+
+    def _moved_keys(self, topic: str, name: str) -> tuple[str, str]:
+        key = self._guard.key("read", topic)
+        return key, self._guard.moved_group_key(name, key)
 
     def subscribe(self, topic: str, name: str, settings: dict[str, Any]) -> Promise[SubscriptionInfo]:
         guard = self._guard
         key = guard.key("read", topic)
-        name = guard.group_key(name)
+        name = guard.created_group_key(name, key)
         settings = guard.names.qualify_settings(settings)
         if _may_dead_letter(guard, key, settings):
             return guard.localized(self._create(key, name, settings))
@@ -267,7 +273,7 @@ class SessionSubscriptions(GuardedService):
     def seek(
         self, topic: str, name: str, shared: bool, partition: int, start: str | int, start_ms: int | None
     ) -> Promise[list[tuple[int, int]]]:
-        key, name = self.read_keys(topic, name)
+        key, name = self._moved_keys(topic, name)
         with self._guard.log(
             "seek",
             key,
@@ -280,7 +286,7 @@ class SessionSubscriptions(GuardedService):
 
     async def reset_offsets(self, topic: str, name: str, offsets: list[tuple[int, int]]) -> None:
         """Set the (partition, offset) pairs of a group without members. Raises PlaitError."""
-        key, name = self.read_keys(topic, name)
+        key, name = self._moved_keys(topic, name)
         with self._guard.log("reset offsets", key, group=name, offsets=offsets):
             # Commit first, because that is refused if the group has members. Then seek to the same offsets, which
             # moves the running readers that use the name without joining the group.
@@ -293,7 +299,7 @@ class SessionSubscriptions(GuardedService):
         If its latest seek still has the epoch `known`, first wait up to `wait_ms` for another seek.
         """
         key = self._guard.key("read", topic)
-        name = self._guard.group_key(name)
+        name = self._guard.consumed_group_key(name, key)
         # `watch_poll` fails the request if the user loses its read permission during the wait.
         return self._guard.watch_poll(key, self._broker.subscriptions.position(key, name, known, wait_ms))
 

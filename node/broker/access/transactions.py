@@ -64,7 +64,7 @@ class SessionTransactions(GuardedService):
         self, key: TransactionKey, name: str, partition: int, subscription: str, items: Sequence[Sequence[int]]
     ) -> Promise[Settled]:
         name = self._guard.key("read", name)
-        subscription = self._guard.group_key(subscription)
+        subscription = self._guard.moved_group_key(subscription, name)
         self._guard.require_own_producer(key.producer_id)
         return self._run_in_transaction(
             key,
@@ -85,7 +85,7 @@ class SessionTransactions(GuardedService):
     ) -> Promise[None]:
         """Commit a consumer's offsets as part of a transaction. `end` commits the transaction itself."""
         name = self._guard.key("read", name)
-        subscription = self._guard.group_key(subscription)
+        subscription = self._guard.moved_group_key(subscription, name)
         self._guard.require_own_producer(key.producer_id)
         arguments = subscription, member, generation, name, positions, seek_epoch
         return self._run_in_transaction(

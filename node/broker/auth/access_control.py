@@ -16,6 +16,7 @@ from cluster.auth.acls import DENY
 from cluster.auth.patterns import Rule, split_rules
 from cluster.auth.principal import Principal
 from cluster.auth.users import EVERYONE, NO_PERMISSIONS, Permissions
+from cluster.catalogue.group_owners import GroupClaim, GroupOwners
 from cluster.catalogue.machine import Catalogue
 from node.broker.audit import AuditLog
 from node.broker.auth.rights import Acls, Right, compile_acls, compile_grant, compile_rights
@@ -25,6 +26,13 @@ from replication.runtime.environment import Clock
 RIGHTS: tuple[Right, ...] = ("read", "write", "configure")
 Rules = dict[tuple[str, Right], list[Rule]]
 """One user's compiled patterns by (namespace, right). No list is empty."""
+CLAIMED_CHARACTERS_MAX = 300
+"""Only a Redis group can have a longer name. Names that begin with this many equal characters share an owner."""
+
+
+def claimed_name(group_key: str) -> str:
+    """Return the name under which a group's owner is stored. The key has not been validated."""
+    return group_key[:CLAIMED_CHARACTERS_MAX].encode(errors="replace").decode()
 
 
 class AccessControl:
@@ -48,6 +56,10 @@ class AccessControl:
         self.limits_reached = limits_reached
         """Where sessions record the refusals of limits that belong to no partition."""
         self.audit = AuditLog(clock)
+        self.pending_claims = GroupOwners()
+        """This node's claims on groups that have yet to reach the catalogue."""
+        self.record_claim: Callable[[GroupClaim], None] = lambda claim: None
+        """Submits a claim (group_claims.py). Raises LimitReached."""
         self._rules: dict[str, Rules] = {}
         self._acls: dict[str, dict[str, Acls]] = {}  # by user and namespace; `rules` fills it
         self._reserved: dict[str, list[Rule]] = {}  # all users' group patterns, by namespace
@@ -154,3 +166,15 @@ class AccessControl:
             self._reserved[namespace] = rules
         # A match that takes too much work returns None. To be safe, that reserves the group.
         return any(rule.matches(group) is not False for rule in rules)
+
+    def rival(self, claim: GroupClaim) -> str:
+        """Return the other user to whom a group belongs, or ""."""
+        owners = self.catalogue.definitions.group_owners
+        if owners.covers(claim):
+            return ""
+        return owners.rival(claim) or self.pending_claims.rival(claim)
+
+    def claim(self, claim: GroupClaim) -> None:
+        """Give a group to a user, unless it belongs to someone. Raises LimitReached."""
+        if not self.catalogue.definitions.group_owners.covers(claim) and not self.rival(claim):
+            self.record_claim(claim)

@@ -145,18 +145,18 @@ class StreamGroupService:
 
     def open(
         self,
-        stream: Callable[[bool], str],
+        stream: Callable[[Rpc[Any]], str],
         group: bytes,
         on_read: OnRead = lambda _: None,
         calls: StreamCalls | None = None,
     ) -> StreamGroupHandle:
         """Return a handle for one group.
 
-        Before each request, `stream(is_read_only)` checks the permissions and returns the topic's stored name.
+        Before each request, `stream(request)` checks the permissions and returns the topic's stored name.
         """
         sender = calls or self._streams
         return StreamGroupHandle(
-            lambda request: sender.call(stream(request.READ_ONLY), request),
+            lambda request: sender.call(stream(request), request),
             self.next_request,
             group,
             on_read,

@@ -94,11 +94,11 @@ async def test_every_request_type_is_guarded(site):
         "classify each new request type here"
     )
     everything = dict.fromkeys(RIGHTS, "*")
-    await site.user("all", **everything)
+    await site.user("all", group="*", **everything)  # all requests name the same group
     await site.user("tenant", "shop", **everything)
     await site.user("none")
     for right in RIGHTS:
-        await site.user(right, **{right: "*"})
+        await site.user(right, group="*", **{right: "*"})
     await site.admin.queue("secret")
     for word, users in allowed.items():
         for user in ("", "none", "tenant", *RIGHTS, "all"):

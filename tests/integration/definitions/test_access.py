@@ -36,7 +36,7 @@ def test_consumers_keep_running_while_all_gain_and_lose_a_group_right(site, name
             for user, client in zip(users, clients, strict=True)
         ]
         site.put(file(group="*"), "--force")  # which also demotes them
-        site.put(file())
+        site.put(file(), "--force")  # each loses the right to the others' subscriptions
         site.put(file(group="*"))
         site.admin.topic(f"{name}.events").publish(b"still running")
         assert [next(consumer).value for consumer in consumers] == [b"still running"] * len(users)

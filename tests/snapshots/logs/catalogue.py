@@ -351,8 +351,13 @@ class CatalogueLog(LogGenerator):
             self.command("SetQuota", *holder, self.values(dict.fromkeys(QUOTAS, (None, 3, 9)))),
             self.command("ChangeClusterSettings", self.values(settings), self.some_of(settings, 1)),
             self.command("ChangeGroupConfigs", self.pick("workers", "auditors"), self.values(configs)),
+            self.command("ClaimGroup", *self.group_claim()),
+            self.command("ReleaseGroups", [self.group_claim() for _ in range(self.number(0, 4))]),
             self.command("SetOwnedItems", self.pick("team-b", "a-team", "z"), b"item-id." * self.number(0, 2)),
         )
+
+    def group_claim(self) -> list[str]:
+        return [self.pick("workers", "auditors"), self.pick("", "orders", "events"), self.pick("kim", "sam")]
 
     # Users
 

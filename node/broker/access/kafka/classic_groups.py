@@ -10,7 +10,8 @@ from msgspec.structs import replace
 from node.broker.access.guard import GuardedService
 from node.broker.access.offsets_topic import kafka_topic_by_id
 from node.broker.kafka.classic_groups import Assignment, Caller, GroupReport, Joined, MemberProfile, Synced
-from replication.runtime.promise import Promise
+from plait.wire.errors import PlaitError
+from replication.runtime.promise import Promise, rejected
 
 T = TypeVar("T")
 
@@ -35,7 +36,15 @@ class SessionClassicGroups(GuardedService):
             # makes `guard.key` below refuse the join.
             names = [name for name in names if guard.may(guard.names.qualify(name), "read")]
         profile = replace(profile, topics=[guard.key("read", name) for name in names])
-        return self._if_readable(key, lambda: self._broker.classic_groups.join(key, member_id, is_new, profile))
+
+        def join() -> Promise[Joined]:
+            try:
+                guard.consumed_group_key(group)
+            except PlaitError as error:
+                return rejected(error)
+            return self._broker.classic_groups.join(key, member_id, is_new, profile)
+
+        return self._if_readable(key, join)
 
     def sync(self, group: str, caller: Caller, assignments: dict[str, Assignment]) -> Promise[Synced]:
         qualify = self._guard.names.qualify
@@ -46,7 +55,10 @@ class SessionClassicGroups(GuardedService):
         return self._broker.classic_groups.sync(self._key(group), caller, qualified)
 
     def heartbeat(self, group: str, caller: Caller) -> Promise[None]:
-        return self._broker.classic_groups.heartbeat(self._key(group), caller)
+        def claim(_: None) -> None:
+            self._guard.consumed_group_key(group)  # the member may have joined while the group had no owner
+
+        return self._broker.classic_groups.heartbeat(self._key(group), caller).map(claim)
 
     def leave(self, group: str, members: list[tuple[str, str | None]]) -> Promise[list[str]]:
         """Remove members, given as (member id, instance id).

@@ -56,9 +56,11 @@ class SessionKafkaGroups(GuardedService):
     def commit(
         self, group: str, member: str, generation: int, instance_id: str | None, offsets: list[GroupOffset]
     ) -> Promise[None]:
-        for topic_id in {offset.topic_id for offset in offsets}:
-            self.require_topic(topic_id)
-        return self._broker.kafka_groups.commit(self._key(group), member, generation, instance_id, offsets)
+        topics = [self.require_topic(topic_id) for topic_id in {offset.topic_id for offset in offsets}]
+        key = self._key(group)
+        for topic in topics:
+            self._guard.moved_group_key(group, topic)
+        return self._broker.kafka_groups.commit(key, member, generation, instance_id, offsets)
 
     def fetch(self, group: str, topic_ids: list[int] | None) -> Promise[FetchedOffsets]:
         """Return committed offsets, except in topics that the user may not view or this node does not know."""
@@ -84,7 +86,12 @@ class SessionKafkaGroups(GuardedService):
         key = self._key(heartbeat.group)
         # A member needs "read" on the topics that it subscribes to, or only "describe" if an ACL allows the group.
         match = partial(self._match, self._guard.subscribing_right(key))
-        return self._broker.kafka_groups.heartbeat(replace(heartbeat, group=key), match)
+
+        def claim(status: MemberStatus) -> MemberStatus:
+            self._guard.consumed_group_key(heartbeat.group)
+            return status
+
+        return self._broker.kafka_groups.heartbeat(replace(heartbeat, group=key), match).map(claim)
 
     def describe(self, group: str) -> Promise[GroupDescription | None]:
         key = self._guard.viewed_group_key(group)

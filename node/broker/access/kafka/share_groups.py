@@ -58,7 +58,7 @@ class SessionShareGroups(GuardedService):
         key = self._guard.names.qualify(group)
         is_allowed_by_acl = guard.check_acl("group", "alter_configs", key)  # raises if an ACL denies it
         if not is_allowed_by_acl:
-            checked_key = guard.group_key(group)  # the same key, but raises if it is reserved for other users
+            checked_key = guard.group_key(group)  # the same key, but raises if it is other users'
             if not guard.is_granted(checked_key, "group"):
                 guard.require("configure", key)
             for topic in groups.topics_by_group().get(key, ()):
@@ -82,6 +82,7 @@ class SessionShareGroups(GuardedService):
         if member.topics is not None:
             member = replace(member, topics=[self._topic_key(key, name) for name in member.topics])
         places = await self._broker.share_groups.heartbeat(key, member).wait()
+        guard.consumed_group_key(group)
         for place in places:
             name = guard.names.unqualify(place.topic)
             topic_key = self._topic_key(key, name)  # checks the right again, since it may have been revoked
@@ -139,6 +140,7 @@ class SessionShareGroups(GuardedService):
         stored_topic = self._guard.catalogue.topic(topic_key)
         if stored_topic is None or stored_topic.internal:
             raise NotFound(f"there is no topic {topic!r:.300}; nothing was changed")
+        self._guard.moved_group_key(group, topic_key)
         with self._guard.log("seek", topic_key, subscription=key, partition=partition, to=offset):
             await self._broker.share_groups.subscribe(key, stored_topic)
             await self._broker.subscriptions.seek(

@@ -68,6 +68,7 @@ class SessionProducers(GuardedService):
             if topic is None:
                 guard.refuse(f"read permission on the topic with id {topic_id}")
             guard.require("read", topic.name)
+            guard.moved_group_key(committer.group, topic.name)
         committer = replace(committer, group=guard.group_key(committer.group))
         if joins and offsets:
             await self._broker.producers.join_and_commit(transaction, committer, offsets, owner, self._tickets)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from functools import partial
+from typing import Any
 
 from node.broker.access.guard import Guard
 from node.broker.access.meter import Meter, MeteredService
@@ -20,6 +21,8 @@ from node.broker.redis.streams import (
     may_exhaust_ids,
 )
 from node.records.redis.entry_cache import content_bytes
+from node.rpc.base import Rpc
+from node.rpc.redis.stream_groups import GroupCommandRpc
 from node.rpc.redis.streams import (
     ConfigureIdempotenceRpc,
     DeleteEntriesRpc,
@@ -30,6 +33,7 @@ from node.rpc.redis.streams import (
     SetStreamIdRpc,
     TrimStreamRpc,
 )
+from node.state.commands.redis.stream_groups import Operation
 from node.state.commands.redis.stream_references import STEP_ENTRIES
 from node.state.commands.redis.stream_references import Outcome as Outcome
 from node.state.commands.redis.stream_references import References as References
@@ -114,9 +118,19 @@ class SessionStreamGroups(_StreamService):
         """Return a handle for a group. Each request through the handle checks the permissions again."""
         group_name = group.decode(errors="replace")
 
-        def key(is_read_only: bool) -> str:
-            self._guard.group_key(group_name)  # raises if the group is reserved for other users
-            return self._guard.key("read", name) if is_read_only else self._guard.changed_stream_key("read", name)
+        def key(request: Rpc[Any]) -> str:
+            guard = self._guard
+            if request.READ_ONLY:
+                guard.inspected_group_key(group_name)
+                return guard.key("read", name)
+            stream_key = guard.changed_stream_key("read", name)
+            if not isinstance(request, GroupCommandRpc):  # XREADGROUP
+                guard.consumed_group_key(group_name, stream_key)
+            elif request.operation == Operation.CREATE:
+                guard.created_group_key(group_name, stream_key)
+            else:
+                guard.moved_group_key(group_name, stream_key)
+            return stream_key
 
         count = partial(_count_consumed, self._meter, self._guard.names.qualify(name))
         return self._broker.stream_groups.open(key, group, count, self._calls)
@@ -144,8 +158,7 @@ class SessionStreamAdmin(_StreamService):
         `ref` is Redis's KEEPREF, DELREF or ACKED option.
         """
         if group is not None:  # acknowledging needs further rights; these calls raise without them
-            self._guard.key("read", name)
-            self._guard.group_key(group.decode(errors="replace"))
+            self._guard.moved_group_key(group.decode(errors="replace"), self._guard.key("read", name))
         key = self._guard.changed_stream_key("configure", name)
         outcomes = []
         for start in range(0, len(ids), STEP_ENTRIES):

@@ -251,7 +251,7 @@ def test_a_group_needs_read_permission_on_all_its_topics(tmp_path):
         assert join(admin, "payroll", "salaries", "one") == join(shop, "own", "orders") == Code.NONE
         assert {
             join(shop, "other", "salaries"),
-            join(shop, "payroll", "orders"),
+            join(shop, "payroll", "orders", "two"),
             describe(shop, "payroll").error_code,
             shop.call(LEAVE_GROUP, 5, group_id="payroll", members=[{"group_instance_id": "one"}]).error_code,
             shop.call(DELETE_GROUPS, 2, groups_names=["payroll"]).results[0].error_code,

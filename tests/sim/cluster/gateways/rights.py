@@ -6,6 +6,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from cluster.auth.users import EVERYONE
+from cluster.catalogue.group_owners import ALL_TOPICS, GroupClaim
 from cluster.catalogue.owners import item_id
 from cluster.model.definition_commands import ReplacePermissions, SetOwnedItems
 from node.broker import Grant
@@ -32,6 +33,7 @@ class Rights(Workload):
         self._reserved: list[str] = []
         self._denied: set[tuple[str, str]] = set()
         self._owners: set[str] = set()
+        self._claims: set[GroupClaim] = set()
 
     @property
     def acknowledged(self) -> int:
@@ -52,6 +54,7 @@ class Rights(Workload):
                 await broker.permissions.change_acl(principal, "", f"deny topic read {group}", False).wait()
                 self._denied.add((principal or USER, group))
                 await self._replace_pair(client)
+                self._claim_group(client)
                 await self._check(client)
             except PlaitError:
                 pass
@@ -67,10 +70,27 @@ class Rights(Workload):
         await client.broker.definitions.submit(SetOwnedItems(name, item_id([name]), 0))
         self._owners.add(name)
 
+    def _claim_group(self, client: Client) -> None:
+        """Let two users compete for the same groups through different nodes, as their first reads do."""
+        group = f"owned{self._attempts // 4}"
+        topic = client.random.choice((ALL_TOPICS, "orders", "events"))
+        client.broker.access.claim(GroupClaim(group, topic, client.random.choice(PAIR)))
+
+    def _check_claims(self, client: Client, earlier: set[GroupClaim]) -> None:
+        """A run is shorter than the time after which unused claims are released."""
+        table = client.broker.access.catalogue.definitions.group_owners
+        if lost := sorted(earlier - set(table)):
+            self.broken(f"{client.name} has lost the owners {lost}")
+        if shared := [claim for claim in table if table.rival(claim)]:
+            self.broken(f"{client.name} has given groups to two users: {shared}")
+        self._claims.update(table)
+
     async def _check(self, client: Client) -> None:
         reserved, denied = sorted(set(self._reserved)), sorted(self._denied)
         owners = {(name, item_id([name])) for name in self._owners}
+        claims = set(self._claims)
         credentials = await client.broker.users.credentials().wait()  # a read barrier
+        self._check_claims(client, claims)
         tables = client.broker.access.catalogue.definitions
         if len({tables.users.permissions(user, "/") for user in PAIR}) > 1:
             self.broken(f"{client.name} has a part of one change of permissions")
