@@ -242,6 +242,9 @@ ZONE_WORKLOADS = (
     "transaction protocol 1",
     "transaction protocol 2",
 )
+PAIR_LAYERS = ("brokers", "queues")
+PAIR_EVERY = 7
+"""In those layers, one seed in this many has a cluster of two nodes."""
 ZONE_OUTAGE_SHARE = 0.3
 """Fraction of zone plans that keep the outages they drew. An outage doubles the cost of a run."""
 OVERFLOWS = ("refuse", "block", "drop-oldest", "dead-letter")
@@ -265,6 +268,8 @@ def draw(seed: int, layer: str = "groups", *, kinds: tuple[str, ...] | None = No
     if layer == "planned":
         return Plan(seed, layer, _planned_shape(random, seed), faults=())
     shape = _with_depth(_SHAPES[layer](random), layer, seed)
+    if layer in PAIR_LAYERS and seed > 100 and seed % PAIR_EVERY == 0 and shape.nodes == 3:
+        shape = replace(shape, nodes=2, voters=2, clock_rates=shape.clock_rates[:2])
     usual = [kind for kind in KINDS[layer] if kind not in STALE_KINDS]
     dealt = usual[seed % len(usual)]
     chosen = list(kinds if kinds is not None else usual)
