@@ -48,7 +48,7 @@ from cluster.model.definition_commands import (
     PutPolicy,
     PutVirtualHost,
 )
-from cluster.model.features import LEVEL_9
+from cluster.model.features import LEVEL_9, LEVEL_11
 from cluster.model.redis_key_commands import MoveStrings
 from cluster.model.subscription_commands import SubscriptionCommand
 from cluster.model.topic_settings import ends_with_node
@@ -61,16 +61,18 @@ from node.partition.context import PartitionContext
 from node.partition.counters import TrafficCounters
 from node.partition.idle_queue import is_empty, may_idle
 from node.partition.mailbox import NodesChanged, SubscriptionsChanged
+from node.partition.placement import Placement
 from node.partition.publish import Publish
 from node.raft_groups.command_replica import CommandReplica
 from node.raft_groups.registry import INITIAL_REPLICA, GroupRegistry, initial_membership
 from node.records.delivery_options import OptionRun
 from node.redis_strings.replica import StringReplica
 from node.rpc.base import no_replica_error, post
+from node.state.dead_letter_outbox import OUTBOX_PRODUCERS
 from node.structures.shared_event import set_and_share
 from plait.wire.errors import NotFound, NotLeader, Unavailable
 from replication.group.driver import Group
-from replication.runtime.promise import Promise, rejected
+from replication.runtime.promise import Promise, rejected, resolved
 
 OPEN_SLICE = 16
 """Number of topics or partitions processed before yielding to the event loop."""
@@ -100,6 +102,7 @@ class Replicas:
         self.groups = groups
         self._context = context
         self._catalogue = catalogue
+        self._placement = Placement(context, catalogue)
         self.clock_status = context.clock_status
         self.archive = context.archive
         self.traffic: Traffic = defaultdict(int)
@@ -379,18 +382,40 @@ class Replicas:
             if not entry_node or is_kafka_client(publish.client):
                 entry_node = self.groups.node_id
             self.traffic[group_id, entry_node] += 1 + len(publish.batch) // BYTES_PER_REQUEST
-            check = partition.publishes.validator(publish, queued=validator.has_queued(client))
+            is_queued = client in self._placement.waiting or validator.has_queued(client)
+            check = partition.publishes.validator(publish, queued=is_queued)
         if partition is None or check is None:  # the batch needs no check, or will be refused as not led here
             post(self, group_id, publish, publish.promise)
             return
         # The validator starts a thread at once if a check must visit many records. This one need not visit any.
         records_visited = 0
         validated = validator.validate(client, len(publish.batch), records_visited, check)
-        validated.then(partial(self._on_validated, group_id, partition.group.term, publish))
+        validated.then(partial(self._on_validated, group_id, partition, partition.group.term, publish))
 
     def _on_validated(
-        self, group_id: int, term: int, publish: Publish, validated: Promise[list[OptionRun]]
+        self, group_id: int, partition: Partition, term: int, publish: Publish, validated: Promise[list[OptionRun]]
     ) -> None:
+        """Check the placement of a batch's message groups and deduplication ids, and then post it."""
+        publish.header_options = validated.value
+        publish.validation_error = validated.error
+        client = (group_id, publish.client)
+        placement = self._placement
+        if validated.value and len(partition.topic.groups) > 1 and self._checks_placement(partition, publish):
+            checked = placement.check(partition.topic, partition.number, publish)
+        elif client in placement.waiting:
+            checked = resolved(None)
+        else:
+            self._post_checked(group_id, term, publish)
+            return
+        placement.after(client, publish, checked, partial(self._post_checked, group_id, term, publish))
+
+    def _checks_placement(self, partition: Partition, publish: Publish) -> bool:
+        """Older nodes place messages differently. During a resize, the partition makes the client retry."""
+        is_from_client = publish.header.producer_id < OUTBOX_PRODUCERS
+        has_level = self._catalogue.features >= LEVEL_11
+        return is_from_client and has_level and not partition.publishes.is_held_for_resize()
+
+    def _post_checked(self, group_id: int, term: int, publish: Publish) -> None:
         """Pass a publish to its partition after validation, or reject it if the Raft term has changed since.
 
         A new term may have dropped earlier publishes, which this one must not overtake.
@@ -406,8 +431,6 @@ class Replicas:
                 )
             )
         else:
-            publish.header_options = validated.value
-            publish.validation_error = validated.error
             post(self, group_id, publish, publish.promise)
 
     async def wait_opened(self, topic: Topic) -> Mapping[int, Partition]:

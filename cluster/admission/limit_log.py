@@ -27,6 +27,7 @@ _NAMES = {
     "specials": "delivery_options",
     # These wait for something other than a limit.
     "order": "",
+    "placement": "",
     "restore": "",
     "transaction": "",
 }

@@ -5,7 +5,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from typing import Any
 
 from cluster.catalogue.machine import Catalogue
 from cluster.catalogue.redis_keys import STRINGS_TOPIC
@@ -24,7 +25,7 @@ from cluster.model.commands import (
 from cluster.model.features import LEVEL_6, LEVEL_10, LEVEL_11
 from cluster.model.redis_key_commands import MoveStrings
 from cluster.model.spread_commands import is_spread
-from cluster.model.topic_settings import Kind, Settings, pinned_node, settings_from
+from cluster.model.topic_settings import LATER_FOR_TOPICS, Kind, Settings, pinned_node, settings_from
 from cluster.placement.assignment import Assignment
 from cluster.placement.new_groups import NewGroups, place_new_groups
 from plait.wire.errors import InUse
@@ -34,6 +35,7 @@ _AddsGroups = Bootstrap | CreateTopic | ResizeTopic | MoveStrings
 
 
 def create(catalogue: Catalogue, command: CreateTopic, needed: int) -> Topic:
+    _check_topic_levels(catalogue, command.kind, command.settings)
     wanted = catalogue.topic_table.check_create(command)
     if isinstance(wanted, Topic):  # it exists already
         return wanted
@@ -53,6 +55,7 @@ def create(catalogue: Catalogue, command: CreateTopic, needed: int) -> Topic:
 
 def restore(catalogue: Catalogue, command: RestoreTopic, needed: int) -> Topic:
     """Create a topic that a backup is loaded into, or update it if the same restore has created it."""
+    _check_topic_levels(catalogue, command.kind, command.settings)
     topic = catalogue.topic_table.check_restore(command)
     if topic is None:  # if the name exists after all, `create` treats the command as a redeclaration
         topic = create(catalogue, command, needed)
@@ -119,11 +122,18 @@ def resize(catalogue: Catalogue, command: ResizeTopic, needed: int) -> Topic:
 
 def change(catalogue: Catalogue, command: ChangeTopic, needed: int) -> Topic:
     topic, settings = catalogue.topic_table.check_change(command)
+    _check_topic_levels(catalogue, topic.kind, command.settings)
     if settings == topic.declared:
         return topic
     catalogue.bump_version(command.log_time_ms)
     catalogue.features_used = max(catalogue.features_used, needed)
     return catalogue.topic_table.update(topic, settings, groups=())
+
+
+def _check_topic_levels(catalogue: Catalogue, kind: str, settings: Mapping[str, Any]) -> None:
+    """Refuse, as older nodes do, a setting that queues have had for longer. The log's gate knows no kinds."""
+    if kind == "topic" and not LATER_FOR_TOPICS.keys().isdisjoint(settings):
+        catalogue.check_level(max(LATER_FOR_TOPICS[name] for name in settings if name in LATER_FOR_TOPICS))
 
 
 def move_strings(catalogue: Catalogue, command: MoveStrings) -> Topic:

@@ -23,6 +23,7 @@ from cluster.model.features import (
     LEVEL_8,
     LEVEL_9,
     LEVEL_10,
+    LEVEL_11,
 )
 from cluster.model.kafka_configs import Attributes as Attributes
 from cluster.model.level_rules import PLAIN, Keys, OneOf, Rule, When
@@ -81,6 +82,9 @@ UNCHANGEABLE = {
 
 SUBSCRIPTION_ONLY = ("max_deliveries", "dead_letter")
 """Subscription settings that earlier versions may have stored on a topic, where they have no effect."""
+
+LATER_FOR_TOPICS = {"dedup_window_ms": LEVEL_11}
+"""The feature levels of the settings that topics got after queues."""
 
 CONNECTION = re.compile(r"[0-9]{1,19}\.[0-9]{1,19}\.[!-~]{1,100}")
 """The format of a connection id: `node.incarnation.name`."""
@@ -277,6 +281,10 @@ class TopicSettings(_WithRules):
     """Whether records keep the producer's timestamp ("create") or get the time they are stored ("append")."""
     leader_rack: str | None = _setting(None, check_rack, LEVEL_9)
     """The rack that leads the partitions, while it has a healthy replica."""
+    dedup_window_ms: int = _setting(
+        DEDUP_WINDOW_MS_DEFAULT, IntegerCheck(1, DEDUP_WINDOW_MS_MAX, "milliseconds"), LEVEL_11, policy=None
+    )
+    """How long a deduplication id is remembered."""
     attributes: Attributes | None = _setting(  # noqa: RUF009 - returns a field()
         None, _attributes, LEVEL_6, policy=None, values=ATTRIBUTE_LEVELS
     )
@@ -544,7 +552,10 @@ def without_newest_defaults(mapping: Mapping[str, Any]) -> dict[str, Any]:
 
 def setting_levels(settings: type) -> Keys:
     """Return the feature levels that a settings dataclass declares for its names and their values."""
-    return Keys({setting.name: setting_level(setting) for setting in fields(settings)})
+    levels = {setting.name: setting_level(setting) for setting in fields(settings)}
+    if settings is TopicSettings:  # a command's level cannot depend on the kind, so the catalogue checks these
+        levels = {name: level for name, level in levels.items() if name not in LATER_FOR_TOPICS}
+    return Keys(levels)
 
 
 def setting_level(setting: Field[Any]) -> Rule:

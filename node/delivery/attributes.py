@@ -47,7 +47,7 @@ class RecordAttributes(NamedTuple):
     dedup: str = ""
     """The deduplication id, if any. A record that repeats a recent id is not delivered."""
     dedup_until_ms: int = 0
-    """The log time at which the deduplication id is forgotten."""
+    """The log time at which the deduplication id is forgotten, or KNOWN_DUPLICATE."""
     message_id: str = ""
     """What the deduplication table reports to the publishers of duplicates. Needs LEVEL_6."""
     size_bytes: int = 0

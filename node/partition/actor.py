@@ -24,7 +24,7 @@ from cluster.admission.partition import PartitionAdmission
 from cluster.catalogue.cluster_settings import limits_of
 from cluster.catalogue.topics import Topic
 from cluster.model.features import LEVEL_9
-from cluster.model.topic_settings import QueueSettings, has_dead_letter_target, stamps_append_time
+from cluster.model.topic_settings import has_dead_letter_target, stamps_append_time
 from node.clock.cluster_clock import STEP_MS
 from node.dispatch.command_chunks import Waiter
 from node.dispatch.dispatcher import Dispatcher
@@ -102,8 +102,7 @@ class Partition(Actor):
             topic.groups[number],
             self._quorum_disk_pressure,
         )
-        settings = topic.settings if isinstance(topic.settings, QueueSettings) else None
-        self.publishes = PublishHandler(self.name, number, self.state, self.admission, settings)
+        self.publishes = PublishHandler(self.name, number, self.state, self.admission, topic.settings)
         self.publishes.on_refused = self.limits.refused
         self.publishes.read_index = self.read_index
         self.publishes.has_spare_memory = context.has_spare_memory
@@ -210,8 +209,7 @@ class Partition(Actor):
         self.policy.apply_settings(topic.settings)
         self.lifecycle.apply_settings(topic)
         self.publishes.is_loading = topic.is_loading
-        if isinstance(topic.settings, QueueSettings):
-            self.publishes.settings = topic.settings
+        self.publishes.settings = topic.settings
         self.movers.apply_settings(topic.settings)
         if self.cleaner is not None:
             is_compacted = self.cleaner.apply_settings(topic.settings)

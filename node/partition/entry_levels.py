@@ -52,6 +52,7 @@ BATCH_FLAGS = Kinds(
         entries.KEEPS_SENDERS: Kind("KEEPS_SENDERS", 7, Row({})),
         entries.HAS_PRODUCERS: Kind("HAS_PRODUCERS", 7, Row({})),
         entries.KEEPS_PRODUCERS: Kind("KEEPS_PRODUCERS", 8, Row({})),
+        entries.DEDUPLICATES_ANYWHERE: Kind("DEDUPLICATES_ANYWHERE", 11, Row({})),
     }
 )
 BATCH_VERSIONS = Kinds(

@@ -34,8 +34,8 @@ from msgspec import Struct, field
 from cluster.admission.limits import NO_BACKLOG, Backlog
 from cluster.admission.outcomes import Admit, Evict, Permit, Refuse, WaitResult
 from cluster.admission.partition import PartitionAdmission
-from cluster.model.features import FEATURES, LEVEL_6, LEVEL_7, LEVEL_8
-from cluster.model.topic_settings import QueueSettings
+from cluster.model.features import FEATURES, LEVEL_6, LEVEL_7, LEVEL_8, LEVEL_11
+from cluster.model.topic_settings import QueueSettings, Settings, TopicSettings
 from node.delivery.attributes import RecordAttributes
 from node.partition.counters import TrafficCounters
 from node.partition.kafka.openings import Openings
@@ -50,14 +50,25 @@ from node.records.delivery_options import (
     has_no_options,
     option_runs_of,
     parse_options,
+    refusal,
     resolve_attributes,
+    topic_attributes,
+    unsupported_options,
 )
-from node.records.entries import KEEPS_PRODUCERS, KEEPS_SENDERS, KIND_BATCH, PRODUCER, encode_batch
+from node.records.entries import (
+    DEDUPLICATES_ANYWHERE,
+    KEEPS_PRODUCERS,
+    KEEPS_SENDERS,
+    KIND_BATCH,
+    PRODUCER,
+    encode_batch,
+)
 from node.records.redis.stream_ids import ID_MAX
 from node.records.tenants import may_have_sqs_groups
 from node.records.validation import INLINE_PARSE_RECORDS, check_keys
 from node.state.commands import queues
 from node.state.dead_letter_outbox import OUTBOX_PRODUCERS, ROUTED_PRODUCERS
+from node.state.dedup import KNOWN_DUPLICATE
 from node.state.forward_dedup import NO_FORWARD_ID, ForwardId, Stored
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from node.state.producers import Duplicate, SpeculativeProducers
@@ -96,8 +107,13 @@ OUTBOX_BYTES_MIN = 64 << 20
 """A bounded queue rejects publishes once its pending dead letters reach both this size and its byte limit."""
 OUTBOX_RETRY_MS = 500
 """Retry delay suggested when a queue has too many pending dead letters."""
+RESIZE_RETRY_MS = 100
+"""Retry delay suggested for a message group or deduplication id while partitions are being added."""
 RESTORE_RETRY_MS = 1_000
 """Retry delay suggested while a partition is being restored."""
+
+
+_DEFAULT_SETTINGS = TopicSettings()
 
 
 class BatchKind(IntEnum):
@@ -144,6 +160,10 @@ class Publish(Struct):
     """A validation error to reject the publish with, unless it is a retry of an accepted batch."""
     options: Sequence[OptionRun] = ()
     """The records' delivery options combined with the queue's settings."""
+    placed_for: int = 1
+    """The partition count for which its message groups and deduplication ids were checked (placement.py)."""
+    duplicate_ids: frozenset[str] = frozenset()
+    """The deduplication ids whose first messages are in other partitions."""
     sizes: Sequence[int] = ()
     """The records' body sizes, if the queue limits the bytes of its ready messages."""
     zero_ttl: Sequence[Range] = ()
@@ -200,10 +220,9 @@ class PublishHandler:
         partition: int,
         state: PartitionState,
         admission: PartitionAdmission,
-        settings: QueueSettings | None = None,
+        settings: Settings = _DEFAULT_SETTINGS,
     ) -> None:
         self.settings = settings
-        """The queue's settings, or None for a topic, which has no delivery options."""
         self.features: Callable[[], int] = lambda: FEATURES
         self.needs_keys = False
         """Whether records must have keys because the topic is compacted."""
@@ -299,8 +318,10 @@ class PublishHandler:
             refuse(self.read_index, publish.promise, publish.validation_error)
             return
         error = self._check_outbox_limit(publish) if self._state.outbox else None
-        if error is None and self.settings is not None:
+        if error is None and isinstance(self.settings, QueueSettings):
             error = self._resolve_options(publish, self.settings)
+        elif error is None and publish.header_options:
+            error = self._resolve_topic_options(publish, publish.header_options)
         if error is not None:
             self._reject(publish, error)
             return
@@ -333,16 +354,21 @@ class PublishHandler:
         `queued` says that earlier batches of the client are still being checked. This one then gets a check even
         if it has no options, so that it does not overtake them.
         """
-        if self.settings is not None:  # a queue
+        if isinstance(self.settings, QueueSettings):
             if self.settings.rules.has_strict_priorities:
                 return partial(parse_options, publish.batch, publish.header, is_strict=True)
             if not queued and has_no_options(publish.batch, publish.header):
                 publish.header_options = []
                 return None
             return partial(parse_options, publish.batch, publish.header)
-        if self.needs_keys and publish.header.producer_id < OUTBOX_PRODUCERS:
-            return partial(_require_keys, publish.batch, publish.header)
-        return None
+        if publish.header.producer_id >= OUTBOX_PRODUCERS:  # dead letters keep options that have no effect here
+            return None
+        if not (queued or self.needs_keys) and has_no_options(publish.batch, publish.header):
+            return None
+        return partial(_inspect_for_topic, publish.batch, publish.header, self.needs_keys)
+
+    def is_held_for_resize(self) -> bool:
+        return self._state.resize_hold.holds(self.settings.partitions, self.log_time_ms)
 
     def tick(self, now_ns: int) -> None:
         """Admit waiting publishes that now fit, and reject those that have timed out."""
@@ -535,6 +561,10 @@ class PublishHandler:
         if self._state.mirror.is_locked:
             self.on_failed(publish, mirrored_error(self._name), now_ns)
             return
+        if publish.options and self._awaits_resize(publish):
+            cause = f"{self._name} is getting more partitions; nothing was stored; try again"
+            self.on_failed(publish, Overloaded(cause, reason="placement", retry_after_ms=RESIZE_RETRY_MS), now_ns)
+            return
         limit = self.length.limit
         error = self._check_length(publish, limit, now_ns) if limit else None
         if error is not None:
@@ -559,6 +589,16 @@ class PublishHandler:
             self._propose(publish, stamp.encode())
         else:
             self._propose(publish)
+
+    def _awaits_resize(self, publish: Publish) -> bool:
+        """Return whether a batch has message groups or ids that depend on an outdated partition count."""
+        is_from_client = publish.header.producer_id < OUTBOX_PRODUCERS
+        is_outdated = (
+            is_from_client and publish.placed_for != self.settings.partitions and self.features() >= LEVEL_11
+        )
+        if not (is_outdated or self.is_held_for_resize()):
+            return False
+        return any(run.delivery.group or run.delivery.dedup for run in publish.options)
 
     def _check_length(self, publish: Publish, limit: LengthLimit, now_ns: int) -> PlaitError | None:
         """Set `publish.sizes`, `zero_ttl` and `dropped`. Return an error if the length limit rejects the batch."""
@@ -601,7 +641,7 @@ class PublishHandler:
 
     def _zero_ttl_indexes(self, publish: Publish) -> list[Range]:
         features = self.features()
-        if self.settings is None or publish.header.is_transactional or features < LEVEL_8:
+        if not isinstance(self.settings, QueueSettings) or publish.header.is_transactional or features < LEVEL_8:
             return []
         attributes = resolve_attributes(publish.options, self.log_time_ms, self.settings, features)
         return zero_ttl_indexes(attributes, self.log_time_ms)
@@ -680,6 +720,8 @@ class PublishHandler:
         flags = KEEPS_SENDERS if self.features() >= LEVEL_7 else 0
         if self.is_in_grace_period and self.features() >= LEVEL_8:
             flags |= KEEPS_PRODUCERS
+        if publish.duplicate_ids or (attributes and not self._state.is_queue):
+            flags |= DEDUPLICATES_ANYWHERE
         payload = encode_batch(
             self.log_time_ms, publish.origin, parts, attributes, stamp, flags, publish.producers
         )
@@ -741,9 +783,28 @@ class PublishHandler:
         if may_be_from_sqs and not self.has_sqs_groups:
             self.has_sqs_groups = may_have_sqs_groups(publish.batch)
             self.has_new_sqs_groups = self.has_sqs_groups
-        state = self._state
         if not publish.options:
             return None
+        is_from_client = publish.header.producer_id < OUTBOX_PRODUCERS
+        unsupported = unsupported_options(self._name, settings, publish.options) if is_from_client else None
+        return unsupported or self._check_option_limits(publish)
+
+    def _resolve_topic_options(self, publish: Publish, runs: list[OptionRun]) -> PlaitError | None:
+        """Like `_resolve_options`, for a topic, which honours only deduplication ids."""
+        error = unsupported_options(self._name, self.settings, runs)
+        publish.options = [run for run in runs if run.delivery.dedup]
+        if error is not None or not publish.options:
+            return error
+        if self.features() < LEVEL_11:
+            return refusal(
+                publish.options,
+                f"{self._name} is a topic, which deduplicates from feature level 11 on; nothing was stored: "
+                "upgrade all nodes",
+            )
+        return self._check_option_limits(publish)
+
+    def _check_option_limits(self, publish: Publish) -> PlaitError | None:
+        state = self._state
         if len(publish.options) > OPTION_CHANGES_MAX:
             return BadRequest(
                 f"the batch changes delivery options {len(publish.options):,} times between consecutive "
@@ -770,11 +831,21 @@ class PublishHandler:
         """Return the records' delivery attributes, and note which must commit before they can be leased."""
         if publish.header.is_transactional:
             self._unleasable.append(self.proposed_next)
-        if not publish.options or self.settings is None:
+        if not publish.options:
             return ()
-        attributes = list(resolve_attributes(publish.options, self.log_time_ms, self.settings, self.features()))
+        if isinstance(self.settings, QueueSettings):
+            attributes = list(
+                resolve_attributes(publish.options, self.log_time_ms, self.settings, self.features())
+            )
+        else:
+            attributes = topic_attributes(publish.options, self.log_time_ms + self.settings.dedup_window_ms)
         if self.features() < LEVEL_6:
             attributes = [attrs._replace(message_id="") for attrs in attributes]
+        if publish.duplicate_ids:
+            attributes = [
+                attrs._replace(dedup_until_ms=KNOWN_DUPLICATE) if attrs.dedup in publish.duplicate_ids else attrs
+                for attrs in attributes
+            ]
         # A plain record has no delay, priority, message group or deduplication id, and can be leased at once.
         if any(not attrs.is_plain for attrs in attributes) and not publish.header.is_transactional:
             leasable_records = self._deliverable_at_once(attributes)
@@ -834,16 +905,19 @@ def _key(header: BatchHeader) -> tuple[int, int, int]:
     return header.producer_id, header.producer_epoch, header.base_sequence
 
 
-def _require_keys(batch: Buffer, header: BatchHeader, max_decoded_bytes: int) -> list[OptionRun] | None:
-    """Check that every record has a key, and return an empty list of delivery options.
+def _inspect_for_topic(
+    batch: Buffer, header: BatchHeader, needs_keys: bool, max_decoded_bytes: int
+) -> list[OptionRun] | None:
+    """Return a batch's delivery options. With `needs_keys`, also check that every record has a key.
 
     Return None if the batch has too many records to check on the event loop. Raises PlaitError.
     """
-    is_on_event_loop = max_decoded_bytes < DECODED_BYTES_MAX  # only a thread gets the full limit
-    if is_on_event_loop and header.count > INLINE_PARSE_RECORDS:
-        return None
-    check_keys(batch, header, max_decoded_bytes)
-    return []
+    if needs_keys:
+        is_on_event_loop = max_decoded_bytes < DECODED_BYTES_MAX  # only a thread gets the full limit
+        if is_on_event_loop and header.count > INLINE_PARSE_RECORDS:
+            return None
+        check_keys(batch, header, max_decoded_bytes)
+    return parse_options(batch, header, max_decoded_bytes, is_topic=True)
 
 
 def eviction_command(state: PartitionState, outcome: Evict, publishes: PublishHandler) -> list[Any]:

@@ -10,20 +10,32 @@ in several *sections*. Other batches have one.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import pairwise
 from typing import NamedTuple
 
 from cluster.model.features import FEATURES, LEVEL_7
 from cluster.model.rules import STRICT_PRIORITY_DEFAULT, strict_level
-from cluster.model.topic_settings import QueueSettings
+from cluster.model.topic_settings import QueueSettings, Settings, TopicSettings
 from node.delivery.attributes import RecordAttributes
 from node.records.decompress import DECODED_BYTES_MAX, INLINE_BYTES_MAX
 from plait.wire.amqp.properties import decode_properties
 from plait.wire.amqp.tables import MALFORMED
 from plait.wire.batch import BatchHeader, as_bytes, header_runs, read_headers, sections
 from plait.wire.errors import BadRequest
-from plait.wire.headers.delivery import GROUP, ONCE, PREFIX, PRIORITY, PRIORITY_MAX, Delivery, read_delivery
+from plait.wire.headers.delivery import (
+    DELAY,
+    DELIVER_AT,
+    EXPIRES_AT,
+    GROUP,
+    ONCE,
+    PREFIX,
+    PRIORITY,
+    PRIORITY_MAX,
+    TTL,
+    Delivery,
+    read_delivery,
+)
 from plait.wire.headers.protocols import AMQP_PROPERTIES
 from plait.wire.queue_arguments import AMQP_PRIORITY
 from replication.runtime.environment import Buffer
@@ -85,11 +97,11 @@ def has_no_options(batch: Buffer, header: BatchHeader) -> bool:
     return (
         len(batch) <= INLINE_BYTES_MAX
         and header.compression == "none"
-        and not _contains_option_name(as_bytes(batch))
+        and not contains_option_name(as_bytes(batch))
     )
 
 
-def _contains_option_name(data: bytes) -> bool:
+def contains_option_name(data: bytes) -> bool:
     """Return whether `data` contains the name of a delivery option.
 
     The search for the prefix is quick, but also matches other broker headers, such as a routed message's exchange.
@@ -104,12 +116,14 @@ def parse_options(
     cache: OptionCache | None = None,
     *,
     is_strict: bool = False,
+    is_topic: bool = False,
 ) -> list[OptionRun] | None:
     """Parse the delivery options in a batch's headers, decompressing at most `max_decoded_bytes`.
 
     With a limit below DECODED_BYTES_MAX, returns None if parsing would be too slow for the event loop.
     `is_strict` says that the queue has strict priorities, where an AMQP message without a priority gets
-    STRICT_PRIORITY_DEFAULT.
+    STRICT_PRIORITY_DEFAULT. With `is_topic`, AMQP's own priority and expiration are not options: as in a RabbitMQ
+    stream, they are only passed on to the consumers.
     """
     option_runs: list[OptionRun] = []
     section_start = 0
@@ -118,7 +132,7 @@ def parse_options(
     for body, section_header in sections(batch, header, max_decoded_bytes):
         # Each of `runs` is (its first index in the section, its encoded headers). With strict priorities, the
         # headers must be read even if they have no option, to find the AMQP messages without a priority.
-        if is_strict or _contains_option_name(as_bytes(body)):
+        if is_strict or contains_option_name(as_bytes(body)):
             if is_on_event_loop and header.count > INLINE_PARSE_RECORDS:
                 return None
             runs = header_runs(body, section_header.count)
@@ -129,7 +143,7 @@ def parse_options(
         if is_on_event_loop and sum(len(headers) for _, headers in runs) > INLINE_HEADER_BYTES:
             return None
         runs_in_batch = [(section_start + first, headers) for first, headers in runs]
-        _add_options(option_runs, runs_in_batch, section_start + section_header.count, cache, is_strict)
+        _add_options(option_runs, runs_in_batch, section_start + section_header.count, cache, is_strict, is_topic)
         section_start += section_header.count
     # One run without options that covers the whole batch is reported as no runs.
     return [] if option_runs == [OptionRun(0, header.count - 1, NO_OPTIONS)] else option_runs
@@ -141,6 +155,7 @@ def _add_options(
     end: int,
     cache: OptionCache | None,
     is_strict: bool,
+    is_topic: bool,
 ) -> None:
     """Append the options of the (first index, encoded headers) runs, of which the last stops before `end`."""
     cache = {} if cache is None else cache
@@ -148,7 +163,7 @@ def _add_options(
     for (first, headers), (stop, _) in pairwise((*runs, (end, b""))):
         options = cache.get(headers)
         if options is None:
-            options = _read(headers, first, is_strict)
+            options = _read(headers, first, is_strict, is_topic)
             cache[headers] = options
         delivery, _, _ = options
         previous = option_runs[-1] if option_runs else None
@@ -160,7 +175,7 @@ def _add_options(
             option_runs.append(OptionRun(first, stop - 1, *options))
 
 
-def _read(headers: bytes, index: int, is_strict: bool) -> tuple[Delivery, int, str]:
+def _read(headers: bytes, index: int, is_strict: bool, is_topic: bool) -> tuple[Delivery, int, str]:
     """Parse the headers of the record at `index` into (delivery options, AMQP priority, message id)."""
     pairs = read_headers(headers)
     try:
@@ -178,17 +193,79 @@ def _read(headers: bytes, index: int, is_strict: bool) -> tuple[Delivery, int, s
     message_id = b""
     if delivery.dedup:
         message_id = bytes(dict(pairs).get(MESSAGE_ID) or b"")[:MESSAGE_ID_BYTES]
-    if is_strict and not delivery.priority and _lacks_priority(dict(pairs).get(AMQP_PROPERTIES)):
+    if is_strict and not delivery.priority and _has_property(pairs, "priority") is False:
         amqp_priority = STRICT_PRIORITY_DEFAULT
+    if is_topic and amqp_priority:
+        delivery = delivery._replace(priority=0)
+        amqp_priority = 0
+    if is_topic and delivery.ttl_ms is not None and _has_property(pairs, "expiration"):
+        delivery = delivery._replace(ttl_ms=None)
     return delivery, amqp_priority, message_id.decode(errors="replace")
 
 
-def _lacks_priority(properties: bytes | None) -> bool:
-    """Return whether a message has AMQP properties, but no priority among them."""
+def _has_property(pairs: Iterable[tuple[str, bytes | None]], name: str) -> bool | None:
+    """Return whether a message's AMQP properties include one, or None if it has no AMQP properties."""
+    properties = dict(pairs).get(AMQP_PROPERTIES)
     try:
-        return properties is not None and "priority" not in decode_properties(properties)
+        return None if properties is None else name in decode_properties(properties)
     except MALFORMED:  # a native client can store any header
-        return False
+        return None
+
+
+def check_message_options(name: str, settings: Settings, headers: bytes) -> None:
+    """Raise BadRequest if a topic or queue cannot honour the options in one message's encoded headers."""
+    options = _read(headers, 0, is_strict=False, is_topic=isinstance(settings, TopicSettings))
+    error = unsupported_options(name, settings, [OptionRun(0, 0, *options)])
+    if error is not None:
+        raise error
+
+
+def unsupported_options(name: str, settings: Settings, runs: Sequence[OptionRun]) -> BadRequest | None:
+    """Return an error if a topic or queue cannot honour the options that a client has set."""
+    if isinstance(settings, TopicSettings):
+        refused = [run for run in runs if _queue_only(run.delivery)]
+        if not refused:
+            return None
+        headers = ", ".join(_queue_only(refused[0].delivery))
+        return refusal(
+            refused, f"{name} is a topic, which cannot honour {headers}; nothing was stored: use a queue"
+        )
+    if settings.max_priority or settings.rules.has_strict_priorities:
+        return None
+    # RabbitMQ accepts its own priority property for a queue without priorities.
+    refused = [run for run in runs if run.delivery.priority and not run.amqp_priority]
+    if not refused:
+        return None
+    return refusal(refused, f"{name} cannot honour {PRIORITY}; nothing was stored: raise its max_priority from 0")
+
+
+def _queue_only(delivery: Delivery) -> list[str]:
+    """Return the headers of the options that only a queue honours. A delay or priority of 0 asks for nothing."""
+    is_set = {
+        DELAY: delivery.delay_ms,
+        DELIVER_AT: delivery.deliver_at_ms,
+        TTL: delivery.ttl_ms is not None,
+        EXPIRES_AT: delivery.expires_at_ms,
+        PRIORITY: delivery.priority,
+        GROUP: delivery.group,
+    }
+    return [header for header, value in is_set.items() if value]
+
+
+def refusal(runs: Iterable[OptionRun], message: str) -> BadRequest:
+    """Build the error for a batch. It lists the records at fault, so that the SDK can resend the others."""
+    return BadRequest(message, indexes=[index for run in runs for index in range(run.first, run.last + 1)])
+
+
+def topic_attributes(option_runs: Sequence[OptionRun], until_ms: int) -> list[RecordAttributes]:
+    """Return the attributes of a topic's records, whose deduplication ids are remembered until `until_ms`."""
+    return [
+        RecordAttributes(
+            run.first, run.last, dedup=run.delivery.dedup, dedup_until_ms=until_ms, message_id=run.message_id
+        )
+        for run in option_runs
+        if run.delivery.dedup
+    ]
 
 
 def resolve_attributes(

@@ -62,6 +62,9 @@ HAS_PRODUCERS = 0x08
 KEEPS_PRODUCERS = 0x10
 """Batch entry flag from LEVEL_8 on: expire no producers, since a jump of the clock may make them look idle."""
 
+DEDUPLICATES_ANYWHERE = 0x20
+"""Batch entry flag from LEVEL_11 on: the attributes are a topic's, or mark another partition's duplicates."""
+
 LEASE_POSITIONS = 65_536
 """Maximum commands per entry. A lease id is the entry's index times this value, plus the command's position."""
 
@@ -95,15 +98,15 @@ def encode_batch(
     """Build the payload of a batch entry. This is the only place where the publish path copies a batch."""
     version = VERSION
     sections = []
-    if stamp:  # only a topic has stamps, and only a queue has attributes
-        version = VERSION_ATTRIBUTES
-        flags |= HAS_STAMP
-        sections = [_LENGTH.pack(len(stamp)), stamp]
-    elif attributes:
+    if attributes:
         version = VERSION_ATTRIBUTES
         flags |= HAS_ATTRIBUTES
         encoded = cbor2.dumps([list(_without_unset_fields(attrs)) for attrs in attributes])
         sections = [_LENGTH.pack(len(encoded)), encoded]
+    if stamp:
+        version = VERSION_ATTRIBUTES
+        flags |= HAS_STAMP
+        sections += [_LENGTH.pack(len(stamp)), stamp]
     if producers:
         version = VERSION_PRODUCERS
         flags |= HAS_PRODUCERS
@@ -139,7 +142,10 @@ def batch_of(payload: Buffer) -> memoryview:
     if flags & HAS_PRODUCERS:
         (length,) = _LENGTH.unpack_from(view, start)
         start += _LENGTH.size + length
-    if flags & (HAS_ATTRIBUTES | HAS_STAMP):
+    if flags & HAS_ATTRIBUTES:
+        (length,) = _LENGTH.unpack_from(view, start)
+        start += _LENGTH.size + length
+    if flags & HAS_STAMP:
         (length,) = _LENGTH.unpack_from(view, start)
         start += _LENGTH.size + length
     return view[start:]
@@ -154,18 +160,20 @@ def read_attributes(payload: Buffer) -> list[RecordAttributes]:
     """Decode a batch entry's record attributes, whose ranges are indexes within the batch."""
     if not payload[_FLAGS_BYTE] & HAS_ATTRIBUTES:
         return []
-    return [RecordAttributes(*fields) for fields in cbor2.loads(_attributes_or_stamp(payload))]
+    return [RecordAttributes(*fields) for fields in cbor2.loads(_section_after(payload, HAS_PRODUCERS))]
 
 
 def read_stamp(payload: Buffer) -> bytes:
     """Return a batch entry's encoded stream IDs, or nothing if they are implicit."""
-    return bytes(_attributes_or_stamp(payload)) if payload[_FLAGS_BYTE] & HAS_STAMP else b""
+    if not payload[_FLAGS_BYTE] & HAS_STAMP:
+        return b""
+    return bytes(_section_after(payload, HAS_PRODUCERS | HAS_ATTRIBUTES))
 
 
-def _attributes_or_stamp(payload: Buffer) -> memoryview:
-    """Return the attributes or the stamp, which follow the producers if there are any."""
+def _section_after(payload: Buffer, earlier_flags: int) -> memoryview:
+    """Return the section that follows those which the entry has of `earlier_flags`."""
     position = ENVELOPE_BYTES
-    if payload[_FLAGS_BYTE] & HAS_PRODUCERS:
+    for _ in range((payload[_FLAGS_BYTE] & earlier_flags).bit_count()):
         position += _LENGTH.size + len(_section(payload, position))
     return _section(payload, position)
 

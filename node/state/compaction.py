@@ -74,6 +74,11 @@ class CompactionState:
         self.removed_records += self._gaps.add(ranges)
         self._update_end()
 
+    def remove_duplicate(self, offset: int) -> None:
+        """Hide a topic's record that repeats a deduplication id from every reader."""
+        self.is_unlimited = True  # topics deduplicate from LEVEL_11 on, so all nodes read the paged format
+        self.add_gaps([(offset, offset)])
+
     def finish_pass(self, until: int, log_time_ms: int, tombstones: int, cutoff_ms: int) -> None:
         """Record a pass that compacted the log up to `until`.
 

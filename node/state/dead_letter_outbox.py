@@ -371,7 +371,10 @@ def kept_headers(record: Record) -> Headers:
 
 
 def _is_valid_header(header: tuple[str, bytes | None]) -> bool:
-    """Return whether a queue accepts the header. Topics store any header, and a refusal would block the outbox."""
+    """Return whether a queue accepts the header. A refusal would block the outbox.
+
+    A topic may hold any header in records that a mirror or an older version has stored.
+    """
     try:
         read_delivery([header])
     except BadRequest:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable
+from typing import NamedTuple
 
 from replication.machine.interface import STEP_ITEMS, Steps
 from replication.machine.snapshot_rows import pack_rows, unpack_rows
@@ -20,14 +21,30 @@ only a publish with a new id removes expired ones.
 EXPIRE_IDS_MAX = 10
 """Maximum ids expired per new id. This bounds the work after a pause in which all ids have expired."""
 
+KNOWN_DUPLICATE = 0
+"""The `until_ms` of a record whose original is in another partition."""
+
 DedupEntry = tuple[str, int, int, str, int]
 """(deduplication id, offset, expiry in log time, message id or "", number of time shifts before it was stored)."""
 Shifts = tuple[Callable[[int], int], ...]
 """The corrections of the log time after clock errors, oldest first. Each maps a time to the corrected one."""
 
 
+class ResizeHold(NamedTuple):
+    """A partition's promise to take no message group or id that was placed among fewer than `partitions`."""
+
+    partitions: int
+    until_ms: int
+
+    def holds(self, partitions: int, log_time_ms: int) -> bool:
+        return partitions < self.partitions and log_time_ms < self.until_ms
+
+
+NO_HOLD = ResizeHold(0, 0)
+
+
 class DedupTable:
-    """The replicated deduplication ids of one partition."""
+    """The replicated deduplication ids of one partition, or its claims, which have a partition as their offset."""
 
     __slots__ = ("_entries", "_order", "_shifts")
 
@@ -47,7 +64,10 @@ class DedupTable:
         `large` selects the higher limit, for a node with memory to spare.
         """
         limit = DEDUP_IDS_LARGE_MAX if large else DEDUP_IDS_MAX
-        return len(self._entries) >= limit and _expiry_ms(self._order[0], self._shifts) > log_time_ms
+        if len(self._entries) < limit:
+            return False
+        oldest = next(entry for entry in self._order if self._entries.get(entry[0]) is entry)  # entry[0] is the id
+        return _expiry_ms(oldest, self._shifts) > log_time_ms
 
     def record(
         self, dedup_id: str, offset: int, log_time_ms: int, until_ms: int, message_id: str = ""
@@ -58,13 +78,41 @@ class DedupTable:
         if entry is not None and _expiry_ms(entry, self._shifts) > log_time_ms:
             _, original_offset, _, _, _ = entry
             return original_offset
+        self._add(dedup_id, offset, until_ms, message_id)
+        return None
+
+    def is_duplicate(
+        self, dedup_id: str, offset: int, log_time_ms: int, until_ms: int, message_id: str = ""
+    ) -> bool:
+        """Return whether a stored record is a duplicate. If it is not, remember its id."""
+        if until_ms == KNOWN_DUPLICATE:
+            return True
+        return self.record(dedup_id, offset, log_time_ms, until_ms, message_id) is not None
+
+    def claim(self, dedup_id: str, partition: int, log_time_ms: int, until_ms: int) -> int:
+        """Give an id to a partition, unless another has it. Return the partition that has it now."""
+        owner = self.record(dedup_id, partition, log_time_ms, until_ms)
+        if owner is None:
+            return partition
+        if owner == partition and until_ms > _expiry_ms(self._entries[dedup_id], self._shifts):
+            # The earlier attempt may have failed, so that the id's window only begins with this one.
+            self._add(dedup_id, partition, until_ms, "")
+        return owner
+
+    def remembers(self, dedup_id: str, log_time_ms: int) -> bool:
+        entry = self._entries.get(dedup_id)
+        return entry is not None and _expiry_ms(entry, self._shifts) > log_time_ms
+
+    def remembers_any(self, log_time_ms: int) -> bool:
+        return any(_expiry_ms(entry, self._shifts) > log_time_ms for entry in reversed(self._entries.values()))
+
+    def _add(self, dedup_id: str, offset: int, until_ms: int, message_id: str) -> None:
         self._entries.pop(dedup_id, None)  # so that the new entry goes to the end
         entry = (dedup_id, offset, until_ms, message_id, len(self._shifts))
         self._entries[dedup_id] = entry
         if self._order is EMPTY_DEQUE:  # a shared placeholder, which saves memory until the first id
             self._order = deque()
         self._order.append(entry)
-        return None
 
     def clear(self) -> None:
         self._entries.clear()
@@ -86,12 +134,16 @@ class DedupTable:
         """Remove a few expired ids, oldest first, stopping at the first unexpired one."""
         removals_left = EXPIRE_IDS_MAX
         order = self._order
-        while removals_left and order and _expiry_ms(order[0], self._shifts) <= log_time_ms:
-            entry = order.popleft()
+        while removals_left and order:
+            entry = order[0]
             dedup_id, _, _, _, _ = entry
-            if self._entries.get(dedup_id) is entry:  # otherwise the id has been reused
+            # A superseded entry is not in snapshots, so it must not change what is removed.
+            if self._entries.get(dedup_id) is entry:
+                if _expiry_ms(entry, self._shifts) > log_time_ms:
+                    return
                 del self._entries[dedup_id]
                 removals_left -= 1
+            order.popleft()
 
     def snapshot(self) -> Steps[list[bytes]]:
         """Encode the entries, oldest first, yielding between chunks. An empty message id is omitted."""

@@ -48,7 +48,7 @@ from node.records.redis.stream_ids import Stamp
 from node.state.commands.table import apply_command
 from node.state.compaction import CompactionState
 from node.state.dead_letter_outbox import NO_TARGET, DeadLetterTarget, Outbox
-from node.state.dedup import DedupTable
+from node.state.dedup import NO_HOLD, DedupTable, ResizeHold
 from node.state.forward_dedup import ForwardDedupTable
 from node.state.import_progress import ImportProgress
 from node.state.mirror import NOT_MIRRORED, MirrorState
@@ -93,6 +93,8 @@ class PartitionState:
         self.time_index = TimeIndex()
         self.outbox = Outbox()  # a queue's dead letters that have yet to reach their target
         self.dedup = DedupTable()  # the messages' own deduplication ids
+        self.dedup_claims = DedupTable()  # which partition has each id that hashes to this one
+        self.resize_hold = NO_HOLD
         self.redrive = Redrive()  # the progress of moving dead letters out of this queue
         self.usage = QueueUsage()  # consumers and idle time, for exclusive use, auto-delete and expiry
         self.discards = DiscardCounts({})  # how many messages were discarded, and why
@@ -115,7 +117,7 @@ class PartitionState:
         """
         if is_queue:
             self.shared[QUEUE_SUBSCRIPTION] = SharedSubscription(0)
-        self.transactions = Transactions(self.is_queue, self.shared, self.dedup)
+        self.transactions = Transactions(self.is_queue, self.shared, self.dedup, self.compaction)
 
     @property
     def last_stable_offset(self) -> int:
@@ -292,6 +294,7 @@ class PartitionState:
                 if shared.window.cancelled
             },
             "compacted": self.compaction.snapshot(),
+            "dedup_claims": self.dedup_claims.snapshot() if self.dedup_claims else None,
             "discards": self.discards.snapshot(),
             "dropped_by": [[node, *counted] for node, counted in sorted(self.discards.node_totals.items())],
             "exact_priorities": self.has_exact_priorities,
@@ -305,6 +308,7 @@ class PartitionState:
             },
             "mirror": msgpack.encode(self.mirror) if self.mirror.epoch else None,
             "redrive": self.redrive.snapshot(),
+            "resize_hold": list(self.resize_hold) if self.resize_hold != NO_HOLD else None,
             "rewound": list(self.rewound) if self.rewound else None,
             "stream": self.stream_marks.snapshot(),
             "stream_groups": self.stream_groups.snapshot(),
@@ -349,6 +353,8 @@ class PartitionState:
         state.log_time_ms = log_time_ms
         state.forward_dedup = ForwardDedupTable.restored(forward_dedup)
         state.dedup = yield from DedupTable.restored(dedup)
+        state.dedup_claims = yield from DedupTable.restored(parts.get("dedup_claims", ()))
+        state.resize_hold = ResizeHold(*parts["resize_hold"]) if "resize_hold" in parts else NO_HOLD
         state.producers = yield from ProducerTable.restored(producers)
         state.outbox = Outbox.restored(outbox)
         state.outbox.target = DeadLetterTarget(*parts.get("direction", NO_TARGET))
@@ -380,7 +386,7 @@ class PartitionState:
             state.shared[name].window.lost_several = dict.fromkeys(lost_several.get(name, ()))
             state.shared[name].window.cancelled = dict.fromkeys(parts.get("cancelled", {}).get(name, ()))
         state.topic_subscriptions = restored_subscriptions(subscribed, state.shared)
-        state.transactions = Transactions(is_queue, state.shared, state.dedup)
+        state.transactions = Transactions(is_queue, state.shared, state.dedup, state.compaction)
         yield from state.transactions.restore(parts.get("transactions", []))
         state._count_trimmed_records()
         return state
@@ -447,16 +453,18 @@ class PartitionState:
     def _apply_attributes(self, log_time_ms: int, attributes: Iterable[RecordAttributes]) -> None:
         """Deduplicate a new batch's records and pass their attributes to the subscriptions."""
         for attrs in attributes:
-            original_offset = None
+            is_duplicate = False
             if attrs.dedup:
-                original_offset = self.dedup.record(
+                is_duplicate = self.dedup.is_duplicate(
                     attrs.dedup, attrs.first, log_time_ms, attrs.dedup_until_ms, attrs.message_id
                 )
-            for shared in self.shared.values():
-                if original_offset is None:
-                    shared.add_records(log_time_ms, attrs)
-                else:  # a duplicate stays in the log, but is never delivered
-                    shared.skip(attrs.first, attrs.last)
+            if not self.is_queue:  # a topic's records have no attribute but their id
+                if is_duplicate:
+                    self.compaction.remove_duplicate(attrs.first)
+            elif is_duplicate:  # it stays in the log, but is never delivered
+                self.shared[QUEUE_SUBSCRIPTION].skip(attrs.first, attrs.last)
+            else:
+                self.shared[QUEUE_SUBSCRIPTION].add_records(log_time_ms, attrs)
         self._trim_settled()
 
     def _count_trimmed_records(self) -> None:

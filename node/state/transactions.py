@@ -28,6 +28,7 @@ from node.delivery import transaction_locks
 from node.delivery.attributes import RecordAttributes
 from node.delivery.history import ABORTED, ACKED, DUPLICATE
 from node.delivery.subscription import Settled, SharedSubscription
+from node.state.compaction import CompactionState
 from node.state.dedup import DedupTable
 from node.structures.packed_ranges import PackedRanges
 from node.structures.ranges import normalize
@@ -169,6 +170,7 @@ _NO_FENCES = Fences()
 
 class Transactions:
     __slots__ = (
+        "_compaction",
         "_dedup",
         "_fences",
         "_is_queue",
@@ -180,7 +182,13 @@ class Transactions:
         "open",
     )
 
-    def __init__(self, is_queue: bool, shared: Mapping[str, SharedSubscription], dedup: DedupTable) -> None:
+    def __init__(
+        self,
+        is_queue: bool,
+        shared: Mapping[str, SharedSubscription],
+        dedup: DedupTable,
+        compaction: CompactionState,
+    ) -> None:
         """Keep `shared` as a live view of the partition's subscriptions.
 
         A queue's subscription locks transactional records as they are stored. A topic's subscriptions may lag, so
@@ -200,6 +208,7 @@ class Transactions:
         self._fences = _NO_FENCES
         self._shared = shared
         self._dedup = dedup
+        self._compaction = compaction
 
     def last_stable_offset(self, next_offset: int) -> int:
         """Return the last stable offset: the first offset of any open transaction, or else `next_offset`."""
@@ -379,7 +388,7 @@ class Transactions:
             if attrs.dedup:
                 transaction.dedup_ids.append((attrs.dedup, attrs.first, attrs.dedup_until_ms))
         for shared in self._caught_up(first):
-            transaction_locks.lock_published(shared, first, last, attributes)
+            transaction_locks.lock_published(shared, first, last, attributes if self._is_queue else ())
 
     # Retention and subscriptions
 
@@ -432,8 +441,9 @@ class Transactions:
         while budget > 0 and transaction.committed and transaction.dedup_ids:
             dedup_id, offset, until_ms = transaction.dedup_ids.popleft()
             budget -= 1
-            is_duplicate = self._dedup.record(dedup_id, offset, log_time_ms, until_ms) is not None
-            if is_duplicate:
+            if self._dedup.is_duplicate(dedup_id, offset, log_time_ms, until_ms):
+                if not self._is_queue:
+                    self._compaction.remove_duplicate(offset)
                 for shared in self._shared.values():
                     transaction_locks.finish_locked(shared, offset, offset, DUPLICATE)
         return budget

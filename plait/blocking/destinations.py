@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from functools import partial, update_wrapper
-from typing import Any, Concatenate, Literal, TypeVar, overload
+from functools import partial
+from typing import Any, Literal, TypeVar, overload
 
 from plait.blocking.consumer import Consumer
 from plait.blocking.producer import Producer
 from plait.blocking.reader import GroupSubscription, Reader, Subscription
 from plait.blocking.receive import Receivable
-from plait.blocking.wrapper import P, T, Wrapped, call, copy_doc, make
+from plait.blocking.wrapper import Wrapped, call, copy_doc, make
 from plait.client import client as source
 from plait.client.destination import Destination as AsyncDestination
 from plait.client.topics.shared_subscription import SharedSubscription as AsyncSharedSubscription
@@ -18,24 +17,11 @@ from plait.client.topics.shared_subscription import SharedSubscription as AsyncS
 D = TypeVar("D", bound=AsyncDestination)
 
 
-def _warn_ignored(publish: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[Any, P], T]:
-    """Warn about options that a topic ignores in the caller's thread, where the calling line is known."""
-
-    def warning(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        self._inner._ignored.check(kwargs)
-        if isinstance(messages := args[0] if args else kwargs.get("messages"), list | tuple):
-            self._inner._ignored.check_messages(messages)
-        return publish(self, *args, **kwargs)
-
-    update_wrapper(warning, publish)
-    return warning
-
-
 class Destination(Wrapped[D]):
     __doc__ = AsyncDestination.__doc__
 
-    publish = _warn_ignored(call(AsyncDestination.publish))
-    publish_many = _warn_ignored(call(AsyncDestination.publish_many))
+    publish = call(AsyncDestination.publish)
+    publish_many = call(AsyncDestination.publish_many)
     producer = make(AsyncDestination.producer, Producer)
     change = call(AsyncDestination.change)
     describe = call(AsyncDestination.describe)

@@ -46,8 +46,6 @@ class Producer(ContextWrapper[AsyncProducer]):
         if type(value) is not bytes or key is not None or headers is not None or delivery:
             # The caller may modify these before the event loop reads them.
             value, key, headers = encode_message(value, key, headers, delivery)
-            if delivery:
-                inner._ignored.check(delivery)
         elif timestamp_ms is None and partition is None:
             self._inbox.put(value)
             return

@@ -40,7 +40,6 @@ class Transaction(ContextWrapper[AsyncTransaction]):
         partition: int | None = None,
         **delivery: Unpack[DeliveryOptions],
     ) -> None:
-        to._inner._ignored.check(delivery)  # here, where the calling line is known
         publish = partial(self._inner.publish, key=key, headers=headers, timestamp_ms=timestamp_ms, **delivery)
         self._portal.call(partial(publish, to._inner, value, partition=partition))
 

@@ -14,7 +14,7 @@ from typing import Any, Literal, Protocol, Unpack
 from anyio.lowlevel import checkpoint
 
 from plait.client.messages.delivery import DeliveryOptions
-from plait.client.messages.types import Headers, Message, encode_message
+from plait.client.messages.types import Headers, encode_message
 from plait.client.messages.values import Text, Value
 from plait.client.network.connection import Connection
 from plait.client.publishing.accumulator import (
@@ -27,11 +27,10 @@ from plait.client.publishing.accumulator import (
     OpenBatch,
 )
 from plait.client.publishing.bulk import Encoded, Publishable, check_many, encode_all, encode_one
-from plait.client.publishing.ignored_options import IgnoredOptions
 from plait.client.publishing.pool import AccumulatorPool
 from plait.client.publishing.producer import Producer
 from plait.client.runtime.durations import Duration, seconds
-from plait.wire.errors import NotFound, PlaitError, RecordTooLarge, SettingInvalid
+from plait.wire.errors import BadRequest, NotFound, PlaitError, RecordTooLarge, SettingInvalid
 
 Kind = Literal["topic", "queue"]
 
@@ -113,8 +112,6 @@ class Destination:
         self._client = client
         self._connection = client._connection
         self._accumulators = client._accumulators
-        self._ignored = IgnoredOptions(self.name, is_topic=description.kind == "topic")
-        """Warns if a publish to a topic has delivery options that only queues support."""
 
     async def publish(
         self,
@@ -131,8 +128,8 @@ class Destination:
         Bytes are sent unchanged and text as UTF-8. A dict, list, dataclass, msgspec Struct or pydantic model is
         sent as JSON. A value that cannot be encoded raises TypeError or ValueError.
 
-        `key` or `partition` selects the partition. A key with `value=None` is a tombstone. `timestamp_ms` is in
-        Unix milliseconds. For delay, TTL and priority, see `DeliveryOptions`.
+        `partition`, `group` or `key` selects the partition. A key with `value=None` is a tombstone.
+        `timestamp_ms` is in Unix milliseconds. For delay, TTL and priority, see `DeliveryOptions`.
 
         Concurrent publishes share batches, but an invalid message fails alone. Use `producer` to stream from one
         task. Retries are idempotent. A cancelled publish may still be stored.
@@ -141,20 +138,25 @@ class Destination:
         stored), or OutcomeUnknown (no response by the deadline, so possibly stored).
         """
         data, key, pairs = encode_message(value, key, headers, delivery)
-        if delivery:
-            self._ignored.check(delivery)
         accumulator = self._accumulators.get(self.name, self.partitions, self.group_by_priority)
         if isinstance(partition, int) and partition >= accumulator.partitions:
             await accumulator.refresh_partitions()
         if accumulator.is_full:
             await accumulator.wait_for_space()
+        partitions = accumulator.partitions
         batch, insertion_index = accumulator.add(data, key, pairs, timestamp_ms, partition)
         batch.awaited = True  # this call raises the batch's error, so no later call needs to
         accumulator.send_soon(batch)
         # Wait without raising first, so that this record's own error takes precedence over the batch's.
         await batch.future.wait_done()
         if insertion_index in batch.rejected:
-            raise batch.rejected[insertion_index]
+            error = batch.rejected[insertion_index]
+            if isinstance(error, BadRequest) and (error.partitions or 0) > partitions:
+                # A resize has moved the message group. The accumulator now has the new partition count.
+                return await self.publish(
+                    data, key=key, headers=pairs, timestamp_ms=timestamp_ms, partition=partition
+                )
+            raise error
         try:
             stored = await batch.future.wait()
         except NotFound:
@@ -175,11 +177,10 @@ class Destination:
         check_many(messages)
         records: Iterable[Encoded]
         if isinstance(messages, Collection):
-            self._ignored.check_messages(messages)
             records, largest_bytes = await encode_all(messages, self.group_by_priority)
             await self._check_size(largest_bytes)
         else:
-            records = map(self._encode_streamed, messages)
+            records = map(encode_one, messages)
         accumulator = self._accumulators.get(self.name, self.partitions, self.group_by_priority)
         # For each batch, the insertion indexes of this call's records. Other calls may share the batch.
         batches: dict[OpenBatch, list[int]] = {}
@@ -211,11 +212,6 @@ class Destination:
                 await self._refresh_partitions()
             raise error
         return count
-
-    def _encode_streamed(self, message: Publishable) -> Encoded:
-        if isinstance(message, Message) and message.delivery:
-            self._ignored.check(message.delivery)
-        return encode_one(message)
 
     async def _check_size(self, size_bytes: int) -> None:
         """Raise RecordTooLarge if a record is over the broker's limit or this topic's or queue's own."""
@@ -277,7 +273,7 @@ class Destination:
             group_by_priority=self.group_by_priority,
         )
         leaders = self._accumulators.leaders
-        return Producer(Accumulator(self._connection, leaders, self.name, self.partitions, options), self._ignored)
+        return Producer(Accumulator(self._connection, leaders, self.name, self.partitions, options))
 
     async def change(self, /, **settings: Any) -> Description:
         """Update this topic's or queue's settings. See `Client.change`."""

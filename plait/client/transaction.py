@@ -48,7 +48,7 @@ from plait.wire.native.requests.transactions import (
     TakeInTransaction,
 )
 from plait.wire.native.responses import Described, Empty, ProducerCreated, Settled
-from plait.wire.partitioning import partition_for_key
+from plait.wire.partitioning import partition_for_key, partitioning_key
 
 TRANSACTION_S = 20.0
 """Default timeout after which the broker aborts an uncommitted transaction."""
@@ -124,10 +124,8 @@ class Transaction:
         self._check_open()
         accumulator = self._accumulator(to)
         data, key, pairs = encode_message(value, key, headers, delivery)
-        if delivery:
-            to._ignored.check(delivery)
         if partition is None:
-            routing_key = accumulator.partition_key(pairs) if key is None else key
+            routing_key = partitioning_key(key, pairs) if pairs else key
             partition = (
                 accumulator.keyless_partition
                 if routing_key is None

@@ -118,6 +118,10 @@ class BadRequest(PlaitError):
     """The invalid field of the request."""
     argument: str = detail(default="")
     """The invalid argument of a binding."""
+    indexes: list[int] | None = detail(default=None)
+    """The records that caused the refusal of a batch, by their index in it."""
+    partitions: int | None = detail(default=None)
+    """The partition count, if a message was sent to the wrong partition for its message group."""
 
 
 class UnsupportedVersion(PlaitError):

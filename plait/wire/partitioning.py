@@ -1,8 +1,11 @@
-"""Kafka's default key partitioner, used so that clients of all protocols agree on a key's partition."""
+"""The partition of a message. The hash is that of Kafka's default partitioner, so that all protocols agree."""
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from plait.wire import Buffer
+from plait.wire.headers.delivery import DEDUP, GROUP
 
 SEED = 0x9747B28C
 """The MurmurHash2 seed of Kafka's default partitioner."""
@@ -23,6 +26,19 @@ def murmur2(data: Buffer) -> int:
         h = (h ^ int.from_bytes(data[whole:], "little")) * _M & _MASK
     h = (h ^ h >> 13) * _M & _MASK
     return h ^ h >> 15
+
+
+def partitioning_key(key: bytes | None, headers: Iterable[tuple[str, Buffer | None]]) -> bytes | None:
+    """Return what chooses a message's partition: its message group, else its key, else its deduplication id.
+
+    None means that any partition will do. The leader enforces the choice (node/partition/placement.py).
+    """
+    for name, content in headers:
+        if name == GROUP:
+            return bytes(content or b"")
+        if name == DEDUP and key is None:
+            key = bytes(content or b"")
+    return key
 
 
 def partition_for_key(key: Buffer, partitions: int) -> int:

@@ -111,7 +111,8 @@ async def test_kafka_administration(zones):
     quotas = [{"entity": [{"entity_type": "user", "entity_name": name}], "ops": rate} for name in NAMES]
     await call(ALTER_CLIENT_QUOTAS, 1, entries=quotas)
     await call(DELETE_TOPICS, 5, topic_names=NAMES, timeout_ms=30_000)
-    meter.check({"CreateTopics": 5, "CreatePartitions": 6})  # these also wait for the new partitions' elections
+    # These also wait for the new partitions' elections. Before a resize, the partitions confirm it twice.
+    meter.check({"CreateTopics": 5, "CreatePartitions": 9})
 
 
 @in_zones(round_trip_s=0, sync_s=0)

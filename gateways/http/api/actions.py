@@ -9,10 +9,9 @@ from msgspec import Meta
 from gateways.http.api.call import INTEGER_MAX, Call, Json, Params, fields_of
 from node.broker import NO_LIMIT, RedriveProgress, RedriveSpec
 from plait.wire.batch import BatchBuilder
-from plait.wire.batch.priority import partitioning_key
 from plait.wire.errors import BadRequest
 from plait.wire.headers.delivery import NAME_BYTES_MAX, PRIORITY_MAX, Delivery
-from plait.wire.partitioning import partition_for_key
+from plait.wire.partitioning import partition_for_key, partitioning_key
 
 Milliseconds = Annotated[int, Meta(ge=0, le=INTEGER_MAX)]
 
@@ -62,7 +61,7 @@ async def publish(call: Call, name: str, *, kind: str) -> Json:
     partitions = (await call.find(kind, name)).partitions
     partition = message.partition
     if partition is None:
-        placed_by = partitioning_key(headers) if key is None and kind == "queue" else key
+        placed_by = partitioning_key(key, headers)
         partition = -1 if placed_by is None else partition_for_key(placed_by, partitions)
     builder = BatchBuilder(call.env.clock.wall_ms())
     builder.append(value, key, headers)

@@ -19,9 +19,11 @@ from msgspec.structs import replace
 
 from cluster.catalogue.replica_plans import ReplicaPlans, describe_down
 from cluster.catalogue.topics import Expected, Topic
-from cluster.model.features import LEVEL_6, LEVEL_7
-from cluster.model.topic_settings import QueueSettings, settings_from
+from cluster.model.commands import ResizeTopic
+from cluster.model.features import LEVEL_6, LEVEL_7, LEVEL_11
+from cluster.model.topic_settings import QueueSettings
 from cluster.placement.leaders import unknown_rack_warnings
+from node.broker.admin import resize_hold
 from node.broker.consume.lag import LagService
 from node.broker.consume.subscriptions import TopicSubscriptions
 from node.broker.overview.collector import ClusterOverview
@@ -44,7 +46,16 @@ from node.rpc.partition import DescribeRpc, IdempotentCommandRpc, SettingsBarrie
 from node.rpc.redis.stream_groups import GroupBacklogsRpc
 from node.state.commands import usage
 from node.state.machine import QUEUE_SUBSCRIPTION
-from plait.wire.errors import AlreadyExists, NotFound, OutcomeUnknown, PlaitError, Unavailable, WrongKind
+from plait.wire.errors import (
+    AlreadyExists,
+    NotFound,
+    OutcomeUnknown,
+    PlaitError,
+    SettingInvalid,
+    Unavailable,
+    WrongKind,
+)
+from plait.wire.tenants import SQS_FIFO_SUFFIX
 from replication.runtime.pacing import Pacer, paced
 
 LIST_WAIT_MS = 2_000
@@ -150,13 +161,10 @@ class TopicAdmin(BrokerService):
         """Add partitions or change the replica count; 0 keeps a value. Replicas move in the background."""
         await self._metadata.read_barrier(name)
         topic = self._resolver.find(name)
-        if topic.kind == "topic" and partitions > len(topic.groups):
-            requested = {"partitions": partitions}
-            if replicas:
-                requested["replicas"] = replicas
-            settings_from("topic", requested)  # raises for invalid values before anything is changed
-            await self._shared.prepare_partitions(topic, partitions)
-        topic = await self._metadata.resize(name, partitions, replicas)
+        if partitions > len(topic.groups):
+            topic = await self._add_partitions(topic, partitions, replicas)
+        else:
+            topic = await self._metadata.resize(name, partitions, replicas)
         if partitions:  # do not wait if only replicas change, since they may need a node that is down
             await self._replicas.wait_opened(topic)
         warnings = []
@@ -164,6 +172,32 @@ class TopicAdmin(BrokerService):
             warnings = self._replica_warnings(topic) + self._deferral_warnings(topic)
         info = convert(describe_topic(topic, await self._local_stats(topic)), TopicInfo)
         return replace(info, warnings=warnings or UNSET)
+
+    async def _add_partitions(self, topic: Topic, partitions: int, replicas: int) -> Topic:
+        """Raises InUse if that would break a message group or deduplication."""
+        # This raises for invalid values before anything is changed.
+        self._catalogue.topic_table.check_resize(ResizeTopic(topic.name, partitions, replicas))
+        if topic.kind == "queue":
+            if topic.name.endswith(SQS_FIFO_SUFFIX):
+                raise SettingInvalid(
+                    f"{topic.name} is an SQS FIFO queue, whose sequence numbers would start again in new "
+                    "partitions; nothing was changed: create another queue"
+                )
+            await self._metadata.require_level(LEVEL_11)
+        needs_hold = self._catalogue.features >= LEVEL_11  # below it, a topic has no deduplication ids
+        is_proposed = False
+        try:
+            if needs_hold:
+                await resize_hold.hold(self._rpc, topic, partitions)
+            if topic.kind == "topic":
+                await self._shared.prepare_partitions(topic, partitions)
+            is_proposed = True
+            return await self._metadata.resize(topic.name, partitions, replicas)
+        except PlaitError as error:
+            may_take_effect = is_proposed and error.unknown
+            if needs_hold and not may_take_effect:
+                await resize_hold.release(self._rpc, topic, partitions)
+            raise
 
     @spawned("change")
     async def change(self, name: str, settings: dict[str, Any], expected: Expected | None = None) -> TopicInfo:

@@ -14,10 +14,11 @@ from typing import NamedTuple
 from zlib import crc32
 
 from cluster.catalogue.topics import Topic
-from cluster.model.topic_settings import record_limit_bytes
+from cluster.model.topic_settings import Settings, record_limit_bytes
 from node.broker.exchanges.temporary_queues import TemporaryQueues, node_of_queue
 from node.broker.exchanges.temporary_sender import TemporarySender
 from node.broker.service import BrokerContext, BrokerService
+from node.records.delivery_options import check_message_options, contains_option_name
 from node.routing.accumulator import (
     WAITING_BYTES_MAX,
     WAITING_MESSAGE_BYTES,
@@ -33,9 +34,9 @@ from plait.wire.batch.builder import Headers
 from plait.wire.batch.checks import NO_KEY, check_header_count, too_large
 from plait.wire.batch.varint import read_varint, varint
 from plait.wire.errors import BadRequest, BatchInvalid, PlaitError
-from plait.wire.headers.delivery import DELAY, TIME_MS_MAX, read_delivery
+from plait.wire.headers.delivery import DELAY, PREFIX, TIME_MS_MAX, read_delivery
 from plait.wire.headers.routing import EXCHANGE, EXCHANGE_DELAY, ROUTING_KEY
-from plait.wire.partitioning import partition_for_key
+from plait.wire.partitioning import partition_for_key, partitioning_key
 from replication.runtime.promise import Promise, rejected, resolved
 
 HEADERS_CACHED = 512
@@ -66,6 +67,8 @@ class Target(NamedTuple):
     """Whether it is a compacted topic, which refuses messages without a key."""
     delayed: bool
     """Whether the route to it passes a delayed exchange."""
+    settings: Settings | None = None
+    """None for a temporary queue that the catalogue lacks."""
 
 
 class Plan(NamedTuple):
@@ -84,6 +87,11 @@ class Plan(NamedTuple):
     """
     limit_bytes: int
     """The lowest record limit of the targets."""
+    reads_options: bool = False
+    """Whether delivery options are checked before any copy is sent, and may choose its partition.
+
+    A single queue with one partition needs neither, since its leader refuses what it cannot honour.
+    """
 
 
 def lowest_limit_bytes(targets: list[Target]) -> int:
@@ -144,7 +152,7 @@ class ExchangePublisher(BrokerService):
             limit_bytes = record_limit_bytes(topic.settings, self._limits.max_record_bytes)
             needs_key = "compact" in getattr(topic.settings, "cleanup", "")
             is_delayed = topic.name in destinations.delayed
-            targets.append(Target(topic.name, is_queue, puts, limit_bytes, needs_key, is_delayed))
+            targets.append(Target(topic.name, is_queue, puts, limit_bytes, needs_key, is_delayed, topic.settings))
         for key in destinations.deferred:
             target = Target(
                 key,
@@ -167,7 +175,10 @@ class ExchangePublisher(BrokerService):
                 accumulators = tuple(self._accumulators.of(topic, 0) for topic in topics)
                 put_all = self._fanout(accumulators).put
         packed_without_count = packed_headers(headers)[1:]  # a count of at most 2 takes one byte
-        return Plan(targets, tuple(headers), packed_without_count, put_all, lowest_limit_bytes(targets))
+        reads_options = len(targets) > 1 or any(topic.kind == "topic" or len(topic.groups) > 1 for topic in topics)
+        return Plan(
+            targets, tuple(headers), packed_without_count, put_all, lowest_limit_bytes(targets), reads_options
+        )
 
     def _fanout(self, queues: tuple[Accumulator, ...]) -> Fanout:
         if queues not in self._fanouts:
@@ -186,12 +197,18 @@ class ExchangePublisher(BrokerService):
         flow: FlowControl | None = None,
     ) -> Promise[int]:
         """Store a copy in each target. Raises PlaitError, and stores nothing, if any copy is invalid."""
-        targets, route_headers, packed_route_headers, put_all, limit_bytes = plan
+        targets, route_headers, packed_route_headers, put_all, limit_bytes, reads_options = plan
         if not targets:
             return resolved(0)
         packed = self._valid_headers.get(headers) if type(headers) is bytes else None
         if packed is None:
             packed = self._checked(headers)
+        placed_by = key
+        if reads_options and PREFIX in packed and contains_option_name(packed):
+            placed_by = partitioning_key(key, read_headers(packed))
+            for target in targets:
+                if target.settings is not None:
+                    check_message_options(target.name, target.settings, packed)
         content_bytes = len(value or b"") + len(key or b"")
         if route_headers:
             # Append the route's headers without decoding the message's own. Only the count in front changes.
@@ -234,7 +251,7 @@ class ExchangePublisher(BrokerService):
             )
             copies.append(copy)
             partition_count = len(target.partitions)
-            partition = 0 if partition_count == 1 else _partition(key, client, partition_count)
+            partition = 0 if partition_count == 1 else _partition(placed_by, client, partition_count)
             put = target.partitions[partition]
             put(copy)
         return copies[0] if len(copies) == 1 else total_stored(copies)
@@ -322,7 +339,7 @@ class ExchangePublisher(BrokerService):
 
 
 def _partition(key: bytes | None, client: str, count: int) -> int:
-    """Choose a partition by the key. Keyless messages of one client share a partition, and so stay in order."""
+    """Choose by the `partitioning_key`. A client's messages without one share a partition, and stay in order."""
     return crc32(client.encode()) % count if key is None else partition_for_key(key, count)
 
 

@@ -2,8 +2,8 @@
 
 Dead letters wait in the partition's replicated outbox. Their targets are committed before anything is sent, so a
 new leader sends the same batches even if the bindings have changed. A *target* is a queue or topic that the
-exchange routes to, and is identified by the Raft group of its first partition. A *copy* is one dead letter, or one
-range of them, for one target.
+exchange routes to, and is identified by the Raft group of the partition that gets the record. A *copy* is one dead
+letter, or one range of them, for one target.
 
 The mover sends as an idempotent producer, with separate sequence numbers for each target.
 """
@@ -18,8 +18,9 @@ from typing import Any
 import trio
 from msgspec import Struct
 
+from cluster.catalogue.topics import Topic
 from cluster.model.dead_letter_counts import counts_header, cycle_queues, first_and_last_deaths
-from cluster.model.features import LEVEL_7
+from cluster.model.features import LEVEL_7, LEVEL_11
 from node.delivery.record_state import REASONS
 from node.partition.context import PartitionContext, TargetPartition
 from node.partition.counters import TrafficCounters
@@ -44,6 +45,8 @@ from node.state.routed_dead_letters import OutboxEntry, Route
 from plait.backoff import Backoff
 from plait.wire.batch import BatchBuilder, Record
 from plait.wire.errors import Overloaded, PlaitError, SequenceOutOfOrder, Unavailable
+from plait.wire.headers.delivery import GROUP
+from plait.wire.partitioning import partition_for_key
 from replication.runtime.promise import Promise
 
 BATCH_COPIES_MAX = 4_096
@@ -209,9 +212,17 @@ class ExchangeMover:
             queue, route.exchange, routing_keys(headers, route), [*headers, *deaths]
         )
         cycle = cycle_queues(counts)  # the queues to which the record must not return
-        targets = sorted(match.groups[0] for match in matches if match.name not in cycle)
+        targets = sorted(self._group_in(match, record) for match in matches if match.name not in cycle)
         is_cycle = bool(matches) and not targets
         return targets, is_cycle
+
+    def _group_in(self, target: Topic, record: Record) -> int:
+        """Choose a record's partition: that of its message group, or else the first, which keeps the order."""
+        message_group = next((value for name, value in record.headers if name == GROUP), None)
+        # An older leader sends only to first partitions.
+        if not message_group or target.kind != "queue" or self._context.features() < LEVEL_11:
+            return target.groups[0]
+        return target.groups[partition_for_key(message_group, len(target.groups))]
 
     async def _send(self, target: int, term: int) -> None:
         """Send a target its oldest batch, and commit how much it has stored, or that it no longer exists."""
@@ -223,7 +234,9 @@ class ExchangeMover:
         else:
             entries = batch.entries_for(target)
             name = await self._router.find_queue(target)
-            to = TargetPartition(name, partition=0, group=target)
+            topic = self._context.topic(name)
+            assert topic is not None, "`find_queue` has just found it"
+            to = TargetPartition(name, topic.groups.index(target), target)
             store = partial(self._store, to, term, sequence, batch.route, entries)
             total = sum(entry.records for entry in entries)
             stored = await self._store_what_fits(store, sequence, total)

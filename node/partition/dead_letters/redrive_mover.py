@@ -46,10 +46,9 @@ from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from node.state.redrive import NO_SUBSCRIPTION, TARGET_DELETED, RedriveSpec
 from node.structures.ranges import Range, extend
 from plait.wire.batch import Record, iterate_run
-from plait.wire.batch.priority import partitioning_key
 from plait.wire.errors import NotFound, Overloaded, PlaitError
 from plait.wire.headers.dead_letters import PREFIX, SUBSCRIPTION, read_deaths
-from plait.wire.partitioning import partition_for_key
+from plait.wire.partitioning import partition_for_key, partitioning_key
 from replication.runtime.promise import Promise
 from replication.storage.log import GroupLog
 
@@ -266,7 +265,7 @@ class RedriveMover:
         return "", reason
 
     def _partition_in(self, target: Topic, spec: RedriveSpec, letter: _DeadLetter) -> int:
-        """Choose a message's partition in `target`, normally by its key.
+        """Choose a message's partition in `target`, normally by its message group or key.
 
         A restored message keeps its partition number, because its producer may not have chosen that by key.
         """
@@ -275,9 +274,9 @@ class RedriveMover:
             groups = () if queue is None else queue.groups
             if len(groups) == len(target.groups) and self._origin.group in groups:
                 return groups.index(self._origin.group)
-        if letter.key is None:
-            return 0
-        return partition_for_key(letter.key, len(target.groups))
+        # A topic has no message groups, and needs each key in its own partition.
+        key = letter.key if target.kind == "topic" else partitioning_key(letter.key, letter.headers)
+        return 0 if key is None else partition_for_key(key, len(target.groups))
 
     def _would_be_dropped(self, target: Topic, spec: RedriveSpec, letter: _DeadLetter) -> bool:
         """Return whether a message is past its TTL, as in a restored queue, and `target` drops such messages."""
@@ -438,11 +437,12 @@ async def _read(cache: RecordCache, ranges: list[Range]) -> list[_DeadLetter]:
                 deaths = read_deaths(record.headers)
                 origins = [death.queue for death in deaths]
                 original = deaths[0].offset if deaths else -1
-                key = record.key if record.key is not None else partitioning_key(record.headers)
                 subscription = (dict(record.headers).get(SUBSCRIPTION) or b"").decode(errors="replace")
                 producer_id = cache.producer_id(record.offset)
                 letters.append(
-                    _DeadLetter(record.offset, origins, key, subscription, original, producer_id, record.headers)
+                    _DeadLetter(
+                        record.offset, origins, record.key, subscription, original, producer_id, record.headers
+                    )
                 )
             if first_uncached <= last:
                 await cache.load(first_uncached)

@@ -27,7 +27,7 @@ from node.delivery.subscription import SharedSubscription
 from node.state.commands.declaration import command
 from node.state.commands.interface import State
 from node.state.dead_letter_outbox import Outbox
-from node.state.dedup import DedupTable
+from node.state.dedup import NO_HOLD, DedupTable
 from node.state.forward_dedup import ForwardDedupTable
 from node.state.import_progress import ImportProgress
 from node.state.mirror import NOT_MIRRORED
@@ -193,6 +193,7 @@ def _decode(restore: Callable[[bytes], Steps[Importable]], snapshot: bytes, batc
     state.forward_dedup = ForwardDedupTable()
     state.redrive = Redrive()
     state.mirror = NOT_MIRRORED
+    state.resize_hold = NO_HOLD
     state.stream_marks.requests.clear()
     state.stream_groups.forget_requests()
     for shared in state.shared.values():
@@ -220,7 +221,7 @@ def _end_transactions(state: Importable) -> Steps[None]:
         ):
             yield
         yield
-    state.transactions = Transactions(state.is_queue, state.shared, state.dedup)
+    state.transactions = Transactions(state.is_queue, state.shared, state.dedup, state.compaction)
     # Keep only the aborted offsets, by loading a snapshot that has nothing else.
     no_open_transactions: list[Any] = []
     no_fences: list[Any] = []

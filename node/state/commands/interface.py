@@ -9,7 +9,7 @@ from node.delivery.discard_counts import DiscardCounts
 from node.delivery.subscription import SharedSubscription
 from node.state.compaction import CompactionState
 from node.state.dead_letter_outbox import Outbox
-from node.state.dedup import DedupTable
+from node.state.dedup import DedupTable, ResizeHold
 from node.state.mirror import MirrorState
 from node.state.producers import ProducerTable
 from node.state.queue_usage import QueueUsage
@@ -39,6 +39,8 @@ class State(Protocol):
     may_be_fair: bool
     outbox: Outbox
     dedup: DedupTable
+    dedup_claims: DedupTable
+    resize_hold: ResizeHold
     producers: ProducerTable
     redrive: Redrive
     usage: QueueUsage

@@ -89,6 +89,7 @@ def purge_step(
 @command(272, since=7)
 def forget_dedup_ids(state: State, _: int, log_time_ms: int) -> None:
     state.dedup.clear()
+    state.dedup_claims.clear()
 
 
 def _oldest_cost(costs: Costs, subscription: str, records: int, *_: Any) -> int:

@@ -60,6 +60,8 @@ def _shift(state: Shiftable, shift: TimeShift) -> None:
     state.log_time_ms = shift.of(state.log_time_ms)
     state.time_index.shift_times(shift.of)
     state.dedup.shift_times(shift.of)
+    state.dedup_claims.shift_times(shift.of)
+    state.resize_hold = state.resize_hold._replace(until_ms=shift.of(state.resize_hold.until_ms))
     state.usage.counted_ms = shift.of(state.usage.counted_ms)
     state.compaction.passes = [(until, shift.of(at_ms)) for until, at_ms in state.compaction.passes]
     for shared in state.shared.values():

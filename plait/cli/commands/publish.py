@@ -33,14 +33,11 @@ from plait.client.publishing.record_rules import RecordRules
 from plait.config import exit_codes
 from plait.config.paths import expand_home
 from plait.progress import Progress
-from plait.wire.headers.delivery import GROUP, ONCE, PRIORITY
 from plait.wire.plural import plural
 
 STANDARD_INPUT = "-"
 FLUSH_BYTES = 4 << 20
 """Input between two flushes. Bounds the lines whose outcome is unknown after a failure."""
-QUEUE_ONLY_HEADERS = ONCE | {PRIORITY, GROUP}
-"""The headers of the delivery options, which topics ignore. ONCE has those for delays, TTLs and deduplication."""
 FIELD_WARNINGS_MAX = 20
 """Maximum number of unknown NDJSON fields to warn about."""
 
@@ -102,8 +99,6 @@ def publish(
 
     async def work(client: Client) -> None:
         destination = await client._open_existing(target)
-        if isinstance(destination, Topic):
-            _warn_of_delivery_options(target, [name for name, _ in headers])
         if descriptor is None:
             assert template is not None, "--ndjson requires --from"
             await _publish_one(destination, template, partition, options)
@@ -111,15 +106,6 @@ def publish(
             await _publish_file(destination, InputFile(descriptor, template, partition, batch_bytes), options)
 
     return with_client(options, work)
-
-
-def _warn_of_delivery_options(topic: str, header_names: list[str]) -> None:
-    ignored = [name.removeprefix("plait.") for name in header_names if name in QUEUE_ONLY_HEADERS]
-    if ignored:
-        exit_codes.print_error(
-            f"warning: topic {topic} and its subscriptions ignore {', '.join(ignored)}; "
-            "publish to a queue to use delivery options"
-        )
 
 
 def _usage_error(
@@ -164,9 +150,7 @@ async def _publish_one(
 async def _publish_file(destination: Queue | Topic, file: InputFile, options: Options) -> None:
     started = time.perf_counter()
     welcome = destination._connection.welcome  # the broker's handshake response
-    rules = RecordRules.from_settings(
-        destination.settings, welcome.limits if welcome else {}, destination.group_by_priority
-    )
+    rules = RecordRules.from_settings(destination.settings, welcome.limits if welcome else {})
     async with destination.producer(batch_bytes=file.batch_bytes) as producer:
         count = await FilePublisher(producer, rules, file).run()
     seconds = time.perf_counter() - started

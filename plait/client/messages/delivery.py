@@ -20,7 +20,7 @@ HEADER_CACHE_MAX = 1_024
 
 
 class DeliveryOptions(TypedDict, total=False):
-    """Per-message options. Only queues act on delay, expiry, priority, group and deduplication; topics warn."""
+    """Per-message options. A topic refuses a delay, expiry, priority or group with BadRequest."""
 
     delay_s: Duration
     """Delivery delay in seconds, counted from when the message is stored. 0 overrides the queue's delay."""
@@ -35,7 +35,7 @@ class DeliveryOptions(TypedDict, total=False):
     group: str
     """Message group. A group's messages are delivered one at a time, in publish order."""
     dedup_id: str
-    """Deduplication id. Only the first message with this id within the queue's `dedup_window_ms` is delivered."""
+    """Deduplication id. Only the first message with this id within `dedup_window_ms` is delivered."""
     correlation_id: str
     """An id that matches a reply to its request. The broker does not interpret it."""
     reply_to: str
@@ -68,6 +68,9 @@ def delivery_headers(options: DeliveryOptions) -> list[tuple[str, bytes]]:
             raise TypeError(f"{name} must be {expected}, got {value!r}")
         if isinstance(value, str):
             encode_text(value, name)
+    for name in ("group", "dedup_id"):
+        if options.get(name) == "":
+            raise BadRequest(f"{name} is empty; nothing was stored: pass a value, or None for no {name}.")
     delivery = Delivery(
         deliver_at_ms=_time_ms(options.get("deliver_at")),
         delay_ms=duration_ms("delay_s", options.get("delay_s")),

@@ -40,12 +40,13 @@ from plait.wire.batch import HEADER_BYTES, BatchBuilder, encode_batch
 from plait.wire.batch.builder import check_timestamp
 from plait.wire.batch.checks import HEADER_OVERHEAD_BYTES, check_header_count
 from plait.wire.batch.header import transactional
-from plait.wire.batch.priority import PreparedHeaders, PriorityBatchBuilder, partitioning_key
-from plait.wire.errors import NotFound, NotLeader, OutcomeUnknown, PlaitError, RecordTooLarge
+from plait.wire.batch.priority import PreparedHeaders, PriorityBatchBuilder
+from plait.wire.errors import BadRequest, NotFound, NotLeader, OutcomeUnknown, PlaitError, RecordTooLarge
+from plait.wire.headers.delivery import DEDUP
 from plait.wire.native.features import FEATURE_WAIT
 from plait.wire.native.requests.core import NewProducer, Publish
 from plait.wire.native.responses import Ok, ProducerCreated, Published, read_result
-from plait.wire.partitioning import partition_for_key
+from plait.wire.partitioning import partition_for_key, partitioning_key
 from plait.wire.plural import plural
 
 UNAVAILABLE_REFRESH_S = 5.0
@@ -58,7 +59,7 @@ deadline if the broker accepts 300 KB/s.
 """
 HEADER_RECORDS_MAX = 2_000
 """A queue batch with this many records accepts no more records with headers, because each may carry delivery
-options that are expensive for the broker.
+options that are expensive for the broker. A topic's batch accepts no more with a deduplication id.
 """
 RECORD_OVERHEAD_BYTES = 12
 """Estimated framing per record (lengths and deltas). The exact size is checked on encoding."""
@@ -285,13 +286,13 @@ class Accumulator:
         size_bytes = record_size(value, key, headers)
         self.check_size(size_bytes)
         size_bytes += RECORD_OVERHEAD_BYTES
-        routing_key = key if key is not None else self.partition_key(headers)
+        routing_key = partitioning_key(key, headers) if headers and self.partitions > 1 else key
         buffer = self._buffer_for(routing_key, partition)
         batch = buffer.open
         if batch is not None:
             is_full = batch.size_bytes + size_bytes > self.options.batch_bytes
-            if not is_full and headers and self.options.group_by_priority:  # a queue's record with headers
-                is_full = batch.count >= HEADER_RECORDS_MAX
+            if not is_full and headers and batch.count >= HEADER_RECORDS_MAX:
+                is_full = self.options.group_by_priority or DEDUP in dict(headers)
             if is_full:
                 self._close(buffer, batch)
                 self._pump(buffer)
@@ -318,12 +319,6 @@ class Accumulator:
                 break
             batch.size_bytes = size_bytes
             batch.values.append(records.popleft())
-
-    def partition_key(self, headers: Sequence[tuple[str, Buffer | None]]) -> bytes | None:
-        """Return the message group or deduplication id by which to partition a keyless queue record, if any."""
-        if headers and self.options.group_by_priority and self.partitions > 1:
-            return partitioning_key(headers)
-        return None
 
     def send_soon(self, batch: OpenBatch) -> None:
         """Mark an open batch as due, to be sent with the next write."""
@@ -500,7 +495,9 @@ class Accumulator:
 
     def _retry_valid_records(self, buffer: PartitionBuffer, batch: Batch, error: PlaitError) -> bool:
         """Fail the invalid records of a rejected batch, and return whether other records remain to be resent."""
-        rules = RecordRules.from_error(error, self.options.group_by_priority)
+        if isinstance(error, BadRequest) and error.partitions is not None:  # partitions have been added
+            self.partitions = max(self.partitions, error.partitions)
+        rules = RecordRules.from_error(error)
         if rules is None or batch.maybe_stored or self.options.transaction is not None:
             return False
         errors, valid = rules.split(batch.data)

@@ -12,7 +12,6 @@ from plait.client.messages.delivery import DeliveryOptions
 from plait.client.messages.types import Headers, encode_message
 from plait.client.messages.values import Text, Value
 from plait.client.publishing.accumulator import RECORD_OVERHEAD_BYTES, Accumulator
-from plait.client.publishing.ignored_options import IgnoredOptions
 from plait.client.runtime.event_loop import is_orderly
 from plait.wire.errors import PlaitError
 
@@ -30,8 +29,7 @@ class Producer:
     Leaving the block flushes. `send` only buffers, so a failed batch raises from the next `send` or `flush`.
     """
 
-    def __init__(self, accumulator: Accumulator, ignored: IgnoredOptions | None = None) -> None:
-        self._ignored = ignored or IgnoredOptions(accumulator.name, is_topic=False)
+    def __init__(self, accumulator: Accumulator) -> None:
         self._accumulator = accumulator
         self._batch_bytes = accumulator.options.batch_bytes
         self._error: PlaitError | None = None
@@ -72,8 +70,6 @@ class Producer:
                 return
         self._raise_error()
         data, key, pairs = encode_message(value, key, headers, delivery)
-        if delivery:
-            self._ignored.check(delivery)
         accumulator = self._accumulator
         if isinstance(partition, int) and partition >= accumulator.partitions:
             await accumulator.refresh_partitions()

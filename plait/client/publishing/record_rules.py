@@ -22,21 +22,23 @@ class RecordRules:
     max_record_bytes: int | None = None
     needs_key: bool = False
     has_delivery_options: bool = False
+    refusal: BadRequest | None = None
+    """An error of the broker that names the records at fault."""
 
     @classmethod
-    def from_settings(cls, settings: Mapping[str, Any], limits: Mapping[str, Any], is_queue: bool) -> RecordRules:
+    def from_settings(cls, settings: Mapping[str, Any], limits: Mapping[str, Any]) -> RecordRules:
         """Return the rules of a queue or topic with these settings, on a broker with these limits."""
         sizes = [size for each in (settings, limits) if (size := each.get("max_record_bytes")) is not None]
-        return cls(min(sizes, default=None), "compact" in settings.get("cleanup", ""), is_queue)
+        return cls(min(sizes, default=None), "compact" in settings.get("cleanup", ""), has_delivery_options=True)
 
     @classmethod
-    def from_error(cls, error: PlaitError, is_queue: bool) -> RecordRules | None:
+    def from_error(cls, error: PlaitError) -> RecordRules | None:
         """Return the rules that a rejected batch may have broken, or None if no single record caused the error."""
         if isinstance(error, RecordTooLarge):
-            return cls(error.limit_bytes, has_delivery_options=is_queue)
+            return cls(error.limit_bytes, has_delivery_options=True)
         if isinstance(error, BatchInvalid) and NO_KEY in error.message:
             return cls(needs_key=True)
-        return cls(has_delivery_options=True) if is_queue and isinstance(error, BadRequest) else None
+        return cls(has_delivery_options=True, refusal=error) if isinstance(error, BadRequest) else None
 
     def check(self, value: Buffer | None, key: Buffer | None, headers: Sequence[tuple[str, Any]]) -> None:
         """Raise RecordTooLarge, BatchInvalid or BadRequest if the broker would reject the record."""
@@ -56,7 +58,11 @@ class RecordRules:
         header = read_header(batch)
         errors: dict[int, PlaitError] = {}
         valid = BatchBuilder(header.base_timestamp_ms, header.compression)
+        if self.refusal is not None:
+            errors = dict.fromkeys(self.refusal.indexes or (), self.refusal)
         for index, record in enumerate(iterate(batch)):
+            if index in errors:
+                continue
             try:
                 self.check(record.value, record.key, record.headers)
             except PlaitError as error:

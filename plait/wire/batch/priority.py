@@ -44,20 +44,6 @@ def sort_priority(headers: Iterable[tuple[str, Buffer | None]]) -> int | None:
     return max(0, rank)
 
 
-def partitioning_key(headers: Iterable[tuple[str, Buffer | None]]) -> bytes | None:
-    """Return the partitioning key of a keyless queue message: its group, else its deduplication id, else None.
-
-    Message groups and deduplication both work only within a partition.
-    """
-    dedup = None
-    for name, content in headers:
-        if name == GROUP:
-            return bytes(content or b"")
-        if name == DEDUP and dedup is None:
-            dedup = bytes(content or b"")
-    return dedup
-
-
 class PriorityBatchBuilder:
     """Buffers records and passes them to a BatchBuilder in priority order."""
 

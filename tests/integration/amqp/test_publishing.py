@@ -32,7 +32,7 @@ def test_all_properties_are_preserved(channel):
 
 
 def test_messages_cross_protocols(broker, channel):
-    channel.queue_declare("q", durable=True)
+    channel.queue_declare("q", durable=True, arguments={"x-max-priority": 5})
     with broker.native() as client:
         queue = client.queue("q", create=False)
         queue.publish({"a": 1}, key="k", headers={"h": "v"}, priority=3)

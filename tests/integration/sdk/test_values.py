@@ -2,7 +2,6 @@
 
 import subprocess
 import sys
-import warnings
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
@@ -203,45 +202,18 @@ def test_declaring_compares_only_the_settings_named(client):
         client.topic("events", partitions=1)
 
 
-async def test_topic_warns_once_per_ignored_option(plait_broker):
-    async with plait_broker.connect() as client:
-        topic, queue = await client.topic("events"), await client.queue("orders")
-        with warnings.catch_warnings(record=True) as caught:
-            warnings.simplefilter("always", UserWarning)
-            await queue.publish("", delay_s=60)
-            await topic.publish({}, reply_to="a", priority=0, delay_s=None)
-            await topic.publish("", delay_s=60)
-            await topic.publish("", delay_s=60)
-            await topic.publish_many([plait.Message("", priority=1)])
-            async with topic.producer() as producer:
-                await producer.send("", group="a")
-            async with client.transaction("one") as transaction:
-                await transaction.publish(topic, "", ttl_s=0)
-        assert [each.filename for each in caught] == [__file__] * 4
-        assert "ignore delay_s" in str(caught[0].message)
-        async with topic.subscribe("billing", shared=True) as consumer:  # neither delayed, reordered nor expired
-            assert [(await anext(consumer)).offset for _ in range(6)] == list(range(6))
-
-
-def test_blocking_client_warns_at_the_calling_line_and_copies_values(client):
+def test_blocking_producer_copies_values(client):
     topic, value = client.topic("events"), {"number": 1}
-    with warnings.catch_warnings(record=True) as caught:
-        warnings.simplefilter("always", UserWarning)
-        topic.publish(value, delay_s=60)
-        topic.publish_many([plait.Message(value, priority=1)])
-        with client.transaction("one") as transaction:
-            transaction.publish(topic, value, ttl_s=1)
-        with topic.producer() as producer:
-            producer.send(value, group="a")
-            value["number"] = 2
-    assert [each.filename for each in caught] == [__file__] * 4
-    assert [each.json() for each in topic.read(to_end=True)] == [{"number": 1}] * 4
+    with topic.producer() as producer:
+        producer.send(value)
+        value["number"] = 2
+    assert [each.json() for each in topic.read(to_end=True)] == [{"number": 1}]
 
 
-def test_cli_warns_that_a_topic_ignores_a_delay(client, plait_broker):
+def test_cli_fails_if_a_topic_cannot_delay(client, plait_broker):
     client.topic("events")
     where = ["--server", plait_broker.address, "--namespace", plait_broker.namespace]
     command = [sys.executable, "-m", "plait", "publish", "events", "one", "--delay", "1m", *where]
     finished = subprocess.run(command, capture_output=True, text=True)
-    assert finished.returncode == 0, finished.stderr
-    assert "topic events and its subscriptions ignore delay" in finished.stderr
+    assert finished.returncode == 1, finished.stderr
+    assert "is a topic, which cannot honour plait.delay" in finished.stderr

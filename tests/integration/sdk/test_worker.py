@@ -194,7 +194,7 @@ async def test_subscription_keeps_dead_letters(client, exists):
             raise OSError("bank is down")
 
     app.subscription("orders", "audit")(lambda value: calls.append("audit"))
-    await orders.publish(Job(1), key=b"k", headers={"plait.ttl": b"soon", "plait.reply-to": b"no such queue"})
+    await orders.publish(Job(1), key=b"k", headers={"plait.reply-to": b"no such queue"})
     async with serving(app, client):
         message = await dead_letter(client, "orders.payment.dead")
         assert (message.key, message.dead_letter_error) == (b"k", "OSError: bank is down")

@@ -100,7 +100,7 @@ async def test_term_change_during_validation_requires_a_retry(tmp_path: Path) ->
             publish = Publish(batch, read_header(batch), "c")
             looked: Promise[list[OptionRun]] = Promise()
             looked.resolve([])
-            node.replicas._on_validated(group, term - meanwhile, publish, looked)
+            node.replicas._on_validated(group, partition, term - meanwhile, publish, looked)
             if meanwhile:
                 assert isinstance(publish.promise.error, NotLeader)
             else:

@@ -415,24 +415,6 @@ async def test_a_subscription_outlives_its_leader_and_is_served_through_any_node
         brokers.kill_all()
 
 
-async def test_invalid_delivery_options_do_not_block_later_dead_letters(plait_broker: PlaitBroker) -> None:
-    async with plait_broker.connect() as client:
-        dead = await client.queue("dead")
-        topic = await client.topic("events")
-        nonsense = {"plait.priority": b"high", "plait.group": b"\xff", "mine": b"1"}
-        await topic.publish(b"one", headers=nonsense)  # topics do not validate delivery options
-        await topic.publish(b"two", priority=3)
-        async with topic.subscribe("strict", shared=True, dead_letter="dead") as consumer:
-            for _ in range(2):
-                await (await anext(consumer)).reject()
-        async with dead.consume() as letters:
-            with anyio.fail_after(20):
-                found = [await anext(letters) for _ in range(2)]
-        one, two = sorted(found, key=lambda message: message.offset)
-        assert (one.value, one.headers["mine"]) == (b"one", b"1")
-        assert (two.value, two.delivery.priority) == (b"two", 3)
-
-
 async def test_non_durable_subscription_deleted_just_before_attach_is_recreated(
     plait_broker: PlaitBroker, monkeypatch: pytest.MonkeyPatch
 ) -> None:

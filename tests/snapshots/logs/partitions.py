@@ -5,14 +5,15 @@ from __future__ import annotations
 from collections.abc import Generator, Iterator
 from inspect import Parameter, signature
 
-from cluster.model.features import LEVEL_5, LEVEL_6, LEVEL_7, LEVEL_8, LEVEL_9
+from cluster.model.features import LEVEL_5, LEVEL_6, LEVEL_7, LEVEL_8, LEVEL_9, LEVEL_11
 from cluster.transactions.serials import epoch_of, serial_of
 from node.delivery.record_state import LEASED, RETURNED, Blame
 from node.partition.entry_levels import entry_level
 from node.records import entries
-from node.state.commands import imports, lease_expiry, leases, queues, time_shift, transactions
+from node.state.commands import imports, lease_expiry, leases, placement, queues, time_shift, transactions
 from node.state.commands.declaration import DECLARATIONS
 from node.state.commands.redis import stream_groups
+from node.state.dedup import KNOWN_DUPLICATE
 from node.state.forward_dedup import incarnation_of
 from node.state.machine import PartitionState
 from plait.wire.batch.builder import BatchBuilder
@@ -114,6 +115,8 @@ class PartitionLog(LogGenerator):
             builder.append(b"x" * self.number(0, 20), timestamp_ms=self.now_ms - self.number(0, 50))
         offset = self.state.next_offset
         flags = self.pick(0, entries.KEEPS_SENDERS, entries.KEEPS_SENDERS | entries.KEEPS_PRODUCERS)
+        if any(not self.state.is_queue or (attrs.dedup and not attrs.dedup_until_ms) for attrs in attributes):
+            flags |= entries.DEDUPLICATES_ANYWHERE
         forward_id = self.request() if self.chance(0.3) else (0, 0)
         batch = transactional(builder.build()) if in_transaction else builder.build()
         parts = assigned(batch, offset, 0)
@@ -137,6 +140,21 @@ class PartitionLog(LogGenerator):
     def publish_merged(self):
         producers = [entries.PRODUCER.pack(self.number(1, 12), 0, self.number(0, 9)) for _ in range(2)]
         return self.batch(2, producers=b"".join(producers))
+
+    @step(2)
+    def place(self):
+        dedup_ids = [f"id-{self.number(1, 12)}" for _ in range(self.number(1, 3))]
+        partitions = self.number(2, 4)
+        return self.pick(
+            placement.claim_dedup_ids(dedup_ids, self.number(0, 1), partitions, self.pick(50, 5_000), False),
+            placement.find_dedup_ids(dedup_ids),
+            placement.hold_for_resize(partitions, self.pick(100, 60_000)),
+            placement.release_resize_hold(self.state.resize_hold.partitions),
+        )
+
+    def dedup_until_ms(self) -> int:
+        is_known_duplicate = self.level >= LEVEL_11 and self.chance(0.1)
+        return KNOWN_DUPLICATE if is_known_duplicate else self.now_ms + self.pick(50, 5_000)
 
     # Leases
 

@@ -34,7 +34,7 @@ class QueueLog(PartitionLog):
                     priority=self.pick(0, 0, 3, 200),
                     group=self.pick("", "", "red", "blue"),
                     dedup=dedup,
-                    dedup_until_ms=now_ms + self.pick(50, 5_000) if dedup else 0,
+                    dedup_until_ms=self.dedup_until_ms() if dedup else 0,
                     message_id=self.pick("", "message") if dedup else "",
                     size_bytes=self.pick(0, 0, 10, 20),
                 )

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from msgspec import msgpack
 
-from cluster.model.features import LEVEL_9
+from cluster.model.features import LEVEL_9, LEVEL_11
+from node.delivery.attributes import RecordAttributes
 from node.delivery.record_state import DeliveryRules
 from node.records.redis.stream_ids import Stamp, Trim, implicit_id
 from node.state.commands import dead_letters, mirrors, redrive, retention, subscriptions
@@ -30,6 +31,15 @@ def id_at(offset: int) -> int:
 class TopicLog(PartitionLog):
     def opening(self):
         return self.subscribe()
+
+    def attributes(self, count: int) -> list[RecordAttributes]:
+        if self.level < LEVEL_11 or self.chance(0.6):
+            return []
+        return [
+            RecordAttributes(index, index, dedup=f"id-{self.number(1, 12)}", dedup_until_ms=self.dedup_until_ms())
+            for index in range(count)
+            if self.chance()
+        ]
 
     def rules(self) -> list[object]:
         rules = DeliveryRules(
@@ -159,7 +169,7 @@ class TopicLog(PartitionLog):
             trims=self.pick([], [], [(count, Trim(self.number(3, 30)))]),
             tokens=self.pick([], [(self.pick(*READERS), b"%d" % self.number(1, 5), first_id)]),
         )
-        return self.batch(count, stamp=stamp.encode())
+        return self.batch(count, attributes=self.attributes(count), stamp=stamp.encode())
 
     @step(4)
     def change_stream(self):

@@ -57,11 +57,13 @@ class Client:
         self._sequence += 1
         return f"{self.name} {self._sequence} {text}".encode()
 
-    def route(self, queues: list[str], value: bytes, headers: Headers, flow: FlowControl | None) -> Promise[int]:
+    def route(
+        self, queues: list[str], value: bytes, headers: Headers, flow: FlowControl | None, key: bytes | None = None
+    ) -> Promise[int]:
         publisher = self.broker.exchange_publisher
         topics = [topic for topic in map(self._catalogue.topic, queues) if topic is not None]
         plan = publisher.plan(Destinations(topics), "exchange", "")
-        return publisher.publish(plan, value, None, headers, self.name, flow)
+        return publisher.publish(plan, value, key, headers, self.name, flow)
 
     async def think(self) -> None:
         await trio.sleep(self.random.expovariate(1_000 / self.life.world.plan.shape.think_ms))
@@ -81,6 +83,8 @@ class Workload:
         self.reached = world.events.reached
         self.healed = world.healed
         self.logs: dict[str, PartitionLog] = {}
+        self.partition_logs: dict[str, PartitionLog] = {}
+        """By "name/number", for what a workload creates itself with several partitions."""
         self.cluster_settings: dict[str, Any] = {}
         self.settings: dict[str, dict[str, Any]] = {}
 

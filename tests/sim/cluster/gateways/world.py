@@ -31,6 +31,7 @@ from tests.sim.cluster.gateways.logins import Logins
 from tests.sim.cluster.gateways.mirrors import Mirrors
 from tests.sim.cluster.gateways.passwords import Passwords
 from tests.sim.cluster.gateways.pending_starts import PendingStarts
+from tests.sim.cluster.gateways.placement import Placement
 from tests.sim.cluster.gateways.policies import Policies
 from tests.sim.cluster.gateways.priority_upgrade import PriorityUpgrade
 from tests.sim.cluster.gateways.publishing import Fanout, MergedPublishes, OrderedBatches, WideFanout
@@ -72,6 +73,7 @@ WORKLOADS = {
     "dead letter targets": DeadLetterTargets,
     "mirrors": Mirrors,
     "scheduled moves": ScheduledMoves,
+    "placement": Placement,
 }
 
 
@@ -143,7 +145,8 @@ class _Checker(ReplicaChecker):
         """Return False, so that the checkers of the SDK's workloads do not get the entry."""
         if super().applied_entry(entry) and isinstance(replica := LIFE.get().replicas.get(self.group), Partition):
             check_time(LIFE.get(), replica.name, entry)
-            if (log := self._load.logs.get(replica.topic.name)) is not None:  # a workload may create others
+            log = self._load.logs.get(replica.topic.name) or self._load.partition_logs.get(replica.name)
+            if log is not None:  # a workload may create others
                 log.apply(entry)
         return False
 

@@ -127,4 +127,4 @@ def test_kind_must_be_topic_or_queue():
 def test_every_setting_from_level_9_on_is_omitted_at_its_default(kind):
     settings = s.settings_from(kind, {})
     older = {setting.name for setting in fields(settings) if setting.metadata["since"] < LEVEL_9}
-    assert s.without_newest_defaults(s.settings_to_mapping(settings)).keys() == older
+    assert s.without_newest_defaults(s.settings_to_mapping(settings)).keys() == older - s.LATER_FOR_TOPICS.keys()

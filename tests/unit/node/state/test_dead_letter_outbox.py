@@ -27,6 +27,7 @@ from node.state.dead_letter_outbox import (
     OUTBOX_PRODUCERS,
     DeadLetterSource,
     Outbox,
+    kept_headers,
     pack_dead_letters,
     producer_of,
 )
@@ -386,3 +387,12 @@ def test_cancel_removes_unsent_records_newest_first() -> None:
     assert (outbox.records, outbox.head()[:2]) == (MOVE_RECORDS, (0, MOVE_RECORDS - 1))
     assert outbox.cancel(99_999, head=True) == [(0, MOVE_RECORDS - 1)]
     assert (outbox.records, bool(outbox)) == (0, False)
+
+
+def test_invalid_delivery_options_of_an_old_topic_record_do_not_block_its_move() -> None:
+    builder = BatchBuilder()
+    builder.append(
+        b"x", headers=[("plait.priority", b"high"), ("plait.group", b"\xff"), ("mine", b"1")], timestamp_ms=1
+    )
+    (record,) = iterate(builder.build())
+    assert kept_headers(record) == [("mine", b"1")]
