@@ -86,6 +86,7 @@ def _store(channel: Channel, publish: Publish, message: Incoming, flow: FlowCont
         client,
         more_keys=message.more_keys,
         flow=flow,
+        is_translated=True,
     )
 
 

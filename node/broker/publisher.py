@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 
 from cluster.auth.producer_ids import bind_producer_id
@@ -13,6 +13,7 @@ from node.broker.service import BrokerContext, BrokerService, spawned
 from node.partition.context import TargetPartition
 from node.partition.mailbox import Published
 from node.partition.publish import PUBLISH_WAIT_MS
+from node.records.origins import Origin
 from node.records.validation import BatchValidator, batch_limits, check_batch, valid_timestamps
 from node.routing.ordered_publisher import OrderedPublisher
 from node.routing.partitioner import Partitioner
@@ -27,6 +28,8 @@ from replication.runtime.promise import Promise, rejected
 
 REDRIVE_WAIT_MS = 200
 """How long a batch moved out of a dead-letter queue waits on backpressure. Short, so other targets can proceed."""
+
+CheckOrigins = Callable[[Iterable[Origin]], None]
 
 
 class Publisher(BrokerService):
@@ -58,6 +61,7 @@ class Publisher(BrokerService):
         wait_ms: int = -1,
         flow: FlowControl | None = None,
         is_alone: bool = False,
+        check_origins: CheckOrigins | None = None,
     ) -> Promise[Published]:
         """Store a record batch, and resolve once a majority has synced it.
 
@@ -66,9 +70,10 @@ class Publisher(BrokerService):
         - `wait_ms`: how long the batch may wait under backpressure. -1 selects the maximum, PUBLISH_WAIT_MS.
         - `flow`: if given, this node resends a refused batch, and the client's later batches wait for it.
         - `is_alone`: the client's earlier publishes have completed, so this one may be merged with others'.
+        - `check_origins`: raises to refuse what the records' headers say about where they came from.
         """
         wait_ms = min(wait_ms, PUBLISH_WAIT_MS) if wait_ms >= 0 else PUBLISH_WAIT_MS
-        request = partial(self._publish, name, partition, batch, client, wait_ms, flow, is_alone)
+        request = partial(self._publish, name, partition, batch, client, wait_ms, flow, is_alone, check_origins)
         return self._resolver.retry_if_stale(request)
 
     @spawned("originals")
@@ -111,6 +116,7 @@ class Publisher(BrokerService):
         wait_ms: int,
         flow: FlowControl | None,
         is_alone: bool,
+        check_origins: CheckOrigins | None,
     ) -> Promise[Published]:
         try:
             topic = self._resolver.find(name)
@@ -129,13 +135,25 @@ class Publisher(BrokerService):
         # A record for a compacted topic can both lack a key and have an invalid timestamp. Kafka reports the key
         # first. So `needs_keys` makes the timestamp check skip records without a key, which the leader refuses.
         needs_keys = timestamps is not None and is_compacted(topic.settings)
-        check = partial(check_batch, batch, header, limits, features, timestamps=timestamps, needs_keys=needs_keys)
+        origins: dict[Origin, None] | None = None if check_origins is None else {}
+        check = partial(
+            check_batch,
+            batch,
+            header,
+            limits,
+            features,
+            timestamps=timestamps,
+            needs_keys=needs_keys,
+            origins=origins,
+        )
         checked: Promise[Buffer] = self._validator.validate(client, len(batch), header.count, check)
         if flow is not None and isinstance(checked.error, Overloaded):
             # The validator's queue is full. Pause the connection, and queue the batch anyway by passing size 0.
             overload = checked.error
             checked = self._validator.validate(client, 0, header.count, check)
             flow.on_wait(overload, checked)
+        if check_origins is not None and origins is not None:
+            checked = checked.map(partial(_with_allowed_origins, check_origins, origins))
         if checked.error is not None:
             return rejected(checked.error)
         if checked.done:
@@ -213,3 +231,8 @@ def publish_dead_letters(
     is_redrive = expected_group is not None
     wait_ms = REDRIVE_WAIT_MS if is_redrive else PUBLISH_WAIT_MS
     return forwarder.publish(target_group, f"{name}/{partition}", batch, read_header(batch), client, wait_ms)
+
+
+def _with_allowed_origins(check_origins: CheckOrigins, origins: Iterable[Origin], batch: Buffer) -> Buffer:
+    check_origins(origins)
+    return batch

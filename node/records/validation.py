@@ -20,6 +20,7 @@ from msgspec import Struct
 from cluster.model.features import LEVEL_6, LEVEL_7
 from cluster.model.topic_settings import Settings, record_limit_bytes
 from node.records.decompress import DECODED_BYTES_MAX, decode_in_thread, decode_inline
+from node.records.origins import Origin, origins_in_batch
 from plait.wire.batch import (
     HEADER_BYTES,
     BatchHeader,
@@ -99,13 +100,15 @@ def check_batch(
     max_decoded_bytes: int,
     timestamps: range | None = None,
     needs_keys: bool = False,
+    origins: dict[Origin, None] | None = None,
 ) -> Buffer | None:
     """Check that every record of a published batch can be delivered. Run this through `BatchValidator.validate`.
 
     Returns the batch to store: a corrected copy if the header's highest timestamp is wrong, because searches by
     time rely on it. Returns None if the check is too slow for the event loop, and must be repeated in a thread.
     `features` is the cluster's feature level. `needs_keys` does not check the keys: it only skips the timestamps
-    of records without one. Raises BatchInvalid or RecordTooLarge.
+    of records without one. `origins` is an ordered set, which gets those that the records claim. Raises
+    BatchInvalid or RecordTooLarge.
     """
     max_bytes = (
         DECODED_BYTES_MAX if features >= LEVEL_7 else _limit_before_level_7(batch, header, limits, features)
@@ -124,6 +127,8 @@ def check_batch(
             if is_on_event_loop and header.count > INLINE_PARSE_RECORDS:
                 return None
             _check_timestamps(checked_records(body, section), timestamps, first, needs_keys)
+        if origins is not None:
+            origins.update(dict.fromkeys(origins_in_batch(body, section.count)))
         first += section.count
     return batch if highest_ms == header.max_timestamp_ms else with_max_timestamp(batch, highest_ms)
 

@@ -13,6 +13,7 @@ from typing import Any
 import msgspec
 from msgspec import Struct
 
+from plait.mapping.sqs import MESSAGE_ID, SENDER
 from plait.wire.amqp.properties import decode_properties, with_headers
 from plait.wire.amqp.tables import MALFORMED, Table, Timestamp, decode_table
 from plait.wire.batch import packed_headers
@@ -28,6 +29,8 @@ _OPTIONS = delivery.ONCE | {delivery.GROUP, delivery.PRIORITY}
 A publisher may set them despite their reserved prefix.
 """
 RESERVED_PREFIXES = ("plait.", "amqp.")
+_SET_BY_SQS = (SENDER, MESSAGE_ID)
+"""SQS consumers trust these headers, so an application header of such a name reaches only AMQP consumers."""
 
 
 class InvalidProperties(Exception):
@@ -86,7 +89,7 @@ def translate_properties(encoded: bytes) -> Incoming:
     headers: dict[str, bytes | None] = {
         name: header_bytes(value)
         for name, value in table.items()
-        if name in _OPTIONS or not name.startswith(RESERVED_PREFIXES)
+        if name in _OPTIONS or not (name.startswith(RESERVED_PREFIXES) or name in _SET_BY_SQS)
     }
     for name, header in AMQP_TEXT_PROPERTIES.items():
         if name in properties:

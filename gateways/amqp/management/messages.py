@@ -82,7 +82,13 @@ async def publish(call: Call, vhost: str, exchange: str) -> Json:
         node_broker = call.around.broker
         check_user(message.user_id, call.user, node_broker)
     routed = scope.broker.exchanges.publish(
-        real_name(exchange), request.routing_key, body, message.headers, scope.client, more_keys=message.more_keys
+        real_name(exchange),
+        request.routing_key,
+        body,
+        message.headers,
+        scope.client,
+        more_keys=message.more_keys,
+        is_translated=True,
     )
     try:
         return {"routed": await routed.wait() > 0}

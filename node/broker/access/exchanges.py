@@ -17,6 +17,7 @@ from msgspec.structs import asdict, replace
 from cluster.exchanges.table import ALTERNATE_ARGUMENTS, DEFAULT_EXCHANGE
 from node.broker.access.guard import Guard
 from node.broker.access.meter import Meter, MeteredService, message_bytes
+from node.broker.access.origins import require_origins
 from node.broker.audit import AuditedRequest
 from node.broker.auth.rights import Right
 from node.broker.exchanges.admin import BindingInfo, ExchangeInfo, ListedExchange
@@ -25,6 +26,7 @@ from node.broker.exchanges.routing import existing, find_destinations, find_exch
 from node.broker.exchanges.temporary_queues import node_of_queue
 from node.broker.exchanges.traffic import ExchangeCounts
 from node.broker.facade import Broker
+from node.records.origins import origins_in
 from node.routing.publish_forwarder import FlowControl
 from plait.wire.batch import read_headers
 from plait.wire.batch.builder import Headers
@@ -155,6 +157,7 @@ class SessionExchanges(MeteredService):
         key: bytes | None = None,
         more_keys: Sequence[str] = (),
         flow: FlowControl | None = None,
+        is_translated: bool = False,
     ) -> Promise[int]:
         """Route a message. Resolve to the number of copies once all are committed, or to 0 if it is unroutable.
 
@@ -162,6 +165,7 @@ class SessionExchanges(MeteredService):
         - Messages of one `client` keep their order, and are stored even if it disconnects.
         - `key` is the message's own key, as in Kafka. `more_keys` are more routing keys (CC and BCC).
         - With `flow`, each copy waits for its own destination through any overload or failover.
+        - `is_translated` says that a gateway has made the headers, and has checked who they name as the sender.
 
         Never raises. If nothing was stored, it rejects with NotFound for a missing exchange, PermissionDenied
         (also for an internal exchange), RecordTooLarge, BadRequest or BatchInvalid. If only some copies were
@@ -169,6 +173,8 @@ class SessionExchanges(MeteredService):
         """
         publisher = self._broker.exchange_publisher
         try:
+            if not is_translated and self._guard.user:
+                self._require_origins(exchange, headers)
             plan = self._plans.get((exchange, routing_key))
             if plan is None or more_keys or self._plans_version != self._catalogue.version:
                 plan = self._plan(exchange, routing_key, more_keys, headers)
@@ -187,6 +193,12 @@ class SessionExchanges(MeteredService):
         # Route the message again once this node's catalogue has caught up.
         retry = partial(self._publish_now, exchange, routing_key, value, headers, client, key, more_keys, flow)
         return publisher.when_current(client, len(value or b"") + len(headers), retry, flow)
+
+    def _require_origins(self, exchange: str, headers: Headers | bytes) -> None:
+        pairs = read_headers(headers) if isinstance(headers, bytes) else headers
+        # Routing replaces the header that names the exchange.
+        origins = (origin for origin in origins_in(pairs) if origin.kind != "exchange")
+        require_origins(self._guard, self._key(exchange), origins)
 
     def is_known(self, exchange: str, routing_key: str = "") -> bool:
         """Return whether this node's catalogue has the exchange. If not, `publish` first lets it catch up."""

@@ -28,7 +28,7 @@ from contextlib import suppress
 from struct import Struct
 from typing import Any, NoReturn, TypeVar
 
-from cluster.auth.accounts import MONITORING
+from cluster.auth.accounts import IMPERSONATOR, MONITORING
 from cluster.auth.acls import CLUSTER
 from cluster.auth.patterns import EVERY_NAME, Rule
 from cluster.auth.principal import Principal
@@ -100,6 +100,10 @@ class Guard:
     @property
     def unrestricted(self) -> bool:
         return not self._control.enforced() or self._control.is_administrator(self.user)
+
+    @property
+    def impersonates(self) -> bool:
+        return self._control.has_tag(self.user, IMPERSONATOR)
 
     @property
     def monitors(self) -> bool:

@@ -19,6 +19,7 @@ from msgspec.structs import replace
 from node.broker.access.guard import Guard
 from node.broker.access.lease_holders import LeaseHolders
 from node.broker.access.meter import Meter, MeteredService
+from node.broker.access.origins import require_origins
 from node.broker.consume.attachment import Attachment
 from node.broker.consume.consumers import ConsumerOptions
 from node.broker.consume.receive_types import ReceivedRecords, ReceiveOptions
@@ -56,6 +57,8 @@ class SessionPublisher(MeteredService):
     ) -> Promise[Published]:
         key = self._guard.publish_key(name, batch)
         publish = self._broker.publisher.publish
+        if self._guard.user:  # without a login, nothing says who a sender is
+            publish = partial(publish, check_origins=partial(require_origins, self._guard, key))
         if not self._meter.limits:  # no quota applies
             return publish(key, partition, batch, client, wait_ms, flow, is_alone)
         store = partial(publish, key, partition, batch, client, wait_ms, flow, is_alone)
