@@ -309,7 +309,11 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True):
         str, Meta(description="File with the cluster secret, read at startup", extra={"shape": "FILE"})
     ] = ""
     previous_cluster_secret_file: Annotated[
-        str, Meta(description="File with the old cluster secret, valid during a rotation", extra={"shape": "FILE"})
+        str,
+        Meta(
+            description="File with the old cluster secret, valid during a rotation, or `none` if there was none",
+            extra={"shape": "FILE"},
+        ),
     ] = ""
     tls_cert: Annotated[
         str,

@@ -165,6 +165,10 @@ NO_CLIENT: dict[str, list[str]] = {
         "rpc NoteRegistrationRpc",
     ],
     "Below its level, a lag is the distance to the end. See test_counts.py.": ["rpc CountUnreadRpc"],
+    "Below its level, a node makes no claims. See test_access_upgrade.py.": [
+        "catalogue ClaimGroup",
+        "catalogue ReleaseGroups",
+    ],
     "Only 0.5.0 sends it.": [
         "rpc BeginWithParticipantsRpc",
     ],

@@ -145,6 +145,7 @@ def test_restore_runbook(tmp_path, cli, old_nodes, new_nodes):
     assert "verified" in cli("restore", "--check", tmp_path / "copy")
     with running_nodes(tmp_path / "new", new_nodes) as cluster:
         cli("restore", tmp_path / "copy", server=cluster)
+        cli("restore", "--resume-expiry", server=cluster)
         for node in cluster.nodes:
             node.kill()
             node.launch()

@@ -330,6 +330,8 @@ def _with_depth(shape: Shape, layer: str, seed: int) -> Shape:
         return replace(shape, workload=FAIRNESS)
     if layer == "gateways" and seed % 47 == 46:
         return replace(shape, workload="mirrors")
+    if layer == "gateways" and seed % 53 == 52:
+        return replace(shape, workload="placement")
     if layer == "gateways" and seed > 100 and seed % 10 == 1:
         return replace(shape, workload="wide fanout" if seed % 20 == 1 else "temporary queues")
     if layer == "gateways":
