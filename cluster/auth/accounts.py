@@ -116,6 +116,10 @@ class Accounts:
     def exists(self, name: str) -> bool:
         return self._users.get(name) is not None
 
+    def is_administrator(self, name: str) -> bool:
+        user = self._users.get(name)
+        return user is not None and ADMINISTRATOR in user.tags
+
     def password_hash(self, name: str, mechanism: str = MECHANISM) -> str:
         """Return "" if the user does not exist or has no password."""
         user = self._users.get(name)

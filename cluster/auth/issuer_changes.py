@@ -14,10 +14,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from cluster.auth.accounts import ADMINISTRATOR
 from cluster.auth.claims import SINGLE_VALUED
 from cluster.auth.issuers import Issuer
-from cluster.auth.users import Users
 from plait.wire.errors import BadRequest
 from plait.wire.plural import listing
 
@@ -97,14 +95,11 @@ def successors(issuer: Issuer, issuers: Iterable[Issuer]) -> list[str]:
     return same_provider[same_provider.index(issuer.name) + 1 :]
 
 
-def reach_warnings(issuer: Issuer, issuers: Iterable[Issuer], users: Users) -> list[str]:
-    """Name the administrators and other issuers' users that an issuer without mappings can select."""
+def reach_warnings(issuer: Issuer, issuers: Iterable[Issuer]) -> list[str]:
+    """Name the other issuers' users that an issuer without mappings can select."""
     if issuer.users:
         return []
     reached = []
-    administrators = [user.name for user in users.all() if ADMINISTRATOR in user.tags]
-    if administrators:
-        reached.append(f"an administrator ({_listed(administrators)})")
     for other in issuers:
         if other.name == issuer.name:
             continue

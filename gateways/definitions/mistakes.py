@@ -98,7 +98,7 @@ def _check_item(plan: Plan, place: Place, item: Item) -> Iterator[str]:
             yield from _check_password(plan, place)
         case IssuerEntry():
             issuers = catalogue.accounts.issuers.by_name
-            yield from reach_warnings(issuers[entry.name], issuers.values(), plan.after.tables.users)
+            yield from reach_warnings(issuers[entry.name], issuers.values())
             for user in issuers[entry.name].mappings().values():
                 if not catalogue.accounts.exists(user):
                     yield f"it maps to the user {user!r}, who does not exist"

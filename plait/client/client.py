@@ -23,7 +23,7 @@ from plait.client.network.environment import ClientEnvironment
 from plait.client.network.login import find_login
 from plait.client.network.metadata import look_up
 from plait.client.network.tasks import BackgroundTasks
-from plait.client.network.tls import FilePath, tls_context, with_tls
+from plait.client.network.tls import FilePath, default_scheme, tls_context, with_tls
 from plait.client.network.tokens import Token
 from plait.client.publishing.accumulator import Accumulator
 from plait.client.publishing.pool import AccumulatorPool
@@ -748,7 +748,7 @@ class connect:  # noqa: N801 - used like a function: `async with plait.connect(.
             """Check the arguments, and return a function that creates a connection with them."""
             target = parse_target(address)
             login = find_login(user, password, target.credentials, token)
-            context = tls_context(target.scheme, tls_ca, tls_cert, tls_key, ssl_context)
+            context = tls_context(default_scheme(target), tls_ca, tls_cert, tls_key, ssl_context)
             network = with_tls(environment or outside or ClientEnvironment(), context)
             own_rack = os.environ.get("PLAIT_RACK", "") if rack is None else rack
             return lambda: Connection(target.addresses, name or "", namespace, timeout_s, network, login, own_rack)

@@ -15,6 +15,7 @@ import secrets
 import stat
 from contextlib import suppress
 from dataclasses import replace
+from pathlib import Path
 
 import structlog
 
@@ -30,6 +31,8 @@ from replication.runtime.real import RealDisk
 
 SECRET_FILE = "cluster-secret"
 """The file in the data directory with the secret that the host has made."""
+LOGINS_FILE = "logins-required"
+"""Marks a data directory whose cluster has required logins, in case `plait recover` finds its catalogue lost."""
 NEEDS_SECRET = (
     "this cluster requires logins, so its nodes need a cluster secret, or anyone who reaches a peer port could "
     "act as an administrator: give every node the same --cluster-secret-file. To join a single node, use a copy "
@@ -66,12 +69,21 @@ def guard_open_node(settings: Settings, plan: StartupPlan, node: Node, is_first_
     has_logins = node.broker.auth.required
     if plan.is_secret_provisional:
         node.peers.settle_key(is_required=has_logins)
+    marker = Path(settings.data, LOGINS_FILE)
     if not has_logins:
+        if marker.exists():
+            raise SettingsError(
+                "this data directory required logins, but its cluster has no record of that, as after the loss of "
+                f"its catalogue: start with --admin-password-file, or delete {marker} to let everyone in"
+            )
         return
     _require_guard(plan)
     if not is_first_shard:
         return
     _make_private(settings.data)
+    if node.broker.auth.accounts.enabled:
+        with suppress(OSError):  # a full disk must not prevent the start
+            marker.touch()
     path = os.path.join(settings.data, SECRET_FILE)
     if plan.is_secret_provisional and not os.path.exists(path):
         hosts = set(node.metadata.catalogue.hosts_by_node().values())

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
+from functools import partial
 from typing import Any, Literal, NamedTuple, TypeVar
 
 import msgspec
@@ -44,6 +45,8 @@ In place of an outcome, None stands for something that is not counted, such as a
 KINDS = ("vhost", "policy", "exchange", "queue", "binding", "user", "permission")
 TASKS = 32
 """Queues that an import declares at a time."""
+_EVERY_KEY = (".*", "^.*", "^.*$", ".*$")
+"""The patterns with which a topic permission restricts nothing."""
 _INFORMATIONAL = ("cluster_name", "internal_cluster_id", "cluster_tags", "imported_definition_hash_value")
 _EMPTY_NAMESPACE = "-dry-run-"
 """Stands in for the virtual hosts that a dry run would create."""
@@ -130,7 +133,7 @@ class Importer:
             for user in definitions.users:
                 with self._attempt("user", None, user.name):
                     self._count("user", await self._user(user, definitions))
-            await self._import_all("permission", definitions.permissions, self._permission)
+            await self._import_all("permission", definitions.permissions, partial(self._permission, definitions))
         self._note_unsupported(definitions)
         if self._dry_run:
             self._report.preview = await self._admin.previews.of_changes(self._changes)
@@ -326,7 +329,16 @@ class Importer:
         stored_hash = import_hash(algorithm="", encoded=user.password_hash)
         return self._broker.access.catalogue.accounts.has_hash(old.name, stored_hash)
 
-    async def _permission(self, session: BrokerSession, given: file.Permission) -> Outcome:
+    async def _permission(
+        self, definitions: file.Definitions, session: BrokerSession, given: file.Permission
+    ) -> Outcome:
+        for narrower in definitions.topic_permissions:
+            is_same_holder = (narrower.get("user"), narrower.get("vhost")) == (given.user, given.vhost)
+            if is_same_holder and not all(narrower.get(right) in _EVERY_KEY for right in ("read", "write")):
+                raise BadRequest(
+                    f"it would allow the routing keys on exchange {narrower.get('exchange')} that a topic "
+                    "permission forbids; to accept that, remove the topic permission from the file"
+                )
         old = session.permissions.of(given.user, session.names.name)
         new = accounts.grant_of(session, session.names.name, given)
         held = Grant(old.namespace, old.read, old.write, old.configure) if old else None
@@ -334,7 +346,7 @@ class Importer:
 
     def _note_unsupported(self, definitions: file.Definitions) -> None:
         for permission in definitions.topic_permissions:
-            reason = f"the routing keys on exchange {permission.get('exchange')} are not restricted"
+            reason = f"the routing keys on exchange {permission.get('exchange')} cannot be restricted"
             self._note("topic permission", str(permission.get("vhost")), str(permission.get("user")), reason)
         for parameter in definitions.parameters:
             if parameter.component not in (file.OPERATOR_POLICY, file.VHOST_LIMITS):

@@ -141,8 +141,9 @@ class SessionTransactions(GuardedService):
             except NotFound:  # an unused id has no owner
                 pass
             else:
-                reuses_ended_id = is_begin and info.state in (STATES[COMMITTED], STATES[ABORTED])
-                if not reuses_ended_id:
+                has_ended = info.state in (STATES[COMMITTED], STATES[ABORTED])
+                takes_unowned_id = is_begin and has_ended and not info.user  # it was last used without a login
+                if not takes_unowned_id:
                     self._require(info)
             return await request().wait()
 

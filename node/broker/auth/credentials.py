@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from cluster.auth.accounts import Accounts
 from cluster.auth.claims import can_expand, shown_claim
+from cluster.auth.issuers import Issuer
 from cluster.auth.passwords import is_same_password
 from cluster.auth.principal import Principal
 from plait.wire.passwords import MECHANISM
@@ -31,11 +32,24 @@ def selects_user(credential: UsedPassword | UsedToken | None, user: str, account
     """Return whether a credential would log in as `user` under `accounts`. None stands for a certificate."""
     match credential:
         case UsedToken(token):
-            return token.user_under(accounts.issuers.by_name.values()) == user
+            issuer = accounts.issuers.by_name.get(token.issuer.name, token.issuer)
+            return token.user_under(accounts.issuers.by_name.values()) == user and not why_unmapped(
+                issuer, user, accounts
+            )
         case UsedPassword(hashes, mechanism):
             valid = accounts.valid_hashes(user, now_ms, mechanism)
             return any(is_same_password(used, stored, mechanism) for used in hashes for stored in valid)
     return True  # a certificate needs only its user
+
+
+def why_unmapped(issuer: Issuer, user: str, accounts: Accounts) -> str:
+    """Return why an issuer's token may not log in as the user that it selects, or "".
+
+    The provider's users may be able to choose their own names, so only a mapping can select an administrator.
+    """
+    if issuer.users or not accounts.is_administrator(user):
+        return ""
+    return f"user {user!r} is an administrator, which a token of issuer {issuer.name!r} can select only by --map"
 
 
 def with_holder(principal: Principal, token: Token) -> Principal:

@@ -115,7 +115,7 @@ class IssuerService(BrokerService):
             "users": issuer.mappings(),
             "keys": [key.get("kid", "") for key in issuer.keys],
             "successors": successors(issuer, self._table.by_name.values()),
-            "warnings": reach_warnings(issuer, self._table.by_name.values(), self._catalogue.definitions.users),
+            "warnings": reach_warnings(issuer, self._table.by_name.values()),
         }
 
     @spawned("delete issuer")

@@ -27,7 +27,14 @@ from cluster.auth.throttle import LoginThrottle
 from cluster.model.account_commands import EnableAuthentication
 from cluster.model.features import LEVEL_6, LEVEL_8
 from node.broker.audit import AuditLog
-from node.broker.auth.credentials import UsedPassword, UsedToken, selects_user, why_no_user, with_holder
+from node.broker.auth.credentials import (
+    UsedPassword,
+    UsedToken,
+    selects_user,
+    why_no_user,
+    why_unmapped,
+    with_holder,
+)
 from node.broker.auth.issuers import IssuerService
 from node.broker.auth.plain_passwords import PlainPasswords
 from node.broker.auth.scram import ScramExchange, import_mechanism
@@ -470,6 +477,7 @@ class Login:
             # If the issuer has been replaced since the login, check the token against its new mappings.
             if issuer is not credential.token.issuer and credential.token.user_for(issuer) != user:
                 return f"issuer {issuer.name!r} no longer maps the token to user {user!r}"
+            return why_unmapped(issuer, user, accounts)
         return ""
 
     def _ends_ms(self) -> int | None:
@@ -502,6 +510,8 @@ class Login:
         user = token.user_for(token.issuer)
         if not self._auth.accounts.exists(user):
             return why_no_user(token)
+        if why := why_unmapped(token.issuer, user, self._auth.accounts):
+            return why
         if self.has_token and user != self.principal.user:
             return f"the token is for user {user!r}, but this connection is logged in as {self.principal.user!r}"
         before = self.principal

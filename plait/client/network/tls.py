@@ -6,10 +6,11 @@ import os
 import ssl
 from contextlib import suppress
 from dataclasses import replace
+from ipaddress import ip_address
 
 import anyio
 
-from plait.client.network.address import SCHEME, TLS_SCHEME
+from plait.client.network.address import SCHEME, TLS_SCHEME, Target
 from plait.client.network.environment import ClientEnvironment, Stream
 from plait.client.network.sockets import RECEIVE_BYTES_MAX
 from plait.config.paths import expand_home
@@ -65,6 +66,21 @@ def tls_context(
                 f"Cannot load the certificate {cert} with the key {key or cert}: {explain(error)}."
             ) from None
     return context
+
+
+def default_scheme(target: Target) -> str:
+    """Return an address's scheme. Without one, a TLS variable turns TLS on, except for this machine's brokers."""
+    has_variable = os.environ.get("PLAIT_TLS_CA") or os.environ.get("PLAIT_TLS_CLIENT_CERT")
+    if not target.scheme and has_variable and not all(_is_loopback(host) for host, _ in target.addresses):
+        return TLS_SCHEME
+    return target.scheme
+
+
+def _is_loopback(host: str) -> bool:
+    try:
+        return ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"
 
 
 def with_tls(environment: ClientEnvironment, context: ssl.SSLContext | None) -> ClientEnvironment:

@@ -184,3 +184,21 @@ async def test_put_keeps_an_unchanged_password_and_the_last_administrator(site):
         users.put("kim", rabbitmq_hash=("rabbit_password_hashing_md5", imported[1]), tags=[])
     with pytest.raises(plait.PermissionDenied):
         BrokerSession(site.broker, Principal("kim"), "").users.put("kim", tags=["administrator"])
+
+
+@pytest.mark.parametrize(("keys", "is_imported"), [("^eu", False), (".*", True)])
+def test_a_permission_is_not_imported_without_the_topic_permission_that_narrows_it(broker, keys, is_imported):
+    name = f"narrowed-{is_imported}"
+    holder = {"user": name, "vhost": "/"}
+    file = broker.log.with_name("narrowed.json")
+    export = {
+        "users": [{"name": name, "password_hash": salted(OLD)}],
+        "permissions": [holder | {"configure": ".*", "write": ".*", "read": ".*"}],
+        "topic_permissions": [holder | {"exchange": "amq.topic", "write": keys, "read": ".*"}],
+    }
+    file.write_text(json.dumps(export))
+    server = f"plait://admin:{ADMIN['password']}@{broker.ready['native']}"
+    done = run_cli(
+        ["import", "rabbitmq", str(file), "--server", server], stdin=b"", env={}, cwd=None, timeout_s=60
+    )
+    assert (done.returncode == 0) == bool(listed(broker, name)["permissions"]) == is_imported

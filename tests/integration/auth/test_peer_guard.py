@@ -1,5 +1,6 @@
 """A broker that requires logins admits only nodes that know its secret."""
 
+import shutil
 import stat
 from contextlib import contextmanager
 
@@ -96,3 +97,16 @@ def test_the_public_secret_of_docker_compose_does_not_count(tmp_path):
     flags = "--cluster-secret", "only for trying things out", *password_flags(tmp_path)
     with pytest.raises(BrokerFailed, match="public default"):
         new_node(tmp_path, *flags).start()
+
+
+def test_a_directory_that_has_lost_its_logins_does_not_start_without_them(tmp_path):
+    with new_node(tmp_path / "old", *password_flags(tmp_path)) as old:
+        pass
+    recovered = new_node(tmp_path / "recovered")
+    recovered.secret_file.parent.mkdir(parents=True)
+    shutil.copy(old.secret_file.with_name("logins-required"), recovered.secret_file.parent)
+    with pytest.raises(BrokerFailed, match="required logins, but its cluster has no record"):
+        recovered.start()
+    recovered.flags += password_flags(tmp_path)
+    with recovered:
+        assert hosts(recovered, **ADMIN) == 1

@@ -12,6 +12,8 @@ import plait
 from cluster.auth.principal import Principal
 from node.broker import BrokerSession
 from node.broker.audit import REFUSALS_LOGGED
+from node.redis_strings.index import string_prefix
+from node.redis_strings.operations import Operation, Value
 from plait.wire.reply_queues import reply_queue_name
 from plait.worker.sources import QueueSource
 from tests.integration.auth.permissions_helpers import denied, names
@@ -104,6 +106,10 @@ async def test_transactions_and_groups_of_other_users_are_protected(site):
             async with bob.transaction("tx"):
                 pass
     assert (await alice.describe_transaction("tx"))["state"] == "committed"
+    with denied():
+        async with bob.transaction("tx"):
+            pass
+    await site.admin.grant("bob", write="tx")
     async with bob.transaction("tx"):
         assert [each["user"] for each in await site.admin.transactions()] == ["bob"]
 
@@ -225,3 +231,15 @@ async def test_actions_and_a_limited_number_of_refusals_are_logged(site):
     assert (outcome["request"], outcome["outcome"]) == (action["request"], "done")
     assert (action["action"], action["target"]) == ("create queue", "mine")
     assert [each["suppressed"] for each in refusals] == [0] * REFUSALS_LOGGED + [3]
+
+
+@secured
+async def test_a_new_namespace_does_not_find_the_strings_of_a_deleted_one(site):
+    await site.admin.create_namespace("shop")
+    names = [string_prefix("shop") + "token", string_prefix("shop2") + "token", "token"]
+    await site.broker.strings.run([Operation("set", names, [Value(b"secret")] * 3)])
+    with pytest.raises(plait.InUse, match="Redis strings"):
+        await site.admin.delete_namespace("shop")
+    await site.admin.delete_namespace("shop", force=True)
+    _, left = await site.broker.strings.scan(0, 100)
+    assert sorted(left) == sorted(names[1:])

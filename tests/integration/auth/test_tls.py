@@ -18,6 +18,8 @@ import pytest
 
 import plait
 import plait.blocking
+from plait.client.network.address import parse_target
+from plait.client.network.tls import default_scheme
 from plait.wire.addresses import split_address
 from tests.integration.brokers import ROOT, page
 from tests.integration.clusters import free_port
@@ -229,3 +231,17 @@ def test_cluster_adopts_peer_tls_by_rolling_restarts(tmp_path, ca):
                     break
         assert sorted(received) == sorted(sent)
         assert not any("sent plaintext" in each.log for each in brokers)
+
+
+@pytest.mark.parametrize(
+    ("address", "scheme"),
+    [
+        ("broker", "plaits://"),
+        ("localhost,10.0.0.1", "plaits://"),
+        ("plait://broker", "plait://"),
+        ("127.0.0.1", ""),
+    ],
+)
+def test_a_tls_variable_turns_tls_on_beyond_loopback(monkeypatch, address, scheme):
+    monkeypatch.setenv("PLAIT_TLS_CA", "ca.pem")
+    assert default_scheme(parse_target(address)) == scheme

@@ -31,11 +31,7 @@ def site(tmp_path_factory):
         added = cli(
             site, "issuer", "add", "main", "--url", PROVIDER.url, "--audience", AUDIENCE, "--keys", str(keys)
         )
-        assert added == (
-            0,
-            "issuer main is trusted\nplait: warning: issuer 'main' has no mappings, so a token's sub can select "
-            "an administrator ('admin'); map the values that may log in\n",
-        )
+        assert added == (0, "issuer main is trusted\n")
         yield site
 
 
@@ -294,3 +290,13 @@ def test_a_crowd_that_is_paced_logs_in(site):
     done, message = Event(), f"n,,\1auth=Bearer {token_of(site.user())}\1\1"
     log_in_together(site.bootstrap, "OAUTHBEARER", [message] * 2 * HANDSHAKES_UNPACED, done)
     assert done.is_set()
+
+
+def test_only_a_mapping_selects_an_administrator(site):
+    with pytest.raises(plait.AuthenticationFailed, match="is an administrator"):
+        logged_in_as(site, token_of("admin"))
+    provider = Provider()
+    settings = {"url": provider.url, "audience": "operators", "keys": provider.key_set}
+    site.admin.add_issuer("operators", users={"ada": "admin"}, **settings)
+    assert logged_in_as(site, provider.token("ada", aud="operators")) == "admin"
+    site.admin.remove_issuer("operators")

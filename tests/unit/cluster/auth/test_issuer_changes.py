@@ -8,7 +8,6 @@ from hypothesis import strategies as st
 
 from cluster.auth.issuer_changes import check_keeps_mappings, fallthrough_users, overtaken_users, reach_warnings
 from cluster.auth.issuers import Issuer
-from cluster.auth.users import User, Users
 from cluster.catalogue.backup import encoded_entries, restore_commands
 from cluster.catalogue.machine import Catalogue
 from cluster.model.account_commands import PutIssuer
@@ -65,15 +64,12 @@ def test_logged_removal_of_the_last_mapping_replays():
 
 
 def test_issuer_without_mappings_gets_warnings():
-    users = Users()
-    assert reach_warnings(issuer(), [issuer()], users) == []
-    users.store(User("ops", "", ("administrator",)))
+    assert reach_warnings(issuer(), [issuer()]) == []
     issuers = [issuer(), issuer(("a", "billing"), name="partner"), issuer(name="open")]
-    administrator, mapped, unmapped = reach_warnings(issuers[0], issuers, users)
-    assert "an administrator ('ops')" in administrator
+    mapped, unmapped = reach_warnings(issuers[0], issuers)
     assert "'partner' ('billing')" in mapped
     assert "any user of issuer 'open'" in unmapped
-    assert reach_warnings(issuers[1], issuers, users) == []
+    assert reach_warnings(issuers[1], issuers) == []
 
 
 @pytest.mark.parametrize("field", [{"audience_claim": "client_id"}, {"expand_claim": True}, {"kubernetes": True}])
