@@ -303,7 +303,12 @@ def header_pairs(headers: Headers | None, delivery: DeliveryOptions) -> HeaderPa
     pairs = _pairs(headers)
     if delivery.get("content_type") is not None:
         pairs = tuple(pair for pair in pairs if pair[0].lower() != CONTENT_TYPE)
-    return (*pairs, *cached_headers(delivery)) if delivery else pairs
+    if not delivery:
+        return pairs
+    # The broker reads the first header of a name, so one that was copied from another message must not remain.
+    options = cached_headers(delivery)
+    replaced = dict(options)
+    return (*(pair for pair in pairs if pair[0] not in replaced), *options)
 
 
 def _pairs(headers: Headers) -> HeaderPairs:

@@ -7,7 +7,8 @@ attributes, so pydantic is never imported.
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
+from collections import deque
+from collections.abc import Iterator, Mapping
 from dataclasses import is_dataclass
 from typing import Any, ClassVar, Protocol
 
@@ -19,6 +20,8 @@ from plait.wire import Buffer
 CONTENT_TYPE = "content-type"
 """The header that holds the media type of a message's value."""
 JSON = "application/json"
+_MASK = "**********"
+"""What pydantic writes instead of a secret."""
 
 
 class _Dataclass(Protocol):
@@ -64,8 +67,8 @@ def encode_value(value: object) -> tuple[bytes, str | None]:
         raise _surrogate_error("value", error) from None
     except RecursionError:
         raise ValueError("value cannot be sent as JSON: it contains itself or is nested too deeply") from None
-    if b"null" in data:  # both libraries write NaN and infinity as null, which would silently lose the number
-        _check_finite(msgspec.to_builtins(value, enc_hook=_to_fields))
+    if b"null" in data:  # NaN and infinity are written as null, which would silently lose the number
+        _check_exact(msgspec.to_builtins(value, enc_hook=_without_models), data)
     return data, JSON
 
 
@@ -95,7 +98,9 @@ def _is_model(value: object) -> bool:
 
 def _to_json(value: Any) -> Any:
     if _is_model(value):
-        return msgspec.Raw(value.model_dump_json(by_alias=True))
+        data = value.model_dump_json(by_alias=True).encode()
+        _check_exact(value.model_dump(), data)
+        return msgspec.Raw(data)
     if isinstance(value, Mapping):
         return dict(value)
     raise TypeError(
@@ -103,10 +108,9 @@ def _to_json(value: Any) -> Any:
     )
 
 
-def _to_fields(value: Any) -> Any:
-    if _is_model(value):
-        return value.model_dump()
-    return dict(value) if isinstance(value, Mapping) else None
+def _without_models(value: Any) -> Any:
+    """Leave out the models, which `_to_json` has checked."""
+    return dict(value) if isinstance(value, Mapping) and not _is_model(value) else None
 
 
 def _from_json(into: Any, parsed: Any) -> Any:
@@ -127,16 +131,37 @@ def _is_json(data: bytes) -> bool:
     return True
 
 
-def _check_finite(plain: Any) -> None:
+def _check_exact(plain: Any, data: bytes) -> None:
+    """Raise ValueError if the JSON `data` has a placeholder for a part of the value `plain`."""
     pending = [plain]
     while pending:
         item = pending.pop()
-        if isinstance(item, float) and not math.isfinite(item):
-            raise ValueError(f"value contains {item}, which JSON cannot represent; use None or a string")
+        if type(item) in _EXACT_TYPES:
+            continue
         if isinstance(item, dict):
-            pending += item.values()
-        elif isinstance(item, list | tuple):
             pending += item
+            pending += item.values()
+        elif isinstance(item, list | tuple | set | frozenset | deque):
+            pending += item
+        elif isinstance(item, float) and not math.isfinite(item):
+            raise ValueError(f"value contains {item}, which JSON cannot represent; use None or a string")
+        elif hasattr(item, "get_secret_value") and _is_masked(item, data):
+            raise ValueError(
+                f"value contains a {type(item).__name__}, which would be sent masked; to send the secret, give "
+                "its field a field_serializer that returns get_secret_value()"
+            )
+        elif isinstance(item, Iterator) and (b"null" in data or _MASK.encode() in data):
+            raise ValueError("value contains an iterator, which may have lost a secret or a number; use a list")
+
+
+_EXACT_TYPES = frozenset((str, int, bool, type(None)))
+
+
+def _is_masked(secret: Any, data: bytes) -> bool:
+    """Return whether `data` has the text that stands for a secret. A subclass can choose its own."""
+    if secret.get_secret_value() in ("", b""):
+        return False
+    return any(msgspec.json.encode(text) in data for text in (_MASK, str(secret)))
 
 
 def _surrogate_error(field: str, error: UnicodeEncodeError) -> ValueError:

@@ -2,11 +2,14 @@
 
 import subprocess
 import sys
+from collections import deque
+from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from functools import partial
 from itertools import product
+from typing import Annotated
 from uuid import UUID
 
 import msgspec
@@ -14,6 +17,7 @@ import pydantic
 import pytest
 
 import plait
+from plait.client.messages.values import encode_value
 
 
 @dataclass
@@ -200,6 +204,59 @@ def test_declaring_compares_only_the_settings_named(client):
         client.queue("orders", lease_ms=30_000)
     with pytest.raises(plait.AlreadyExists, match=r"partitions is 2, not 1; .*plait topic resize"):
         client.topic("events", partitions=1)
+
+
+class Birthday(pydantic.Secret[int]):
+    def _display(self):
+        return "hidden"
+
+
+def holding(annotation, value):
+    return pydantic.create_model("Holder", field=(annotation, ...))(field=value)
+
+
+@pytest.mark.parametrize(
+    "model",
+    [
+        holding(pydantic.SecretStr, "x"),
+        holding(pydantic.SecretBytes, b"x"),
+        holding(pydantic.Secret[int], 7),
+        holding(pydantic.Secret[int], 0),
+        holding(Birthday, 7),
+        holding(object, pydantic.SecretStr("x")),
+        holding(frozenset[pydantic.SecretStr], {"x"}),
+        holding(dict[pydantic.SecretStr, int], {"x": 1}),
+        holding(Iterable[pydantic.SecretStr], ["x"]),
+        holding(object, [{"a": holding(pydantic.SecretStr | None, "x")}]),
+        holding(deque[float], [float("nan")]),
+    ],
+    ids=lambda model: str(type(model).model_fields["field"].annotation),
+)
+def test_value_that_would_arrive_as_a_placeholder_is_refused(model):
+    with pytest.raises(ValueError, match="value contains"):
+        encode_value({"nested": [model]})
+
+
+def test_revealed_secret_and_literal_stars_are_sent(client):
+    class Account(pydantic.BaseModel):
+        password: Annotated[
+            pydantic.SecretStr, pydantic.PlainSerializer(pydantic.SecretStr.get_secret_value, when_used="json")
+        ]
+        pin: pydantic.SecretStr
+
+    queue = client.queue("accounts")
+    queue.publish_many([Account(password="horse", pin=""), holding(str, "*" * 10)])
+    account, stars = queue.receive(max_messages=2)
+    assert account.json(Account) == Account(password="horse", pin="")
+    assert stars.json() == {"field": "*" * 10}
+
+
+def test_option_replaces_a_header_of_the_same_name(client):
+    queue = client.queue("orders")
+    queue.publish("", headers={"plait.group": "copied"}, group="given")
+    assert [message.delivery.group for message in queue.receive()] == ["given"]
+    with pytest.raises(plait.BadRequest, match="dedup_id is empty"):
+        queue.publish("", dedup_id="")
 
 
 def test_blocking_producer_copies_values(client):
