@@ -23,6 +23,7 @@ from plait.wire.addresses import PORT_MAX, split_address
 from plait.wire.setting_limits import RECORD_BYTES_MAX
 
 VARIABLE_PREFIX = "PLAIT_"
+CONFIG_VARIABLE = VARIABLE_PREFIX + "CONFIG"
 VARIABLES_OF_OTHERS = frozenset(
     {"CONFIG", "SERVER", "NAMESPACE", "PROFILE", "COMPILE", "TLS_CA", "TLS_CLIENT_CERT", "TLS_CLIENT_KEY"}
     | {"USER", "PASSWORD", "PASSWORD_FILE", "TOKEN", "TOKEN_FILE", "CONTEXT", "MIRROR_URL", "MIRROR_GATEWAY"}
@@ -40,6 +41,9 @@ HTTP_ABOVE_NATIVE = 2
 """Offset of the default HTTP port from the native port."""
 
 SHARDS_MAX = 64
+
+NEVER_EMPTY = ("join", "initial", "rack", "sqs_region", "tls_client_auth", "tls_client_user", "peer_tls_mode")
+"""The settings, besides paths, URLs and secrets, for which an empty value is refused."""
 
 CHOICE_ALIASES = {"warn": "warning"}
 
@@ -540,7 +544,9 @@ def load(arguments: Sequence[str], variables: Mapping[str, str]) -> Settings:
     """
     known = list(fields())
     flags, config = _from_flags(arguments, known)
-    supplied = _from_file(config or variables.get(VARIABLE_PREFIX + "CONFIG", ""), known)
+    if config is None and CONFIG_VARIABLE in variables:
+        config = _not_empty(variables[CONFIG_VARIABLE], f"variable {CONFIG_VARIABLE}")
+    supplied = _from_file(config or "", known)
     supplied |= _from_variables(variables, known)
     supplied |= flags
     tree: dict[str, Any] = {}
@@ -556,10 +562,10 @@ Supplied = dict[Field, tuple[Any, str]]
 """Maps each supplied setting to its raw value and source."""
 
 
-def _from_flags(arguments: Sequence[str], known: Sequence[Field]) -> tuple[Supplied, str]:
+def _from_flags(arguments: Sequence[str], known: Sequence[Field]) -> tuple[Supplied, str | None]:
     by_flag = {field.flag: field for field in known}
     supplied: Supplied = {}
-    config = ""
+    config = None
     rest = iter(arguments)
     for argument in rest:
         flag, equals, value = argument.partition("=")
@@ -575,7 +581,7 @@ def _from_flags(arguments: Sequence[str], known: Sequence[Field]) -> tuple[Suppl
                 raise SettingsError(f"flag {flag} needs a value")
             value = given
         if flag == "--config":
-            config = value
+            config = _not_empty(value, "flag --config")
         else:
             supplied[by_flag[flag]] = (value, f"flag {flag}")
     return supplied, config
@@ -585,7 +591,8 @@ def _from_variables(variables: Mapping[str, str], known: Sequence[Field]) -> Sup
     supplied: Supplied = {}
     for field in known:
         value = variables.get(field.variable)
-        if value:  # Compose files and shells use an empty value for "not set"
+        # Compose files and shells use an empty value for "not set".
+        if value or (value is not None and _needs_value(field)):
             supplied[field] = (value, f"variable {field.variable}")
     return supplied
 
@@ -645,7 +652,23 @@ def _from_table(
     return supplied
 
 
+def _needs_value(field: Field) -> bool:
+    """Return whether taking an empty value for the default could misplace data or turn a protection off.
+
+    Such a value usually comes from a variable that a script has failed to set.
+    """
+    return field.secret or field.shape in ("DIR", "FILE", "URL") or field.key in NEVER_EMPTY
+
+
+def _not_empty(text: str, source: str) -> str:
+    if not text.strip():
+        raise SettingsError(f"{source} is empty; give it a value, or remove it")
+    return text
+
+
 def _convert(field: Field, value: Any, source: str) -> Any:
+    if isinstance(value, str) and _needs_value(field):
+        _not_empty(value, source)
     try:
         # A setting that takes comma-separated values may be a list in the TOML file.
         if isinstance(value, list) and field.shape.endswith(",..."):

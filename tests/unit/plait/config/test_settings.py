@@ -57,7 +57,23 @@ def test_nested_settings_have_two_underscores_in_their_variable() -> None:
 
 
 def test_empty_variable_is_ignored() -> None:
-    assert load([], {"PLAIT_DATA": ""}).data == "./plait-data"
+    assert load([], {"PLAIT_LOG__LEVEL": ""}).log.level == "info"
+
+
+@pytest.mark.parametrize("empty", ["", " "])
+@pytest.mark.parametrize("key", ["data", "admin_password_file", "tls_cert", "cluster_secret", "archive", "join"])
+def test_empty_value_that_would_misplace_data_or_drop_a_protection_is_refused(key, empty, tmp_path) -> None:
+    file = tmp_path / "plait.toml"
+    file.write_text(f'{key} = "{empty}"')
+    for arguments, variables in (
+        ([f"--{key.replace('_', '-')}", empty], {}),
+        ([], {f"PLAIT_{key.upper()}": empty}),
+        (["--config", str(file)], {}),
+        (["--config", empty], {}),
+        ([], {"PLAIT_CONFIG": empty}),
+    ):
+        with pytest.raises(SettingsError, match="is empty"):
+            load(arguments, variables)
 
 
 @pytest.mark.parametrize(
