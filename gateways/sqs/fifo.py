@@ -49,7 +49,7 @@ def ordering_headers(
             "explicitly",
         )
     if attributes.get("DeduplicationScope") == "messageGroup":
-        dedup_id = _id_in_group(group_id, dedup_id)
+        dedup_id = id_in_group(group_id, dedup_id)
     return [*headers, (delivery.DEDUP, dedup_id.encode())]
 
 
@@ -76,7 +76,7 @@ async def match_earlier_scope(
         group_id = (values[delivery.GROUP] or b"").decode()
         dedup_id = (values[DEDUP_ID] or b"").decode()
         # The id that the message would have had under the other scope.
-        earlier_id = dedup_id if queue.deduplicates_by_group else _id_in_group(group_id, dedup_id)
+        earlier_id = dedup_id if queue.deduplicates_by_group else id_in_group(group_id, dedup_id)
         candidates.append((group_id, earlier_id))
     remembered = await session.publisher.originals(queue.name, [earlier_id for _, earlier_id in candidates]).wait()
     for headers, (group_id, earlier_id) in zip(unsent, candidates, strict=True):
@@ -128,7 +128,7 @@ def expired_handle(handle: str) -> AwsError:
     return _invalid("ReceiptHandle", handle, "The receipt handle has expired.")
 
 
-def _id_in_group(group_id: str, dedup_id: str) -> str:
+def id_in_group(group_id: str, dedup_id: str) -> str:
     """Return a deduplication id that is scoped to one message group.
 
     It has a space, which no client's id can have. The hash keeps it within the size limit of an id.

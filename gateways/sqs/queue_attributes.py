@@ -41,7 +41,7 @@ _CHOICES = {
     "DeduplicationScope": ("queue", "messageGroup"),
     "FifoQueue": ("false", "true"),
     "FifoThroughputLimit": ("perQueue", "perMessageGroupId"),
-    "SqsManagedSseEnabled": ("true", "false"),
+    "SqsManagedSseEnabled": ("false", "true"),
 }
 """The first choice is the default."""
 _FIFO_ONLY = ("FifoQueue", "ContentBasedDeduplication", "DeduplicationScope", "FifoThroughputLimit")
@@ -49,6 +49,8 @@ _SSE = "SqsManagedSseEnabled"  # SSE is server-side encryption, with either SQS'
 _KMS_KEY = "KmsMasterKeyId"
 _KMS_REUSE = "KmsDataKeyReusePeriodSeconds"
 _KMS_REUSE_DEFAULT = "300"
+NO_ENCRYPTION = "Plait does not encrypt stored messages; remove the attribute, and use encrypted volumes"
+NO_DENY = "Plait does not enforce policies, so a Deny would have no effect; use Plait's permissions"
 _OPTIONAL = ("Policy", ALLOW_POLICY, REDRIVE_POLICY, _KMS_KEY, _KMS_REUSE)
 """The attributes that an empty value removes or resets."""
 _SETTINGS = {"DelaySeconds": "delay_ms", "MessageRetentionPeriod": "max_age_ms", "VisibilityTimeout": "lease_ms"}
@@ -73,13 +75,7 @@ class Attributes(Struct, frozen=True):
         ):
             raise invalid_value("FifoThroughputLimit", "perMessageGroupId needs DeduplicationScope messageGroup")
 
-        # Turning on one kind of encryption turns off the other.
         values = self.values
-        if values.get(_KMS_KEY):
-            values = {_SSE: "false"} | values  # a value in the request takes precedence
-        elif values.get(_SSE) == "true":
-            values = values | {_KMS_KEY: ""}  # removes the key
-
         text_attributes = {name: text or None for name, text in values.items() if name not in _SETTINGS}
         settings = queue.with_attributes(text_attributes)  # None removes an attribute
         settings |= {setting: int(values[name]) * 1_000 for name, setting in _SETTINGS.items() if name in values}
@@ -122,20 +118,17 @@ def checked_values(queue: SqsQueue, given: Mapping[str, str]) -> dict[str, str]:
     # standard queue. For a FIFO queue, any value but "true" would change the type.
     if values.pop("FifoQueue", "true") != "true":
         raise invalid_value("FifoQueue", "Modifying queue type is not supported")
-    if values.get(_KMS_KEY) and values.get(_SSE) == "true":
-        raise AwsError(
-            "InvalidAttributeName",
-            "You can use one type of server-side encryption (SSE) at one time. You can either enable KMS SSE or "
-            "SQS SSE.",
-        )
+    if values.get(_KMS_KEY):
+        raise invalid_value(_KMS_KEY, NO_ENCRYPTION)
+    if values.get(_SSE) == "true":
+        raise invalid_value(_SSE, NO_ENCRYPTION)
     return values
 
 
 def describe(request: Request, queue: SqsQueue) -> dict[str, str]:
     """Return the settable attributes that a queue has."""
     values = stored_attributes(queue) | {REDRIVE_POLICY: redrive_policy(request, queue) or ""}
-    if _KMS_KEY not in values and values[_KMS_REUSE] == _KMS_REUSE_DEFAULT:
-        # Without a KMS key, the reuse period is reported only if it was changed.
+    if values[_KMS_REUSE] == _KMS_REUSE_DEFAULT:  # AWS reports it without a KMS key only if it was changed
         del values[_KMS_REUSE]
     return {name: text for name, text in values.items() if text}
 
@@ -150,7 +143,7 @@ def stored_attributes(queue: SqsQueue) -> dict[str, str]:
         "ReceiveMessageWaitTimeSeconds": str(queue.wait_s),
         # Report the queue's own timeout, even if a policy overrides it.
         "VisibilityTimeout": _seconds(replace(queue, policy_lease_ms=0).visibility_ms),
-        _SSE: queue.attribute(_SSE) or ("false" if queue.attribute(_KMS_KEY) else "true"),
+        _SSE: "false",
         _KMS_REUSE: _KMS_REUSE_DEFAULT,
     }
     if queue.fifo:
@@ -162,6 +155,7 @@ def stored_attributes(queue: SqsQueue) -> dict[str, str]:
         text = queue.attribute(name)
         if text:
             values[name] = text
+    values.pop(_KMS_KEY, None)  # earlier releases stored it
     if ALLOW_POLICY in values:  # earlier releases stored it as it was sent
         with suppress(AwsError):
             values[ALLOW_POLICY] = canonical_policy(ALLOW_POLICY, values[ALLOW_POLICY])
@@ -173,6 +167,13 @@ def parse_document(name: str, text: str) -> dict[str, Any]:
         return msgspec.json.decode(text, type=dict[str, Any])
     except (msgspec.DecodeError, RecursionError):
         raise invalid_value(name, "it must be a JSON object") from None
+
+
+def has_deny(policy: Mapping[str, Any]) -> bool:
+    given = policy.get("Statement", [])
+    statements = given if isinstance(given, list) else [given]
+    effects = [statement.get("Effect") for statement in statements if isinstance(statement, dict)]
+    return any(str(effect).lower() == "deny" for effect in effects)
 
 
 def unknown_attribute(name: str) -> AwsError:
@@ -204,6 +205,8 @@ def normalize(name: str, text: str) -> str:
         return choice
     if name == "Policy":
         document = parse_document(name, text)
+        if has_deny(document):
+            raise invalid_value(name, NO_DENY)
         return msgspec.json.encode(document).decode() if document else ""
     if name in (REDRIVE_POLICY, ALLOW_POLICY):
         return "" if text == "{}" else canonical_policy(name, text)

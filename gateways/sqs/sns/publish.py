@@ -7,7 +7,6 @@ if its SNS topic is a FIFO topic.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from hashlib import sha256
 from typing import NamedTuple
 
 import msgspec
@@ -16,8 +15,9 @@ from gateways.sqs import fifo
 from gateways.sqs.batches import batch_result, check_entry_ids, single_result
 from gateways.sqs.errors import SNS, AwsError
 from gateways.sqs.pending import when_done
-from gateways.sqs.queue import ATTRIBUTE_PREFIX, FIFO_SUFFIX
+from gateways.sqs.queue import FIFO_SUFFIX
 from gateways.sqs.request import Context, Handlers, Request, Result
+from gateways.sqs.sns.deduplication import EarlierIds, fifo_headers, find_earlier_ids
 from gateways.sqs.sns.filter_policy import compile_policy
 from gateways.sqs.sns.notification import Content, Notification, notification_of
 from gateways.sqs.sns.partial_publishes import Attempt, PartialPublishes
@@ -28,7 +28,6 @@ from node.broker.access.fanouts import Orphan, Subscriber
 from plait.mapping.sqs import Message, headers_of
 from plait.wire.batch.builder import Headers
 from plait.wire.errors import NotFound, PlaitError
-from plait.wire.headers import delivery
 from plait.wire.plural import plural
 from replication.runtime.promise import Promise, rejected
 
@@ -119,17 +118,20 @@ async def _topic(request: Request, arn: str) -> Topic:
 
 async def _send_all(request: Request, topic: Topic, notifications: list[Notification]) -> list[Result | Exception]:
     """Publish the messages in order, and return the outcome of each."""
+    earlier: EarlierIds = {}
+    if topic.name.endswith(FIFO_SUFFIX):
+        earlier = await find_earlier_ids(request, topic.name, topic.attributes, topic.subscribers, notifications)
     sent: list[Promise[Result]] = []
     for notification in notifications:
         try:
-            sent.append(_send(request, topic, notification))
+            sent.append(_send(request, topic, notification, earlier))
         except (AwsError, PlaitError) as error:
             sent.append(rejected(error))
     await when_done(sent, dict).wait()  # only waits: the result is an unused empty dict
     return [promise.error or promise.result() for promise in sent]
 
 
-def _send(request: Request, topic: Topic, notification: Notification) -> Promise[Result]:
+def _send(request: Request, topic: Topic, notification: Notification, earlier: EarlierIds) -> Promise[Result]:
     """Store a copy of a message in each subscribed queue whose filter accepts it.
 
     If only some copies are stored, those queues are remembered, and the SDK's retry of the same call skips
@@ -154,7 +156,7 @@ def _send(request: Request, topic: Topic, notification: Notification) -> Promise
         Subscriber(name, dead_letter, attributes) for name, dead_letter, attributes in orphans if dead_letter
     ]
     receivers = [subscriber for subscriber in receivers if subscriber.topic.topic_id not in attempt.stored]
-    copies = [_copy(request, topic, notification, subscriber) for subscriber in receivers]
+    copies = [_copy(request, topic, notification, subscriber, earlier) for subscriber in receivers]
     publishes = request.broker.fanouts.publish(topic.name, copies, f"sqs/{request.http.peer_host}")
     for orphan in orphans:
         request.context.metrics.undeliverable["dead-lettered" if orphan.dead_letter else "dropped"] += 1
@@ -189,9 +191,11 @@ def _accepts(subscriber: Subscriber | Orphan, notification: Notification) -> boo
 
 
 def _copy(
-    request: Request, topic: Topic, notification: Notification, subscriber: Subscriber
+    request: Request, topic: Topic, notification: Notification, subscriber: Subscriber, earlier: EarlierIds
 ) -> tuple[Subscriber, bytes, Headers]:
     message = Message(request.context.new_id(), notification.body, notification.attributes)
+    if notification.dedup_id:
+        message.message_id = fifo.tagged_message_id(message.message_id, notification.group_id or "")
     message.sender = request.principal.user
     message.trace_header = request.trace_header
     # The group id and the deduplication id are passed on, except from a FIFO topic to a standard queue.
@@ -206,32 +210,8 @@ def _copy(
         message.attributes = {}
     headers = headers_of(message)
     if notification.dedup_id:
-        headers += _fifo_headers(topic, subscriber, notification.group_id or "", notification.dedup_id)
+        headers += fifo_headers(topic.name, topic.attributes, subscriber, notification, earlier)
     return subscriber, message.body, headers
-
-
-def _fifo_headers(topic: Topic, subscriber: Subscriber, group_id: str, dedup_id: str) -> list[tuple[str, bytes]]:
-    """Return the ordering and deduplication headers for one copy of a FIFO topic's message.
-
-    Each queue deduplicates for the topic, so a retry after a partial failure stores only the missing copies.
-    """
-    by_group = topic.attributes.get("FifoThroughputScope") == "MessageGroup"
-    key = sha256(f"{topic.name} {group_id if by_group else ''} {dedup_id}".encode()).hexdigest().encode()
-    if not subscriber.topic.name.endswith(FIFO_SUFFIX):
-        return [(delivery.DEDUP, key)]
-    queue_attributes = getattr(subscriber.topic.settings, "attributes", None) or {}
-    scope = queue_attributes.get(ATTRIBUTE_PREFIX + "DeduplicationScope", "")
-    if scope == "messageGroup" and not by_group:
-        # The queue would deduplicate only within a group, but the topic must do so across all groups.
-        return [(delivery.GROUP, group_id.encode()), (delivery.DEDUP, key)]
-    # Otherwise the copy gets the same headers as a message that is sent straight to the FIFO queue.
-    return fifo.ordering_headers(
-        {"FifoQueue": "true", "DeduplicationScope": scope},
-        body=b"",
-        group_id=group_id,
-        dedup_id=dedup_id,
-        delay_s=None,
-    )
 
 
 HANDLERS: Handlers = {"Publish": publish, "PublishBatch": publish_batch}

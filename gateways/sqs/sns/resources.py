@@ -17,6 +17,10 @@ from plait.wire.errors import NotFound
 
 PAGE_SIZE = 100
 T = TypeVar("T")
+THROUGHPUT_SCOPE = "FifoThroughputScope"
+"""Whether a FIFO topic's deduplication ids hold in the whole "Topic", or in one "MessageGroup"."""
+SCOPE_CHANGED = "ScopeChangedMs"
+"""Plait's own attribute: when THROUGHPUT_SCOPE last changed, in Unix milliseconds."""
 
 
 class TopicParams(Params):

@@ -11,9 +11,12 @@ from gateways.sqs.addresses import ACCOUNT
 from gateways.sqs.errors import SNS, AwsError
 from gateways.sqs.failover import retrying
 from gateways.sqs.queue import FIFO_SUFFIX
+from gateways.sqs.queue_attributes import NO_DENY, NO_ENCRYPTION, has_deny
 from gateways.sqs.queue_policy import allow_statement, split_statements
 from gateways.sqs.request import Handlers, Params, Request, Result
 from gateways.sqs.sns.resources import (
+    SCOPE_CHANGED,
+    THROUGHPUT_SCOPE,
     TopicParams,
     boolean,
     find_topic,
@@ -32,10 +35,13 @@ from plait.wire.errors import LimitReached, NotFound
 NAME = re.compile(r"[\w-]{1,256}|[\w-]{1,251}\.fifo", re.ASCII)
 MESSAGE_SIZES = range(1_024, (1 << 20) + 1)
 STORED_ONLY = re.compile(
-    "DisplayName|KmsMasterKeyId|SignatureVersion|TracingConfig|(HTTP|SQS|Lambda|Firehose|Application)"
+    "DisplayName|SignatureVersion|TracingConfig|(HTTP|SQS|Lambda|Firehose|Application)"
     "(SuccessFeedbackRoleArn|SuccessFeedbackSampleRate|FailureFeedbackRoleArn)"
 )
 """Attributes that have no effect. Tools such as Terraform set them and expect to read them back."""
+KMS_KEY = "KmsMasterKeyId"
+HIDDEN = (KMS_KEY, SCOPE_CHANGED)
+"""Stored attributes that clients do not see. Earlier releases stored the key, and encrypted nothing."""
 DELIVERY_POLICY_DEFAULT = (
     '{"http":{"defaultHealthyRetryPolicy":{"minDelayTarget":20,"maxDelayTarget":20,"numRetries":3,'
     '"numMaxDelayRetries":0,"numNoDelayRetries":0,"numMinDelayRetries":0,"backoffFunction":"linear"},'
@@ -133,9 +139,12 @@ async def get_topic_attributes(request: Request, params: TopicParams) -> Result:
 
 
 async def set_topic_attributes(request: Request, params: SetTopicAttributes) -> Result:
-    name, _ = await find_topic(request, params.topic_arn)
+    name, stored = await find_topic(request, params.topic_arn)
     value = checked_attribute(name, params.attribute_name, params.attribute_value)
-    await request.broker.fanouts.configure(name, {params.attribute_name: value}).wait()
+    changes = {params.attribute_name: value}
+    if params.attribute_name == THROUGHPUT_SCOPE and value != stored.get(THROUGHPUT_SCOPE, "Topic"):
+        changes[SCOPE_CHANGED] = str(request.env.clock.wall_ms())
+    await request.broker.fanouts.configure(name, changes).wait()
     return {}
 
 
@@ -177,13 +186,13 @@ async def _set_policy(request: Request, name: str, document: dict[str, Any] | No
 
 def checked_attribute(topic: str, name: str, value: str) -> str | None:
     """Return an attribute's value as it is stored, or None to remove it."""
-    if name in ("ContentBasedDeduplication", "FifoThroughputScope") and not topic.endswith(FIFO_SUFFIX):
+    if name in ("ContentBasedDeduplication", THROUGHPUT_SCOPE) and not topic.endswith(FIFO_SUFFIX):
         if name == "ContentBasedDeduplication" and boolean(name, value) == "false":
             return None
         raise invalid(f"{name} can only be set for FIFO topics")
     if name == "ContentBasedDeduplication":
         return boolean(name, value)
-    if name == "FifoThroughputScope":
+    if name == THROUGHPUT_SCOPE:
         return one_of(name, value, "Topic", "MessageGroup")
     if name == "MaximumMessageSize":
         if not (re.fullmatch("[0-9]{1,7}", value) and int(value) in MESSAGE_SIZES):
@@ -191,7 +200,13 @@ def checked_attribute(topic: str, name: str, value: str) -> str | None:
         return value
     if name in ("Policy", "DeliveryPolicy"):
         checked = policy(name, value)  # raises unless it is empty or a JSON object
+        if name == "Policy" and has_deny(json_object(checked) or {}):
+            raise invalid(f"{name} Reason: {NO_DENY}")
         return msgspec.json.encode(json_object(checked)).decode() if checked else None
+    if name == KMS_KEY:
+        if value:
+            raise invalid(f"{name} Reason: {NO_ENCRYPTION}")
+        return None
     if name == "ArchivePolicy":
         if json_object(value or "{}") == {}:
             return None
@@ -217,7 +232,9 @@ def _attributes(request: Request, name: str) -> dict[str, str]:
     if name.endswith(FIFO_SUFFIX):
         attributes |= {"FifoTopic": "true", "ContentBasedDeduplication": "false"}
     return attributes | {
-        key: value for key, value in fanouts.attributes(name).items() if not key.startswith(TAG_PREFIX)
+        key: value
+        for key, value in fanouts.attributes(name).items()
+        if not key.startswith(TAG_PREFIX) and key not in HIDDEN
     }
 
 

@@ -19,6 +19,7 @@ from node.broker.access.meter import Meter, MeteredService, message_bytes
 from node.broker.auth.rights import Right
 from node.broker.exchanges.routing import existing, find_destinations, find_exchange
 from node.broker.facade import Broker
+from node.rpc.queues import Originals
 from plait.wire.batch.builder import Headers
 from plait.wire.errors import NotFound
 from plait.wire.native.requests.exchanges import PREDECLARED
@@ -164,6 +165,11 @@ class SessionFanouts(MeteredService):
             return publish(name, [messages[index] for index in indexes], client)
 
         return self._meter.route_each(sizes, publish_accepted)
+
+    def originals(self, name: str, subscriber: Subscriber, dedup_ids: list[str]) -> Promise[Originals]:
+        """Look up deduplication ids in one of an exchange's `subscribers`, for a user who may publish to it."""
+        self._exchanges.require("write", name)
+        return self._broker.publisher.originals(subscriber.topic.name, dedup_ids)
 
     def _find(self, name: str) -> Exchange:
         if not self._exchanges.may(name, "any"):

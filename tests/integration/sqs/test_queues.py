@@ -36,7 +36,7 @@ def test_a_new_queue_has_the_defaults_of_sqs(sqs, name, url):
         "MaximumMessageSize": "1048576",
         "MessageRetentionPeriod": "345600",
         "ReceiveMessageWaitTimeSeconds": "0",
-        "SqsManagedSseEnabled": "true",
+        "SqsManagedSseEnabled": "false",
         "VisibilityTimeout": "30",
     }
     assert sqs.get_queue_url(QueueName=name)["QueueUrl"] == url
@@ -50,7 +50,6 @@ def test_attributes_read_back_as_set(sqs, name):
         "DelaySeconds": "900",
         "FifoThroughputLimit": "perMessageGroupId",
         "KmsDataKeyReusePeriodSeconds": "600",
-        "KmsMasterKeyId": "alias/key",
         "MaximumMessageSize": "1024",
         "MessageRetentionPeriod": "60",
         "Policy": '{"Id":"%s"}' % ("x" * 8_000),
@@ -196,20 +195,28 @@ def test_a_queue_that_is_its_own_dead_letter_queue_keeps_its_messages(sqs, url):
         assert sqs.receive_message(QueueUrl=url, VisibilityTimeout=0)["Messages"][0]["Body"] == "x"
 
 
-def test_each_kind_of_encryption_replaces_the_other(sqs, name, url):
-    sse, key, reuse = names = "SqsManagedSseEnabled", "KmsMasterKeyId", "KmsDataKeyReusePeriodSeconds"
-    assert sqs.create_queue(QueueName=name, Attributes={sse: "true", reuse: "300"})["QueueUrl"] == url
-    for given, expected in [
-        ({key: "k"}, {sse: "false", key: "k", reuse: "300"}),
-        ({sse: "true"}, {sse: "true"}),
-        ({key: "k", reuse: "60"}, {sse: "false", key: "k", reuse: "60"}),
-        ({key: "", reuse: "300"}, {sse: "false"}),
-    ]:
-        sqs.set_queue_attributes(QueueUrl=url, Attributes=given)
-        assert attributes(sqs, url, *names) == expected
-    assert (
-        code(sqs.set_queue_attributes, QueueUrl=url, Attributes={sse: "true", key: "k"}) == "InvalidAttributeName"
-    )
+@pytest.mark.parametrize(
+    "given",
+    [
+        {"SqsManagedSseEnabled": "true"},
+        {"KmsMasterKeyId": "alias/key"},
+        {"Policy": '{"Statement": [{"Effect": "Allow"}, {"Effect": "Deny", "Principal": "*"}]}'},
+        {"Policy": '{"Statement": {"Effect": "Deny"}}'},
+    ],
+)
+def test_encryption_and_deny_are_refused(sqs, sns, name, url, given):
+    assert code(sqs.create_queue, QueueName=f"{name}-new", Attributes=given) == "InvalidAttributeValue"
+    assert code(sqs.set_queue_attributes, QueueUrl=url, Attributes=given) == "InvalidAttributeValue"
+    assert code(sns.create_topic, Name=name, Attributes=given) == "InvalidParameter"
+    ((attribute, value),) = given.items()
+    change = {"TopicArn": sns.create_topic(Name=name)["TopicArn"], "AttributeName": attribute}
+    assert code(sns.set_topic_attributes, **change, AttributeValue=value) == "InvalidParameter"
+
+
+def test_encryption_that_an_earlier_release_stored_is_not_reported(broker, sqs, name, url):
+    with broker.native() as client:
+        client.change(name, attributes={"sqs.SqsManagedSseEnabled": "true", "sqs.KmsMasterKeyId": "alias/key"})
+    assert attributes(sqs, url, "SqsManagedSseEnabled", "KmsMasterKeyId") == {"SqsManagedSseEnabled": "false"}
 
 
 def test_a_native_queue_is_counted_configured_and_purged(broker, sqs, name):

@@ -23,7 +23,7 @@ def topic_state(sns, arn):
 @pytest.mark.parametrize(
     "given",
     [
-        {"VisibilityTimeout": "0", "MaximumMessageSize": "262144", "Policy": POLICY, "KmsMasterKeyId": "alias/a"},
+        {"VisibilityTimeout": "0", "MaximumMessageSize": "262144", "Policy": POLICY},
         {"SqsManagedSseEnabled": "false", "KmsDataKeyReusePeriodSeconds": "60", "MessageRetentionPeriod": "600"},
         dict.fromkeys(("Policy", "RedrivePolicy", "KmsMasterKeyId", "KmsDataKeyReusePeriodSeconds"), ""),
     ],

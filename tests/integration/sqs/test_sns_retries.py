@@ -45,3 +45,19 @@ def test_new_publish_with_the_same_text_reaches_every_queue(sns, sqs, topic):
     make_room()
     sent = sns.publish(TopicArn=arn, Message="refresh")
     assert message_ids(sqs, healthy) == message_ids(sqs, full) == [sent["MessageId"]]
+
+
+@pytest.mark.parametrize("suffix", ["", ".fifo"])
+def test_a_retry_is_recognized_after_each_change_of_scope(sns, sqs, name, suffix):
+    topic = sns.create_topic(Name=f"{name}.fifo", Attributes={"FifoTopic": "true"})["TopicArn"]
+    url, _ = subscribed(sns, sqs, topic, name + suffix, RawMessageDelivery="true")
+    scopes = [("Topic", "queue"), ("Topic", "messageGroup"), ("MessageGroup", "messageGroup"), ("Topic", "queue")]
+    sent = []
+    for topic_scope, queue_scope in scopes:
+        sns.set_topic_attributes(TopicArn=topic, AttributeName="FifoThroughputScope", AttributeValue=topic_scope)
+        if suffix:
+            sqs.set_queue_attributes(QueueUrl=url, Attributes={"DeduplicationScope": queue_scope})
+        sent.append(f"message-{len(sent)}")
+        for text in sent:
+            sns.publish(TopicArn=topic, Message=text, MessageGroupId="group", MessageDeduplicationId=text)
+    assert bodies(sqs, url) == sent
