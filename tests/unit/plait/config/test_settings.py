@@ -182,7 +182,7 @@ def test_help_shows_every_setting_with_its_variable_and_default() -> None:
 def test_every_setting_has_a_description_and_can_be_given_as_text() -> None:
     for field in fields():
         assert field.description
-        text = "|".join(field.choices[:1]) or str(1 if field.default is None else field.default)
+        text = "|".join(field.choices[:1]) or str(1 if field.default in (None, "") else field.default)
         load([f"{field.flag}={text}"], {})
 
 
