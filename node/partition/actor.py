@@ -196,6 +196,9 @@ class Partition(Actor):
     def _amqp_credit(self) -> int:
         return self.policy.amqp_credit(self.dispatcher)
 
+    def find_unread(self) -> Promise[int | None]:
+        return self._context.find_unread(self.topic)
+
     def driven_by(self, group: Group) -> None:
         self.group = group
         group.predecessor = self

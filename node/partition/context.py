@@ -116,6 +116,8 @@ class PartitionContext:
         Unavailable("there are no other nodes")
     )
     """Requests a partition's end offset, as a `Located`, from the leader of its Raft group."""
+    find_unread: Callable[[Topic], Promise[int | None]] = lambda topic: resolved(None)
+    """Requests the lowest offset of a stream that a group or subscription with committed offsets still needs."""
     on_leadership: Callable[[Group, bool], None] = lambda group, leads: None
     """Called after each role change with whether this node serves the Raft group as leader."""
     move_leader: MoveLeader = move_unrecorded

@@ -23,7 +23,7 @@ from node.rpc.base import (
     CoordinatorRpc,
     rpc,
 )
-from node.rpc.encodings import HEADER, HEADER_NO_RESULT, Header
+from node.rpc.encodings import CBOR, HEADER, HEADER_NO_RESULT, Header
 from plait.wire.native.frames import decode_plain, encode_plain
 from replication.peers.channels import Response
 from replication.runtime.promise import Promise
@@ -87,6 +87,31 @@ class FetchOffsetsRpc(CoordinatorRead[OffsetsBySubscription]):
     @classmethod
     def decode_response(cls, fields: list[Any], payload: memoryview) -> OffsetsBySubscription:
         return {name: dict(map(tuple, stored)) for name, stored in decode_plain(bytes(payload))}
+
+
+@rpc(480, CBOR, since=11, read_only=True)
+class FindUnreadRpc(CoordinatorRead[int | None]):
+    """Return the lowest offset of a topic's first partition that some group here still needs, or None.
+
+    A group whose members have not committed yet, or whose start is pending, needs everything.
+    """
+
+    topic_id: int
+    topic: str
+
+    def read(self, coordinator: Coordinator) -> int | None:
+        state = coordinator.state
+        readers = set(state.positions.subscriptions(self.topic_id))
+        for name in state.groups.names():
+            group = state.groups.group(name)
+            if group is not None and self.topic_id in group.partitions:
+                readers.add(name)
+        for name in state.classic.names():
+            classic = state.classic.group(name)
+            if classic is not None and self.topic in classic.topics:
+                readers.add(name)
+        commits = (state.positions.committed(name, self.topic_id, partition=0) for name in readers)
+        return min((offset for offset, _ in (commit or (0, 0) for commit in commits)), default=None)
 
 
 @rpc(8, Header(payload="topics"))

@@ -1,11 +1,13 @@
 """The leader's side of a stream trim that takes account of consumer groups. It proposes one step at a time.
 
 The rule for deleting: no step goes beyond the offset `end`, which is fixed when the trim begins. With XTRIM's
-option ACKED, `end` is at most the first entry that some group has not read. `plan_trim` chooses among the entries
-before it.
+option ACKED, `end` is at most the first entry that a Redis group has not read, a consumer group or subscription
+has not committed, or a shared subscription has not settled. `plan_trim` chooses among the entries before it.
 """
 
 from __future__ import annotations
+
+from collections.abc import Callable
 
 import trio
 
@@ -16,12 +18,21 @@ from node.state.commands.redis import stream_references
 from node.state.commands.redis.stream_references import References, TrimPosition, plan_trim
 from node.state.machine import PartitionState
 from replication.runtime.coroutines import move_to_task
+from replication.runtime.promise import Promise
 
 
 async def trim_with_references(
-    state: PartitionState, reader: StreamReader, trim: Trim, before: int | None, turn: Turn
+    state: PartitionState,
+    reader: StreamReader,
+    trim: Trim,
+    before: int | None,
+    turn: Turn,
+    find_unread: Callable[[], Promise[int | None]],
 ) -> int:
-    """Return the number of removed entries. `before` is the offset of the trim's MINID, or None for MAXLEN."""
+    """Return the number of removed entries. `before` is the offset of the trim's MINID, or None for MAXLEN.
+
+    `find_unread` requests the first offset that a group with committed offsets needs.
+    """
     # An exact MAXLEN trim may have to skip entries that groups still need, so it can go up to the stream's end.
     # `plan_trim` stops it at the wanted length.
     end = state.last_stable_offset
@@ -37,6 +48,12 @@ async def trim_with_references(
             end = min(end, await reader.seek(read_id + 1))
     entries = await reader.read(first_id=0, last_id=ID_MAX, count=1)
     position = TrimPosition(entries[0].id, entries[0].offset) if entries else None
+    if trim.ref == References.ACKED and position is not None:
+        preview = plan_trim(state, trim, position, end)
+        if preview.ranges or preview.following:  # otherwise there is no need to ask the coordinators
+            unread = await find_unread().wait()
+            unsettled = [shared.window.floor for shared in state.shared.values()]
+            end = min(end, end if unread is None else unread, *unsettled)
     removed = 0
     while position is not None:
         remaining_trim = trim

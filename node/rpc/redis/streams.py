@@ -8,7 +8,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any, NamedTuple, Self, TypeVar
 
@@ -31,6 +31,7 @@ from node.rpc.base import (
 )
 from node.rpc.encodings import CBOR
 from node.state.commands.redis import stream_references, streams
+from node.state.commands.redis.stream_references import Outcome, References
 from node.state.compaction import GAPS_MAX
 from node.state.machine import PartitionState
 from node.state.redis.stream_idempotence import IdempotenceInfo
@@ -295,7 +296,7 @@ class TrimStreamRpc(SequencedRpc[int]):
         trim = Trim(*self.trim)
         before = None if trim.min_id is None else await partition.stream.seek(trim.min_id)
         if trim.ref:  # DELREF or ACKED, which also concern the groups' pending entries
-            return await trim_with_references(state, partition.stream, trim, before, turn)
+            return await trim_with_references(state, partition.stream, trim, before, turn, partition.find_unread)
         if state.stream.trim_point(trim, before) == state.start_offset:  # nothing would be removed
             return 0
         return int(await partition.stream.submit(streams.trim(list(trim), before), turn))
@@ -411,9 +412,30 @@ class DeleteReferencedRpc(SequencedRpc[list[int]]):
         await partition.stream.check_stable(self.ids)
         if offsets := await partition.stream.find(self.ids):
             check_gaps(partition)
-        entries = [[entry_id, offsets.get(entry_id)] for entry_id in self.ids]
+        needed: set[int] = set()
+        if offsets and self.ref == References.ACKED:
+            needed = await _needed_outside_redis(partition, offsets)
+        # An entry without an offset is only acknowledged.
+        entries = [[entry_id, None if entry_id in needed else offsets.get(entry_id)] for entry_id in self.ids]
         command = stream_references.delete(self.request, self.ref, self.group, entries)
         outcomes: list[int] | None = await partition.stream.submit(command, turn)
         if outcomes is None:
             raise OutcomeUnknown("the delete was retried too late to learn its result", forgotten=True)
+        outcomes = list(outcomes)  # the replicated state remembers the original
+        for position, entry_id in enumerate(self.ids):
+            was_not_pending = self.group is not None and outcomes[position] == Outcome.NOT_FOUND
+            if entry_id in needed and not was_not_pending:
+                outcomes[position] = int(Outcome.REFERENCED)
         return outcomes
+
+
+async def _needed_outside_redis(partition: Partition, offsets: Mapping[int, int]) -> set[int]:
+    """Return the IDs that a consumer group or a subscription still needs, given their offsets by ID."""
+    unread = await partition.find_unread().wait()
+    windows = [shared.window for shared in partition.state.shared.values()]
+    return {
+        entry_id
+        for entry_id, offset in offsets.items()
+        if (unread is not None and offset >= unread)
+        or any(each.first_unsettled(offset) == offset for each in windows)
+    }

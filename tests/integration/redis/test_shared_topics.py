@@ -1,8 +1,10 @@
 """Streams over topics that other protocols write: reserved IDs, Kafka transactions and compaction."""
 
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 
 import pytest
+from confluent_kafka import Consumer
 from redis.exceptions import ResponseError, TryAgainError
 
 from tests.integration.amqp.broker import wait_until
@@ -179,3 +181,54 @@ def test_compaction_removes_entries_like_xdel(client, native, key):
     assert bodies(read_group(client, key, "g")) == [b"kept", b"9", None]
     with pytest.raises(ResponseError, match="has no key"):
         client.xadd(key, {"data": "x"})
+
+
+def kafka_group(protocol):
+    def join(broker, topic, stack):
+        options = {"group.protocol": protocol, "auto.offset.reset": "earliest", "enable.auto.commit": False}
+        consumer = Consumer({"bootstrap.servers": broker.bootstrap, "group.id": topic.name, **options})
+        stack.callback(consumer.close)
+        consumer.subscribe([topic.name])
+        first, *_ = consumer.consume(1, WAIT_S)
+        return lambda: consumer.commit(first, asynchronous=False)
+
+    return join
+
+
+def shared_subscription(broker, topic, stack):
+    topic.create_subscription("shared", from_="beginning")
+    (first,) = topic.shared_subscription("shared").receive(max_messages=1)
+    return first.ack
+
+
+def sdk_subscription(broker, topic, stack):
+    subscription = stack.enter_context(topic.subscribe(topic.name, from_="beginning", auto_commit_s=None))
+    subscription.commit()  # the broker learns of a subscription with its first commit
+    next(subscription)
+    return subscription.commit
+
+
+@pytest.mark.parametrize("command", ["XTRIM", "XDELEX", "XACKDEL"])
+@pytest.mark.parametrize(
+    "join", [kafka_group("classic"), kafka_group("consumer"), shared_subscription, sdk_subscription]
+)
+def test_acked_keeps_what_another_kind_of_group_needs(broker, client, native, key, join, command):
+    def remove():
+        client.xgroup_setid(key, "g", "0")
+        read_group(client, key, "g")
+        if command == "XACKDEL":
+            return client.xackdel(key, "g", *ids, ref_policy="ACKED")
+        client.xack(key, "g", *ids)
+        if command == "XDELEX":
+            return client.xdelex(key, *ids, ref_policy="ACKED")
+        return client.execute_command("XTRIM", key, "MAXLEN", 0, "ACKED")
+
+    ids = [client.xadd(key, {"data": text}) for text in "ab"]
+    client.xgroup_create(key, "g", "0")
+    with ExitStack() as stack:
+        finish_first = join(broker, native.topic(key), stack)
+        assert remove() == (0 if command == "XTRIM" else [2, 2])
+        assert client.xlen(key) == 2
+        finish_first()
+        assert remove() == (1 if command == "XTRIM" else [1, 2])
+        assert bodies(client.xrange(key)) == [b"b"]
