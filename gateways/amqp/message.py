@@ -123,8 +123,8 @@ def _converted_properties(headers: dict[str, bytes | None], key: bytes | None) -
     priority = headers.get(delivery.PRIORITY) or b""
     if len(priority) == 1 and priority.isdigit():
         properties["priority"] = bytes((int(priority),))
-    if key is not None:
-        others[KEY] = key
+    if key is not None:  # first, so that large headers cannot crowd it out
+        others = {KEY: key, **others}
     entries = bytearray()
     for name, value in others.items():
         if len(name.encode()) <= SHORT_BYTES_MAX:

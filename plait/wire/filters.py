@@ -162,14 +162,14 @@ class Pattern:
         self._end = 1 << len(parts)
 
     def matches(self, text: bytes) -> bool:
-        """Return whether the text matches. Text longer than PATTERN_BYTES_MAX never does."""
         if self._exact is not None:
             return text == self._exact
-        if len(text) > PATTERN_BYTES_MAX:
-            return False
         one, many, words = self._one, self._many, self._words
         states = 1 | (1 & many) << 1
+        trailing_many = many & self._end >> 1
         for word in text.split(b".") if text else ():
+            if states & trailing_many:  # it matches all remaining words
+                return True
             states = (states & (one | words.get(word, 0))) << 1 | (states & many)
             states |= (states & many) << 1
             if not states:

@@ -80,7 +80,7 @@ NUMBER_AND_BOOLEAN_ARGUMENTS = (
 )
 _STREAM_ARGUMENTS = ("x-queue-type", "x-max-age", "x-max-length-bytes", "x-consumer-timeout")
 _NEVER_COMPARED = ("x-consumer-timeout", "x-dead-letter-strategy", *_EXTENSIONS)
-"""Arguments that may differ in a repeated declaration.
+"""Arguments that a repeated declaration may leave out. All but Plait's own may also differ.
 
 Plait 0.1 did not record `x-dead-letter-strategy`, and RabbitMQ does not compare the others.
 """
@@ -146,6 +146,9 @@ class Declaration:
         declared = declared_arguments(settings)
         self._compare("durable", self.durable, declared.get("durable", self.durable))
         self._compare("auto_delete", self.auto_delete, settings.get("auto_delete", False))
+        for name, setting in _EXTENSIONS.items():
+            if name in self.arguments and setting in settings:
+                self._compare(name, self.arguments[name], settings[setting])
         if "durable" in declared:  # it was declared through AMQP
             queue_type = self.arguments["x-queue-type"]
             for name in ARGUMENTS:

@@ -85,7 +85,7 @@ class Brokers:
     def spawn(self, node: int) -> subprocess.Popen[bytes]:
         broker, initial = self.nodes[node], ",".join(self.peers.values())
         broker.program = (sys.executable, *self.python_arguments)
-        broker.variables = {"PLAIT_CLUSTER_SECRET": self.secrets.get(node, "")}
+        broker.variables = {"PLAIT_CLUSTER_SECRET": self.secrets[node]} if self.secrets.get(node) else {}
         addresses = ["--native", self.native[node], "--http", self.http[node], "--peer", self.peers[node]]
         broker.launch(*addresses, "--initial", initial)
         return broker.process

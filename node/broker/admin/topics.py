@@ -199,6 +199,19 @@ class TopicAdmin(BrokerService):
                 await resize_hold.release(self._rpc, topic, partitions)
             raise
 
+    async def _check_no_dead_letters_return(self, name: str) -> None:
+        """Without a target, an SQS queue takes its waiting dead letters back, after their groups have moved on."""
+        queue = await self._resolver.find_or_refresh(name)
+        if not queue.settings.rules.keeps_unmoved or queue.settings.dead_letter is None:
+            return
+        for group in queue.groups:
+            stats = await self._rpc.call(group, DescribeRpc()).wait()
+            if stats.pending_dead_letters(QUEUE_SUBSCRIPTION):
+                raise SettingInvalid(
+                    f"{name} has messages that wait for its dead-letter queue, and would return out of order; "
+                    "nothing was changed: make room in that queue, or name another one"
+                )
+
     @spawned("change")
     async def change(self, name: str, settings: dict[str, Any], expected: Expected | None = None) -> TopicInfo:
         """Change settings, and resolve once every available partition has applied them.
@@ -208,6 +221,8 @@ class TopicAdmin(BrokerService):
         Rejects with OutcomeUnknown if a partition does not confirm the change, and with InUse if the
         topic's protocol-specific attributes are not the `expected` ones, as after a concurrent change.
         """
+        if name.endswith(SQS_FIFO_SUFFIX) and settings.get("dead_letter", "") is None:
+            await self._check_no_dead_letters_return(name)
         topic = await self._metadata.change(name, settings, self._limits.max_record_bytes, expected)
         # A partition answers this request once it uses the settings of this version of the catalogue.
         barrier = SettingsBarrierRpc(self._catalogue.version)

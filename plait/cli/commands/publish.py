@@ -30,7 +30,6 @@ from plait.client.messages.types import encode_message
 from plait.client.messages.values import Value
 from plait.client.publishing.accumulator import BATCH_BYTES
 from plait.client.publishing.record_rules import RecordRules
-from plait.config import exit_codes
 from plait.config.paths import expand_home
 from plait.progress import Progress
 from plait.wire.plural import plural
@@ -38,8 +37,6 @@ from plait.wire.plural import plural
 STANDARD_INPUT = "-"
 FLUSH_BYTES = 4 << 20
 """Input between two flushes. Bounds the lines whose outcome is unknown after a failure."""
-FIELD_WARNINGS_MAX = 20
-"""Maximum number of unknown NDJSON fields to warn about."""
 
 
 def publish(
@@ -171,7 +168,6 @@ class FilePublisher:
         self._producer = producer
         self._rules = rules
         self._file = file
-        self._warned: set[str] = set()
         self._sent_messages = 0
         self._sent_line = 0
         """The number of the last line that was passed to the producer."""
@@ -231,9 +227,8 @@ class FilePublisher:
                 await send(line, template.key, template.headers or None, None, partition)  # no timestamp
                 self._sent_messages += 1
             elif line.strip():  # NDJSON, in which blank lines are skipped
-                message, unknown = parse_line(line, number)
+                message = parse_line(line, number)
                 self._check(message.value, message, number)
-                _warn_unknown(unknown, number, self._warned)
                 await send(message.value, message.key, message.headers, message.timestamp_ms, partition)
                 self._sent_messages += 1
             self._sent_line = number
@@ -257,22 +252,6 @@ class FilePublisher:
         if self._sent_line >= first:
             parts.append(f"some of lines {first} to {self._sent_line} may be stored")
         return "; ".join([*parts, f"resume from line {first} to lose nothing"])
-
-
-def _warn_unknown(names: list[str], number: int, warned: set[str]) -> None:
-    """Warn once about each unknown field. After FIELD_WARNINGS_MAX fields, say once that there are more."""
-    for name in names:
-        has_given_last_warning = len(warned) > FIELD_WARNINGS_MAX
-        if name in warned or has_given_last_warning:
-            continue
-        warned.add(name)
-        if len(warned) > FIELD_WARNINGS_MAX:  # this is the first field too many
-            exit_codes.print_error("warning: further unknown fields are not listed")
-        else:
-            exit_codes.print_error(
-                f"warning: unknown field {name!r:.80} (first on line {number}) is not published; "
-                "move it into value or headers, or leave out --ndjson to publish whole lines"
-            )
 
 
 def _open_input(path: str) -> int:

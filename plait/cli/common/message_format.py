@@ -100,20 +100,22 @@ _ESCAPES = re.compile(
 )
 
 
-def parse_line(line: bytes, number: int) -> tuple[Message, list[str]]:
-    """Parse an NDJSON line into a message and the names of unknown fields. Raises LineInvalid."""
+def parse_line(line: bytes, number: int) -> Message:
+    """Parse an NDJSON line into a message. Raises LineInvalid."""
     try:
         line.decode()  # msgspec does not check the strings inside a Raw
         fields: dict[str, bytes] = {}
-        unknown = []
         for name, raw in _members(line.removeprefix(codecs.BOM_UTF8), "the line"):
             if name in fields:
                 raise ValueError(f"{name} appears twice: remove one")
             if name in MESSAGE_FIELDS:
                 fields[name] = raw
             elif name not in BROKER_FIELDS:
-                unknown.append(name)
-        return _message(fields), unknown
+                raise ValueError(
+                    f"unknown field {name!r:.80}: move it into value or headers, or leave out --ndjson to "
+                    "publish whole lines"
+                )
+        return _message(fields)
     except UnicodeDecodeError as error:
         problem = f"not UTF-8 (byte {error.start}): convert the file, or use value_base64"
     except RecursionError:

@@ -2,6 +2,7 @@
 
 import pika
 import pytest
+from pika.exceptions import ChannelClosedByBroker
 
 from tests.integration.amqp.broker import wait_until
 from tests.integration.amqp.consume_helpers import Inbox, drain, fill, ready
@@ -29,6 +30,9 @@ def test_a_full_fair_queue_drops_its_oldest_messages_and_delivers_in_turns(chann
     publish(channel, "headers", [{"tenant": each} for each in (1, 1, 1, 1, 1, 2, 2)])
     channel.queue_declare("q", durable=True, arguments={"x-max-length": 5})
     assert numbers(channel) == [2, 5, 3, 6, 4]
+    channel.queue_declare("q", durable=True, arguments={"x-fair-by": "header:tenant", "x-max-length": 5})
+    with pytest.raises(ChannelClosedByBroker, match="inequivalent arg 'x-fair-by'"):
+        channel.queue_declare("q", durable=True, arguments={"x-fair-by": "key", "x-max-length": 5})
 
 
 @pytest.mark.parametrize("arguments", [{"x-fair-by": "tenant"}, {"x-strict-priorities": 1}])

@@ -49,15 +49,14 @@ def run_on_terminal(cli: CommandLine, *arguments: str) -> str:
     return output.decode()
 
 
-def test_ndjson_names_unknown_fields_once_and_stops_at_a_bad_line(cli: CommandLine) -> None:
+def test_ndjson_stops_at_an_unknown_field_or_a_bad_line(cli: CommandLine) -> None:
     with connect(cli.server) as client:
         topic = client.topic("prices")
-        lines = b'{"value": 0.10000000000000000001, "id": 1}\n{"value": 1.50, "id": 2, "kye": "a"}\n{"value":'
+        lines = b'{"value": 0.10000000000000000001}\n{"value": 1.50}\n{"value":'
         report = cli.run("publish", "prices", "--ndjson", "--from", "-", given=lines + b"[" * 1_000_000, code=1)
-        first, second, error = report.splitlines()
-        assert "unknown field 'id' (first on line 1)" in first
-        assert "unknown field 'kye' (first on line 2)" in second
-        assert "line 3 is nested too deeply" in error
+        assert "line 3 is nested too deeply" in report
+        report = cli.run("publish", "prices", "--ndjson", "--from", "-", given=b'{"value": 2, "kye": "a"}', code=1)
+        assert "unknown field 'kye'" in report
         assert [message.value for message in topic.read(to_end=True)] == [b"0.10000000000000000001", b"1.50"]
 
 

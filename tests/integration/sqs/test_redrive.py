@@ -239,7 +239,7 @@ def test_messages_stay_receivable_while_the_dead_letter_queue_is_missing(sqs, na
 
 
 @pytest.mark.parametrize("suffix", ["", ".fifo"])
-def test_removing_the_policy_requeues_messages_that_could_not_move(broker, sqs, name, suffix):
+def test_removing_the_policy_requeues_messages_that_could_not_move_unless_fifo(broker, sqs, name, suffix):
     name += suffix
     with broker.native() as client:
         client.queue(f"dead-{name}", max_backlog_records=1).publish(b"fills the queue")
@@ -248,6 +248,10 @@ def test_removing_the_policy_requeues_messages_that_could_not_move(broker, sqs, 
     release(sqs, url, receive(sqs, url, 3))
     assert not sqs.receive_message(QueueUrl=url).get("Messages")
     assert backlog(sqs, url) == 3
+    if suffix:
+        with pytest.raises(ClientError, match="would return out of order"):
+            sqs.set_queue_attributes(QueueUrl=url, Attributes={"RedrivePolicy": ""})
+        return
     sqs.set_queue_attributes(QueueUrl=url, Attributes={"RedrivePolicy": ""})
     messages = receive(sqs, url, 3)
     assert [each["Body"] for each in messages] == ["0", "1", "2"]

@@ -54,9 +54,10 @@ def test_the_wildcards_are_those_of_amqp(pattern: str, text: str, is_like: bool)
     assert Pattern(pattern).matches(text.encode()) is is_like
 
 
-def test_overlong_value_does_not_match() -> None:
-    assert Pattern("#").matches(b"a" * PATTERN_BYTES_MAX)
-    assert not Pattern("#").matches(b"a" * (PATTERN_BYTES_MAX + 1))
+def test_text_may_be_longer_than_any_pattern() -> None:
+    text = b"a." * PATTERN_BYTES_MAX + b"z"
+    assert all(Pattern(pattern).matches(text) for pattern in ("#", "a.#", "#.z"))
+    assert not Pattern("#.y").matches(text)
 
 
 def record(key: bytes | None, **headers: bytes) -> Record:

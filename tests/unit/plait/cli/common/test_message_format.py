@@ -17,12 +17,6 @@ VALUES = st.one_of(st.binary(max_size=40), st.text(max_size=20).map(str.encode))
 HEADERS = st.dictionaries(st.text(max_size=8), VALUES, max_size=3)
 
 
-def message_of(line: bytes, number: int) -> Message:
-    message, unknown = parse_line(line, number)
-    assert not unknown
-    return message
-
-
 def received(value: bytes, key: bytes | None, headers: dict[str, bytes]) -> Received:
     builder = BatchBuilder()
     builder.append(value, key, list(headers.items()), timestamp_ms=1_000)
@@ -32,7 +26,7 @@ def received(value: bytes, key: bytes | None, headers: dict[str, bytes]) -> Rece
 
 @given(VALUES, st.none() | VALUES, HEADERS)
 def test_publish_accepts_consume_output(value: bytes, key: bytes | None, headers: dict[str, bytes]) -> None:
-    message = message_of(to_json_line(received(value, key, headers)), 1)
+    message = parse_line(to_json_line(received(value, key, headers)), 1)
     assert (message.value, message.key, message.timestamp_ms) == (value, key, 1_000)
     assert dict(message.headers or ()) == headers
 
@@ -52,7 +46,7 @@ def test_publish_accepts_consume_output(value: bytes, key: bytes | None, headers
     ],
 )
 def test_a_value_is_text_or_any_json(line: bytes, value: bytes) -> None:
-    assert message_of(line, 1).value == value
+    assert parse_line(line, 1).value == value
 
 
 @pytest.mark.parametrize(
@@ -77,14 +71,14 @@ def test_a_value_is_text_or_any_json(line: bytes, value: bytes) -> None:
 )
 def test_invalid_line_is_reported_by_number(line: bytes) -> None:
     with pytest.raises(LineInvalid, match="line 12 is"):
-        message_of(line, 12)
+        parse_line(line, 12)
 
 
 def test_a_message_needs_no_key_and_no_headers() -> None:
     batch = encode_batch([b"one"], 1_000)
     (record,) = iterate(batch)
     assert to_json_line(Received(record, 0)) == b'{"partition":0,"offset":0,"timestamp_ms":1000,"value":"one"}'
-    assert isinstance(message_of(b'{"value":"one"}', 1), Message)
+    assert isinstance(parse_line(b'{"value":"one"}', 1), Message)
 
 
 async def test_lines_are_reassembled_across_reads() -> None:
