@@ -91,6 +91,7 @@ from node.replicas import Replicas
 from node.routing.consumer_cleanup import ConsumerCleanup
 from node.routing.consumer_proxy import ConsumerRouter
 from node.routing.publish_forwarder import PublishForwarder
+from node.routing.redis.unread import find_unread
 from node.routing.remote_consumers import RemoteConsumers
 from node.routing.rpc_client import RpcClient
 from node.routing.rpc_server import RpcServer
@@ -809,6 +810,7 @@ class Node:
             ),
             submit_to_leader=lambda group, command: self.rpc.call(group, IdempotentCommandRpc(command)),
             leader_end_offset=lambda group: self.rpc.call(group, FindOffsetRpc("end")),
+            find_unread=lambda topic: find_unread(self.rpc, self.metadata.catalogue, topic),
             may_serve_readers=lambda group: self.rpc.call(group, ServeReadersRpc(self.node_id)),
             is_healthy=self._leader_balancer.is_healthy,
             on_leadership=self._on_group_leadership,
