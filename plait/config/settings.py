@@ -597,6 +597,19 @@ def _from_variables(variables: Mapping[str, str], known: Sequence[Field]) -> Sup
     return supplied
 
 
+def check_spelling(variables: Mapping[str, str]) -> None:
+    """Raise SettingsError for a misspelled variable whose default could misplace data or turn a protection off.
+
+    Other unknown variables may belong to the application, so they only get a warning.
+    """
+    critical = [field.variable.removeprefix(VARIABLE_PREFIX) for field in fields() if _needs_value(field)]
+    for name in unknown_variables(variables):
+        if close := _closest(name.removeprefix(VARIABLE_PREFIX).upper(), critical, min_similarity=0.8):
+            raise SettingsError(
+                f"unknown variable {name}; did you mean {VARIABLE_PREFIX}{close}? If not, unset it"
+            )
+
+
 def unknown_variables(variables: Mapping[str, str]) -> dict[str, str]:
     """Map each PLAIT_* variable that Plait does not read to a hint, such as the closest known name."""
     known = [*(field.variable for field in fields()), *(VARIABLE_PREFIX + name for name in VARIABLES_OF_OTHERS)]

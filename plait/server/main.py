@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING
 
 from plait.config import exit_codes
 from plait.config.allocator import reuse_large_buffers
-from plait.config.settings import Settings, SettingsError, unknown_variables
+from plait.config.settings import Settings, SettingsError, check_spelling, unknown_variables
 from plait.server.shards.count import joined_shards, shard_count
 from plait.server.startup.descriptors import raise_descriptor_limit
 from plait.server.startup.plan import (
@@ -43,6 +43,7 @@ def serve(settings: Settings) -> int:
     raise_descriptor_limit()
     use_server_packages()
     try:
+        check_spelling(os.environ)
         plan = plan_startup(settings)
         count = shard_count(settings)
         check_testing(settings)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from plait.config.settings import SettingsError, load, parse_address, unknown_variables
+from plait.config.settings import SettingsError, check_spelling, load, parse_address, unknown_variables
 from plait.config.values import format_duration, parse_duration_ms, parse_size
 
 
@@ -69,3 +69,17 @@ def test_unknown_variables_get_a_hint_and_change_nothing():
     variables = dict.fromkeys([*hints, *silent, "PATH"], "tcp://10.0.0.1:4150")
     assert unknown_variables(variables) == hints
     assert load([], variables) == load([], {})
+
+
+@pytest.mark.parametrize(
+    "name", ["PLAIT_ADMIN_PASSWORD", "PLAIT_ADMIN_PASWORD_FILE", "PLAIT_ARCHIV", "PLAIT_DATAS"]
+)
+def test_misspelled_variable_for_a_path_or_a_secret_is_refused(name):
+    with pytest.raises(SettingsError, match=f"unknown variable {name}; did you mean"):
+        check_spelling({name: "value"})
+
+
+def test_variables_of_clients_and_applications_are_not_refused():
+    check_spelling(
+        dict.fromkeys(["PLAIT_PASSWORD_FILE", "PLAIT_KAFKA_URL", "PLAIT_VERSION", "PLAIT_DATA"], "value")
+    )
