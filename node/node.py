@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from hashlib import sha256
@@ -64,10 +65,12 @@ from node.locality.homes import Homes
 from node.metadata.bootstrap import ClusterBootstrap
 from node.metadata.controller import Controller, ControllerSettings
 from node.metadata.coordinator_count import default_coordinators, warn_if_coordinators_differ
+from node.metadata.emptied_node import FIRST_NODE, EmptiedNodeWatch, check_not_second_cluster
 from node.metadata.feature_upgrade import FeatureUpgrader
 from node.metadata.host import Shard, declare_shards, other_hosts
 from node.metadata.identity import DISK_BITS, FILES, IdentityFile, NodeIdentity, read_identity
 from node.metadata.join import SHARD, JoinHandler, ask_members, join_cluster
+from node.metadata.live_copy import LiveCopyCheck, is_live_copy
 from node.metadata.load_survey import LoadSurvey
 from node.metadata.peer_addresses import PeerAddresses
 from node.metadata.rejoin import AddressExchange, replace_initial_node
@@ -81,6 +84,8 @@ from node.partition.context import PartitionContext, Tap
 from node.raft_groups.announcements import Announcements
 from node.raft_groups.controlled_shutdown import ControlledShutdown
 from node.raft_groups.disk_alarms import DiskAlarms
+from node.raft_groups.full_follower import FullFollower
+from node.raft_groups.kept_entries import KeptEntries
 from node.raft_groups.leader_cache import LeaderCache
 from node.raft_groups.leader_moves import LeaderMoves
 from node.raft_groups.leadership_offers import HOLD_MS, LeadershipOffers
@@ -114,9 +119,11 @@ from replication.raft.settings import RaftSettings
 from replication.runtime.actor import Actor, ActorScheduler
 from replication.runtime.environment import Environment
 from replication.runtime.promise import spawn
-from replication.storage.store import StorageFailed, StorageSettings, Store
+from replication.storage.store import LOCK, StorageFailed, StorageSettings, Store
 
 Address = tuple[str, int]
+_INITIAL_PREFIX = "members "
+"""Begins the name of a cluster that was bootstrapped with `initial`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -186,6 +193,9 @@ class Node:
         """Records the limits that were reached, other than those of a single partition."""
         self.scheduler = ActorScheduler(environment.clock, self._actor_failed, environment.turn)
         self._key: ClusterKey | None = None
+        self._is_new = False
+        self._is_on_copy = False
+        self._emptied_watch: EmptiedNodeWatch | None = None
         self._peer = settings.peer
         if self._peer is None and settings.initial:
             self._peer = settings.initial.get(settings.node_id)
@@ -235,7 +245,13 @@ class Node:
                 Unavailable("this node is shutting down; nothing was done; reconnect or use another node")
             )
         await self.peers.close()
-        await self.store.close()
+        await self.store.close(before_unlock=self._record_clean_stop)
+
+    async def _record_clean_stop(self) -> None:
+        """Allow the directory to be moved, unless it is a copy that has yet to catch up."""
+        if self._identity.identity.running_on == self._lock_stamp:
+            with suppress(OSError):  # the directory then counts as a killed node's
+                await self._identity.update(lambda known: replace(known, running_on=None))
 
     async def _open(self) -> None:
         stored_identity = await self._open_storage()
@@ -247,6 +263,13 @@ class Node:
         await self._register(identity)
         self.health.stage = OPENING
         await self._open_replicas()
+        if self._emptied_watch is not None:
+            await self._emptied_watch.wait()
+        if self._is_on_copy:
+            finish = self._live_copy.finish
+            self._environment.tasks.spawn(
+                "live copy", finish, self.groups.opened, self._identity, self._lock_stamp
+            )
         if self._settings.authentication is not None:
             await self.broker.auth.enable(self._settings.authentication)
         self._start_monitors()
@@ -261,10 +284,22 @@ class Node:
         storage = dataclasses.replace(self._settings.storage, shards=self._settings.shard.count)
         self.store = await Store.open(environment, storage)
         self.health.store = self.store
-        identity = await environment.tasks.offload("identity", read)  # again, now that the directory is locked
+        identity = await environment.tasks.offload("identity", self._read_locked_identity)
         self._check_storage(identity)
         environment.tasks.spawn("storage", self.store.run)
         environment.tasks.spawn("actors", self.scheduler.run)
+        return identity
+
+    def _read_locked_identity(self) -> NodeIdentity | None:
+        """Read the identity again, now that the directory is locked, and check where it comes from (blocking)."""
+        disk = self._environment.disk
+        identity = read_identity(disk)
+        self._lock_stamp = disk.stamp(LOCK)
+        self._is_new = identity is None
+        if identity is not None:
+            self._is_on_copy = is_live_copy(identity, self._lock_stamp)
+            if list(identity.founders) == [identity.node_id]:
+                check_not_second_cluster(disk)
         return identity
 
     async def _establish_identity(self, stored: NodeIdentity | None) -> NodeIdentity:
@@ -292,6 +327,9 @@ class Node:
         if self.peers.nodes_known() and self._has_peer_port():
             join = self._join_request(identity)
             self._environment.tasks.spawn("rejoin", exchange.run, self._settings.join, join, self._key)
+        if self._is_on_copy:
+            self._logger.warning("the data directory is a copy of a running or killed node's")
+            await self._live_copy.collect_floors(self._settings.shard.siblings)
         await self.clock_monitor.start()
         await self._open_catalogue()
         await self.clock_monitor.compare()  # needs a majority, which is up now that this node has registered
@@ -415,7 +453,8 @@ class Node:
         settings = self._settings
         environment = self._environment
         nonce = environment.random.getrandbits(TOKEN_BITS)
-        identity = await self._update_identity(lambda known: known.started(nonce))
+        stamp = self._identity.identity.running_on if self._is_on_copy else self._lock_stamp
+        identity = await self._update_identity(lambda known: replace(known.started(nonce), running_on=stamp))
         own = Identity(identity.cluster, identity.node_id, identity.starts, identity.start_nonces)
         peers = Peers(environment, self.scheduler, own, settings.peers, self._key)
         self.peers = peers
@@ -426,6 +465,7 @@ class Node:
         has_just_joined = bool(settings.join) and not self.store.groups()
         # A node that has just joined a large cluster knows only some members, so it must accept unknown ones.
         peers.members_only = not has_just_joined
+        self._guard_against_wrong_disks(identity)
         self.clock_monitor = ClockMonitor(environment, self.clock, peers)
         self._peer_addresses = PeerAddresses(peers, self._identity, environment.tasks)
         if settings.initial:
@@ -449,6 +489,21 @@ class Node:
         ):
             founders = await bootstrap.agree()
             bootstrap.identity = await self._update_identity(lambda known: replace(known, founders=founders))
+
+    def _guard_against_wrong_disks(self, identity: NodeIdentity) -> None:
+        """Prepare for a member, maybe this node, whose disk is an older copy or was emptied."""
+        environment = self._environment
+        self._live_copy = LiveCopyCheck(environment.clock, self.peers, self.store)
+        self.health.copy_waits = lambda: self._live_copy.waits_for
+        self._kept_entries = KeptEntries(
+            environment, self.peers, self.store, lambda group, replica: self._reassigner.on_lost(group, replica)
+        )
+        if not identity.cluster.startswith(_INITIAL_PREFIX):
+            self.peers.eagerly_dialed = FIRST_NODE
+        has_just_founded = self._is_new and list(identity.founders) == [identity.node_id]
+        _, port = self._settings.peer_listen or self._peer or ("", 0)
+        if has_just_founded and port != 0:  # no cluster can know a port that is yet to be chosen
+            self._emptied_watch = EmptiedNodeWatch(environment, self.peers, self._has_other_hosts)
 
     async def _listen(self) -> None:
         settings = self._settings
@@ -511,6 +566,7 @@ class Node:
         metadata = Metadata(self.scheduler, environment, identity.node_id, bootstrap, self.peers)
         self.metadata = metadata
         self.health.metadata = metadata
+        self._live_copy.was_removed = metadata.catalogue.node_was_removed
         self.clock_monitor.voters = self._other_hosts
         # Full WAL files may be kept as segments only from level 7 on, because older releases cannot read them.
         self.store.keep_wal_files(lambda: metadata.catalogue.features_used >= LEVEL_7)
@@ -523,6 +579,8 @@ class Node:
             identity.node_id,
             settings.raft,
             self.peers,
+            self._kept_entries,
+            self._live_copy.floors,
             lambda: metadata.catalogue.settings.move_bytes_per_s,
         )
         self.leader_moves = LeaderMoves(environment.clock, environment.tasks, metadata.catalogue, identity.node_id)
@@ -641,6 +699,10 @@ class Node:
         metadata = self.metadata
         is_up = self.peers.is_up
         catalogue = metadata.catalogue
+        self._full_follower = FullFollower(
+            self._environment, self.peers, self.store, self.groups.space, self.groups.opened, self.pressure
+        )
+        self._full_follower.update()
         self._load_survey = LoadSurvey(self.peers, catalogue, self.store)
         self._controller = Controller(
             scheduler,
@@ -841,6 +903,7 @@ class Node:
 
     def _on_disk_sampled(self, now_ns: int, storage: Storage, hung: bool, backlogged: bool) -> None:
         self._disk_alarms.update(now_ns, storage, hung, backlogged)
+        self._full_follower.update()
         self.metadata.copier.set_stalled(self.store.watchdog.is_stalled and bool(self.peers.nodes_known()))
 
     def _on_catalogue_leadership(self) -> None:
@@ -979,4 +1042,4 @@ class Node:
 def _name_of_cluster(initial: Mapping[int, Address]) -> str:
     """Derive the cluster name from the initial members, so that only nodes with the same list connect."""
     members = ",".join(f"{node}={host}:{port}" for node, (host, port) in sorted(initial.items()))
-    return f"members {sha256(members.encode()).hexdigest()[:16]}"
+    return f"{_INITIAL_PREFIX}{sha256(members.encode()).hexdigest()[:16]}"

@@ -25,7 +25,7 @@ from msgspec.structs import replace
 from plait.wire.errors import StorageDamaged
 from replication.peers.incarnations import Incarnation, trim_history
 from replication.runtime.crc import crc32c
-from replication.runtime.environment import Disk, Environment, File
+from replication.runtime.environment import Disk, Environment, File, FileStamp
 
 FILES = ("node.a", "node.b")
 """File names of the two copies of the identity."""
@@ -39,6 +39,9 @@ _FORMAT = 3
 _FIRST_FIELDS = 4
 """The number of fields that every format has."""
 _CRC = Struct(">I")
+_STAMP = Struct(">Qqq8s")
+"""`running_on` and _STAMP_MAGIC, if it is set. They end the padding, which older versions ignore and zero."""
+_STAMP_MAGIC = b"PLAITRUN"
 _TEMP_SUFFIX = ".tmp"
 
 
@@ -73,6 +76,8 @@ class NodeIdentity(msgspec.Struct, frozen=True):
     """The cluster name used between peers, or empty if not known yet."""
     addresses: Mapping[int, str] = field(default_factory=dict)
     """The last known "host:port" of each peer, used to reconnect after a restart, and of this node."""
+    running_on: FileStamp | None = None
+    """The stamp of the directory's lock file, or None after a clean stop (live_copy.py)."""
 
     def started(self, nonce: int) -> NodeIdentity:
         """Return the identity for the next start, recording its random nonce."""
@@ -155,26 +160,27 @@ def write_identity(disk: Disk, identity: NodeIdentity) -> None:
     """Write and sync both identity files (blocking). On OSError, an existing identity stays readable."""
     present = [name for name in disk.list("") if name in FILES]
     body = _encode(identity)
+    stamp = _encode_stamp(identity.running_on)
     # Write a bad copy first (False sorts before True), so that a crash cannot tear the only valid one.
     for name in sorted(FILES, key=lambda name: _is_valid(disk, name)):
         if name in present:
             file = disk.open(name)
             try:
-                _write_copy(file, body)
+                _write_copy(file, body, stamp)
             finally:
                 file.close()
         else:
-            _create_copy(disk, name, body)
+            _create_copy(disk, name, body, stamp)
 
 
-def _create_copy(disk: Disk, name: str, body: bytes) -> None:
+def _create_copy(disk: Disk, name: str, body: bytes, stamp: bytes) -> None:
     """Create a missing identity file atomically, by renaming a temporary file."""
     temp_name = name + _TEMP_SUFFIX
     with contextlib.suppress(FileNotFoundError):
         disk.unlink(temp_name)
     file = disk.create(temp_name, COPY_BYTES)
     try:
-        _write_copy(file, body)
+        _write_copy(file, body, stamp)
     finally:
         file.close()
     disk.rename(temp_name, name)
@@ -187,11 +193,11 @@ def _create_copy(disk: Disk, name: str, body: bytes) -> None:
         raise
 
 
-def _write_copy(file: File, body: bytes) -> None:
-    """Write and sync one identity file: the body, zero padding and a CRC of both."""
-    min_bytes = max(len(body) + _CRC.size, file.size())
+def _write_copy(file: File, body: bytes, stamp: bytes) -> None:
+    """Write and sync one identity file: the body, zero padding, the stamp and a CRC of them all."""
+    min_bytes = max(len(body) + len(stamp) + _CRC.size, file.size())
     file_bytes = ceil(min_bytes / COPY_BYTES) * COPY_BYTES
-    padded = body.ljust(file_bytes - _CRC.size, b"\0")
+    padded = body.ljust(file_bytes - len(stamp) - _CRC.size, b"\0") + stamp
     file.pwrite([padded + _CRC.pack(crc32c(padded))], 0)
     file.sync()
 
@@ -228,9 +234,31 @@ def _read(disk: Disk, name: str) -> NodeIdentity:
         node: PeerContact(Incarnation(peer_start, nonce), own_start)
         for node, peer_start, nonce, own_start in contact_rows
     }
+    running_on = _decode_stamp(body)
     return NodeIdentity(
-        node_id, disk_id, starts, dict(founders), dict(start_nonces), contacts, cluster, dict(addresses)
+        node_id,
+        disk_id,
+        starts,
+        dict(founders),
+        dict(start_nonces),
+        contacts,
+        cluster,
+        dict(addresses),
+        running_on,
     )
+
+
+def _encode_stamp(stamp: FileStamp | None) -> bytes:
+    if stamp is None:
+        return b""
+    return _STAMP.pack(stamp.inode, stamp.born_ns, stamp.changed_ns, _STAMP_MAGIC)
+
+
+def _decode_stamp(body: bytes) -> FileStamp | None:
+    if not body.endswith(_STAMP_MAGIC):
+        return None
+    inode, born_ns, changed_ns, _ = _STAMP.unpack(body[-_STAMP.size :])
+    return FileStamp(inode, born_ns, changed_ns)
 
 
 def _encode(identity: NodeIdentity) -> bytes:

@@ -39,6 +39,8 @@ class Health:
         self.metadata: Metadata | None = None
         self.catching_up = ""
         """Why the replicas have not caught up since startup. Empty once they have."""
+        self.copy_waits: Callable[[], str] = lambda: ""
+        """Returns what a node on a copy of its data directory waits for, if anything."""
         self.slowness: Callable[[], Slowness | None] = lambda: None
         """Returns why this host counts as slow and has given up its leaderships, if it does."""
         self.setup = NodeSetup()
@@ -74,6 +76,8 @@ class Health:
             failures.append(HUNG_DISK)
         if self.stage != SERVING:
             failures.append(f"this node is {self.stage}")
+        if copy_waits := self.copy_waits():
+            failures.append(copy_waits)
         if self.stage in (CONNECTING, REGISTERING):  # the status cannot show these until the node has joined
             failures += [f"{problem.cause}; {problem.fix}" for problem in self.setup.problems]
             refusals = self.peers.refusals if self.peers is not None else {}

@@ -30,7 +30,7 @@ from node.monitoring.hosts import host_status
 from node.monitoring.moves import count_drained_replicas, describe_moves, take_leader_moves
 from node.monitoring.partition_health import CaughtUp, LeaderHealth, Leaderships, PartitionHealth, caught_up
 from node.monitoring.prometheus import MetricsPage
-from node.monitoring.setup import LISTED_PROBLEMS, NodeSetup, Unreachable, find_problems
+from node.monitoring.setup import LISTED_PROBLEMS, NodeSetup, Problem, Unreachable, find_problems
 from node.monitoring.totals import PartitionSum, ReplicaSum
 from node.raft_groups.leader_moves import LeaderMoves
 from node.raft_groups.outages import partition_name
@@ -202,8 +202,10 @@ class StatusService:
             for node in islice(self._health.missing_nodes(), LISTED_UNREACHABLE):
                 refusal = self._peers.refusals.get(node, "")
                 unreachable.append(Unreachable(node, refusal[:REFUSAL_CHARACTERS_MAX]))
+        kept = [Problem(cause, fix) for cause, fix in self._groups.kept_entries.problems().items()]
         return replace(
             self._health.setup,
+            problems=[*self._health.setup.problems, *kept],
             secret_fingerprint=self._peers.secret_fingerprint,
             unreachable=unreachable,
             reachable=self._peers.nodes_up(),

@@ -9,7 +9,7 @@ Rule: a node withdraws only if a majority of the hosts that are up remains witho
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 from functools import partial
 from typing import Any, Literal
 
@@ -183,8 +183,14 @@ def quorum_disk_pressure(group: Group, pressure: NodePressure) -> Storage:
     def storage(node: int) -> Storage:
         return pressure.storage if node == own_node else pressure.peer_disk_pressure.get(node, "none")
 
-    has_quorum_below_critical = group.has_quorum(lambda node: not at_least(storage(node), "critical"))
-    if not has_quorum_below_critical:
+    # A node that is down stores nothing, so the others' disks decide. Without a quorum, space is not the problem.
+    down: Container[int] = group.core.down if group.core is not None else ()
+    if not group.has_quorum(lambda node: node not in down):
+        down = ()
+
+    def has_quorum_below(level: Storage) -> bool:
+        return group.has_quorum(lambda node: node not in down and not at_least(storage(node), level))
+
+    if not has_quorum_below("critical"):
         return "critical"
-    has_quorum_with_space = group.has_quorum(lambda node: not at_least(storage(node), "low"))
-    return "none" if has_quorum_with_space else "low"
+    return "none" if has_quorum_below("low") else "low"

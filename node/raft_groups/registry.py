@@ -11,7 +11,7 @@ waits while a backup still reads the log. Its caller decides that the replica wa
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
 from functools import partial
 from typing import Protocol
@@ -21,12 +21,15 @@ import structlog
 from cluster.catalogue.machine import METADATA_GROUP
 from cluster.placement.assignment import INITIAL_REPLICAS_MAX, Assignment, Replica
 from node.raft_groups.command_replica import CommandReplica
+from node.raft_groups.kept_entries import KeptEntries
 from node.raft_groups.leadership_log import LeadershipLog
 from plait.wire.errors import PlaitError
 from replication.group.apply_gate import ApplyGate
 from replication.group.driver import Group
-from replication.machine.interface import StateMachine
+from replication.group.space_guard import SpaceGuard
+from replication.machine.interface import RoleChange, StateMachine
 from replication.peers.peers import Peers
+from replication.raft.log import NO_FLOOR, Floor
 from replication.raft.membership import Membership
 from replication.raft.settings import RaftSettings
 from replication.runtime.actor import ActorScheduler
@@ -61,6 +64,8 @@ class GroupRegistry:
         node_id: int,
         settings: RaftSettings,
         peers: Peers,
+        kept_entries: KeptEntries,
+        floors: Mapping[int, Floor],
         move_bytes_per_s: Callable[[], int | None] = lambda: None,
     ) -> None:
         """`move_bytes_per_s` returns the rate limit for copying data to new replicas, or None for no limit."""
@@ -71,6 +76,8 @@ class GroupRegistry:
         self._settings = settings
         self._partition_settings = replace(settings, paces_catch_up=True)
         self._peers = peers
+        self.kept_entries = kept_entries
+        self._floors = floors
         self.throttle = store.throttle
         self.throttle.move_bytes_per_s = move_bytes_per_s
         self.snapshots = SnapshotTransfers(
@@ -91,6 +98,7 @@ class GroupRegistry:
         """Called with a group that is not open. An empty queue may stay closed at startup, and this opens it."""
         self.gate = ApplyGate()
         """Lets a backup pause the applying of entries in the groups."""
+        self.space = SpaceGuard()
         self.is_being_copied: Callable[[int], bool] = lambda group: False
         """Returns whether a backup still reads a group's log. If so, its deletion waits for `drop_postponed`."""
         self._postponed_drops: dict[tuple[int, int], None] = {}
@@ -134,11 +142,12 @@ class GroupRegistry:
         environment = self._environment
         # A CommandReplica holds the catalogue, a coordinator or the Redis strings. Other machines are partitions.
         settings = self._settings if isinstance(machine, CommandReplica) else self._partition_settings
+        log = self.log_of(group, replica)
         opened = Group(
             self._scheduler,
             group,
             replica,
-            self.log_of(group, replica),
+            log,
             machine,
             environment.tasks,
             environment.random,
@@ -146,17 +155,25 @@ class GroupRegistry:
             self.snapshots,
             # Send followers the metadata's commit index at once, because their clients wait for each change.
             replace(settings, pushes_commit=True) if group == METADATA_GROUP else settings,
-            self.leadership_log.on_role_change,
+            self._on_role_change,
             self.throttle,
             essential=isinstance(machine, CommandReplica),
             gate=self.gate,
+            space=self.space,
         )
         machine.driven_by(opened)
         self._open_log_ids[group] = _log_id(group, replica)
         self.opened[group] = opened
-        await opened.open(members, eager=eager)
+        await opened.open(members, eager=eager, floor=self._floors.get(group, NO_FLOOR))
+        if opened.core is not None:
+            opened.core.may_discard = partial(self.kept_entries.may_discard, opened, log)
         if not opened.stopped:
             self._peers.add(opened)
+
+    def _on_role_change(self, group: Group, change: RoleChange) -> None:
+        self.leadership_log.on_role_change(group, change)
+        if group.core is not None and group.core.contradicted:
+            self.kept_entries.on_contradicted(group)
 
     def unregister(self, group: int) -> None:
         """Stop routing Raft messages to a group's local replica, but keep its data on disk."""

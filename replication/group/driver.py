@@ -26,6 +26,7 @@ from replication.group.catch_up import CatchUp
 from replication.group.handover import SUCCESSION_MS, Handover, Predecessor, Succession
 from replication.group.pending_requests import PendingRequests
 from replication.group.replica_log import ReplicaLog
+from replication.group.space_guard import SpaceGuard
 from replication.group.state_capture import StateCapture
 from replication.group.transport import NO_NODE, GroupTransport, Links
 from replication.machine.interface import (
@@ -49,7 +50,7 @@ from replication.raft.core import RaftCore
 from replication.raft.envelope import unwrap, wrap, wrap_incrementally
 from replication.raft.follower_lag import FollowerStatus, followers, lagging
 from replication.raft.leader import check_successor, expect_readers, is_needed
-from replication.raft.log import Vote
+from replication.raft.log import NO_FLOOR, Floor, Vote
 from replication.raft.membership import Membership, decode_membership
 from replication.raft.messages import Append, Message, SnapshotOffer, TimeoutNow
 from replication.raft.output import RoleState
@@ -131,6 +132,7 @@ class Group(Actor):
         "_gate",
         "_handover",
         "_kept_index",
+        "_later_live",
         "_links",
         "_loader",
         "_log",
@@ -146,6 +148,7 @@ class Group(Actor):
         "_retired",
         "_settings",
         "_snapshots",
+        "_space",
         "_succession",
         "_tasks",
         "_throttle",
@@ -177,6 +180,7 @@ class Group(Actor):
         throttle: Throttle | None = None,
         essential: bool = False,
         gate: ApplyGate | None = None,
+        space: SpaceGuard | None = None,
     ) -> None:
         """Create a replica. `links` and `snapshots` may be None if the group will never have other members.
 
@@ -203,6 +207,8 @@ class Group(Actor):
         self._throttle = throttle or Throttle(scheduler.clock)
         self._loader: CatchUp | None = None  # reads entries for followers that are behind
         self._gate = gate or ApplyGate()
+        self._space = space or SpaceGuard()
+        self._later_live: tuple[int, Sequence[Range]] | None = None  # the arguments of `release_as_of`
         self._retired = False  # the node is shutting down, so the replica must not become leader
         self._raft_log = ReplicaLog(log, self._on_synced)
         self.core: RaftCore | None = None
@@ -228,7 +234,7 @@ class Group(Actor):
         self._transport.essential = essential
         self._pending = PendingRequests(self.name)
 
-    async def open(self, initial: Membership | None, *, eager: bool = False) -> None:
+    async def open(self, initial: Membership | None, *, eager: bool = False, floor: Floor = NO_FLOOR) -> None:
         """Recover the replica from its log, fencing it if it cannot serve safely.
 
         `initial` is the bootstrap membership for an empty log. An `eager` replica campaigns before the others.
@@ -248,6 +254,9 @@ class Group(Actor):
         state = self._log.hard_state
         if self._log.snapshot_term > state.term:  # a crash came between installing a snapshot and saving its term
             state = HardState(self._log.snapshot_term, 0)
+        if floor.term > state.term or (floor is not NO_FLOOR and floor.term == state.term and not state.vote):
+            state = HardState(floor.term, self.replica)  # the original may have voted in that term
+            self._log.append([], state, self._on_bootstrapped)
         self.core = RaftCore(
             self.replica,
             self._raft_log,
@@ -258,7 +267,12 @@ class Group(Actor):
             self.scheduler.clock.monotonic_ns(),
             damaged=self._log.damage is not None,
             eager=eager,
+            floor=floor,
         )
+        is_only_voter = list(self.membership.voters) == [self.replica]
+        if is_only_voter and (self._log.last_term, self._log.last_index) < floor.last_entry:
+            fix = "if no other replica can lead, run `plait recover` on the node that has them"
+            _logger.error("the only voter lacks entries that another node has", group=self.group, fix=fix)
         self._transport.update_members(self.core.membership)
         if not self._is_alone():
             self._log.defers = False  # other replicas rely on this one's syncs
@@ -338,6 +352,15 @@ class Group(Actor):
     def needs_snapshot(self) -> bool:
         """Whether the state is unusable until the leader's snapshot replaces it."""
         return self._needs_snapshot
+
+    @property
+    def has_reached_floor(self) -> bool:
+        """Whether the log durably has every committed entry that an earlier disk of this replica can have had."""
+        core = self.core
+        if core is None:
+            return False
+        index = min(core.commit, core.stable_index)
+        return (self._log.term_at(index) or 0, index) >= core.floor.last_entry
 
     @property
     def last_index(self) -> int:
@@ -530,7 +553,7 @@ class Group(Actor):
             self.applied_index,
             self._applied_term,
             wrap(membership, state) if isinstance(state, bytes) else wrap_incrementally(membership, state),
-            self._live_entries(),
+            self.live_entries(),
         )
 
     def _has_stalled_follower(self) -> bool:
@@ -544,9 +567,15 @@ class Group(Actor):
             for progress in core.progress.values()
         )
 
-    def _live_entries(self) -> Sequence[Range]:
+    def live_entries(self) -> Sequence[Range]:
         """Return the ranges of message offsets that the state machine or a backup still needs."""
         live = self._machine.live_entries()
+        if self._later_live is not None:
+            later_index, later_live = self._later_live
+            if later_index > self.applied_index:
+                live = later_live
+            else:
+                self._later_live = None
         observer = self._gate.observer
         return live if observer is None else observer.with_pinned(self, live)
 
@@ -556,7 +585,13 @@ class Group(Actor):
         Does nothing while the state machine lacks the log's snapshot or needs a new one: its offsets may be wrong.
         """
         if self.applied_index >= self._log.snapshot_index and not self._needs_snapshot:
-            self._log.retain(self._live_entries())
+            self._log.retain(self.live_entries())
+
+    def release_as_of(self, index: int, live: Sequence[Range]) -> None:
+        """Let the log delete the messages that a later state, after the committed entry `index`, does not need."""
+        if index > self.applied_index and not self._is_inactive():
+            self._later_live = index, live
+            self.release()
 
     def fence(self, reason: str) -> None:
         """Take this replica out of service, leaving its data on disk."""
@@ -650,6 +685,8 @@ class Group(Actor):
                     self._throttle.on_catch_up(now_ns)  # even this append leaves committed entries missing
                 # A slow disk must not fill the memory. The leader sends dropped entries again.
                 must_drop = is_behind and self._throttle.is_backlogged()
+                if self._space.is_nearly_full and self._space.refuses(self.group, core, message):
+                    must_drop = True
                 if not must_drop:
                     core.step(now_ns, message)
                 continue
@@ -661,6 +698,8 @@ class Group(Actor):
                 method(core, now_ns, *arguments)
             elif self._retired and isinstance(message, TimeoutNow):
                 pass  # a node that is shutting down must not take over the leadership
+            elif type(message) is SnapshotOffer and self._lacks_room_for(core, message):
+                pass  # the leader offers it again
             elif message is not _POLL:
                 core.step(now_ns, message)
         if has_tick:  # last, so that a message that has already arrived prevents a timeout
@@ -682,6 +721,12 @@ class Group(Actor):
         if self._loader is not None and self._loader.steps:
             self._loader.poll()  # wakes the catch-up tasks that wait for a follower's acknowledgement
         self._set_alarm()
+
+    def _lacks_room_for(self, core: RaftCore, offer: SnapshotOffer) -> bool:
+        """Return whether to ignore a snapshot. The node cannot do without those of its essential groups."""
+        if not self._space.is_nearly_full or self._transport.essential:
+            return False
+        return self._space.refuses(self.group, core, offer)
 
     def _on_node_down(self, core: RaftCore, now_ns: int, node_id: int) -> None:
         self._transport.cancel_wake(node_id)

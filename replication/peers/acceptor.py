@@ -45,6 +45,7 @@ class AcceptorOwner(Protocol):
     settings: PeerSettings
     counters: Counters
     on_join: Callable[[Join], Awaitable[Joined]]
+    on_other_cluster: Callable[[Hello, bool], None]
 
     def authenticator(self, role: str) -> Authenticator: ...
 
@@ -135,10 +136,11 @@ class Acceptor:
         auth = self._owner.authenticator(ACCEPTOR)
         try:
             # Authenticate before revealing or storing anything.
-            hello = await receive_handshake(stream, reader, auth, _read_first)
+            hello = await receive_handshake(stream, reader, auth, self._read_first)
             if isinstance(hello, Join):
                 await self._handle_join(stream, hello, reader, auth)
                 return None
+            self._report_other_cluster(hello, is_authentic=True)
             version = self._owner.admit(hello)
             await self._owner.persist_incarnation(hello.identity)
             await self._welcome(stream, hello, version, reader, auth)
@@ -154,6 +156,17 @@ class Acceptor:
             if not isinstance(refusal, RemoteRefusal):
                 await send_refusal(stream, refusal, auth)
             return None
+
+    def _read_first(self, message: list[Any]) -> Hello | Join:
+        if is_join(message):
+            return read_join(message)
+        hello = read_hello(message)
+        self._report_other_cluster(hello, is_authentic=False)
+        return hello
+
+    def _report_other_cluster(self, hello: Hello, *, is_authentic: bool) -> None:
+        if hello.identity.cluster_id != self._owner.identity.cluster_id:
+            self._owner.on_other_cluster(hello, is_authentic)
 
     async def _handle_join(self, stream: Stream, join: Join, reader: HandshakeReader, auth: Authenticator) -> None:
         """Handle a JOIN. It could be a replay, so act only after the sender has answered a challenge."""
@@ -177,7 +190,3 @@ class Acceptor:
             if not self._awaiting_confirm[key]:
                 del self._awaiting_confirm[key]
             self._owner.wake_dialer(hello.identity.node_id, hello.kind)  # it does not dial while a CONFIRM is due
-
-
-def _read_first(message: list[Any]) -> Hello | Join:
-    return read_join(message) if is_join(message) else read_hello(message)

@@ -42,6 +42,8 @@ _logger = structlog.get_logger("plait.peers")
 
 CROSSED = "crossed"
 """Refusal code for the losing connection when both nodes dial at once."""
+EAGER_REDIAL_MS = 100
+"""Longest delay before redialing `DialerOwner.eagerly_dialed`, after its address has refused a connection."""
 DOUBLINGS_MAX = 16
 """Maximum number of times that the reconnect backoff doubles."""
 
@@ -74,6 +76,7 @@ class DialerOwner(Protocol):
     process: int
     """A random id of this process, by which a peer notices a restart."""
     settings: PeerSettings
+    eagerly_dialed: int
 
     def authenticator(self, role: str) -> Authenticator: ...
 
@@ -101,6 +104,7 @@ class Dialer:
         self._owner = owner
         self._address: tuple[str, int] | None = None
         self._failures = 0  # consecutive
+        self._was_refused = False  # whether nothing listened at the address in the last attempt
         self._hello_in_flight = False
         self._wanted = trio.Event()
         self._scope = trio.CancelScope()
@@ -162,6 +166,8 @@ class Dialer:
         settings = self._owner.settings
         doubled_ms = settings.backoff_min_ms << min(self._failures, DOUBLINGS_MAX)
         max_ms = min(doubled_ms, self._owner.backoff_max_ms(self._link.node))
+        if self._was_refused and self._link.node == self._owner.eagerly_dialed:
+            max_ms = min(max_ms, EAGER_REDIAL_MS)
         min_ms = max_ms / 2 if self._failures else 0
         clock = self._owner.environment.clock
         random = self._owner.environment.random
@@ -196,12 +202,14 @@ class Dialer:
 
     async def _connect(self) -> Stream | None:
         assert self._address is not None, "the address must be set before dialing"
+        self._was_refused = False
         try:
             with trio.fail_after(self._owner.settings.connect_ms / 1_000):
                 return await self._owner.environment.network.connect(*self._address)
         except OSError as error:
             self._failures += 1
-            if was_refused(error):
+            self._was_refused = was_refused(error)
+            if self._was_refused:
                 self._link.address_refused()
         except trio.TooSlowError:
             self._failures += 1

@@ -25,7 +25,7 @@ from msgspec import Struct
 from plait.wire.errors import NotLeader, Overloaded
 from replication.machine.interface import Entry, Proposal, Role
 from replication.raft import conf_change, elections, follower, leader, quiescence
-from replication.raft.log import Log, Vote
+from replication.raft.log import NO_FLOOR, Floor, Log, Vote
 from replication.raft.membership import Membership
 from replication.raft.messages import (
     Append,
@@ -94,6 +94,7 @@ class RaftCore:
         "asleep",
         "candidate",
         "commit",
+        "contradicted",
         "damaged",
         "dirty",
         "down",
@@ -101,6 +102,7 @@ class RaftCore:
         "election_ns",
         "failure",
         "first_of_term",
+        "floor",
         "heard_ns",
         "heartbeat_due_ns",
         "heartbeat_index",
@@ -112,6 +114,7 @@ class RaftCore:
         "leaving",
         "log",
         "lost",
+        "may_discard",
         "memberships",
         "now_ns",
         "observer",
@@ -150,6 +153,7 @@ class RaftCore:
         *,
         damaged: bool = False,
         eager: bool = False,
+        floor: Floor = NO_FLOOR,
     ) -> None:
         """Start as a follower.
 
@@ -190,6 +194,7 @@ class RaftCore:
         """(index, membership) pairs: the latest committed membership, then the uncommitted ones."""
         self.installing: SnapshotOffer | None = None
         self.damaged = damaged
+        self.floor = floor
         self.removed = False  # whether this replica was told that it is no longer a member
 
         self.heard_ns = now_ns
@@ -241,6 +246,13 @@ class RaftCore:
         self.leaving: list[int] = []
         """Replicas that the current membership change removes. They are notified when it commits."""
         self.reads = PendingReads()
+        self.may_discard: Callable[[int, bool], bool] | None = None
+        """Asked before the entries from an index on are discarded, and told whether they are known to conflict.
+
+        If it returns False, the leader's message is ignored, and the leader sends it again.
+        """
+        self.contradicted = False
+        """Whether this replica was stopped because its leader lacks an entry that is committed."""
 
     # ---- state
 

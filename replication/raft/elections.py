@@ -81,6 +81,8 @@ def may_campaign(core: RaftCore) -> bool:
     """
     if core.damaged or core.installing is not None or core.removed:  # `installing` is a snapshot in progress
         return False
+    if (core.log.last_term, core.log.last_index) < core.floor.last_entry:
+        return False
     if core.membership.is_voter(core.replica):
         return True
     uncommitted = core.membership_index > core.commit
@@ -182,6 +184,8 @@ def _would_vote(core: RaftCore, now_ns: int, request: VoteRequest) -> bool:
     if request.last_term < core.log.last_term:
         return False
     if request.last_term == core.log.last_term and request.last_index < core.log.last_index:
+        return False
+    if (request.last_term, request.last_index) < core.floor.last_entry:
         return False
     if request.pre:
         return request.term > core.term and not _has_active_leader(core, now_ns, request)

@@ -34,10 +34,15 @@ def on_append(core: RaftCore, now_ns: int, append: Append) -> None:
     entries = append.entries
     last = append.previous_index + len(entries)
     if append.previous_index < core.commit:
+        shared = min(last, core.commit) - append.previous_index
+        shared_term = entries[shared - 1].term if shared else append.previous_term
+        if _stop_if_contradicted(core, now_ns, append.previous_index + shared, shared_term):
+            return
         # Committed entries are identical on both sides, so skip them and the consistency check.
         entries = entries[core.commit - append.previous_index :]
     elif core.log.term_at(append.previous_index) != append.previous_term:
-        _reject(core, append)
+        if not _stop_if_contradicted(core, now_ns, append.previous_index, append.previous_term):
+            _reject(core, append)
         return
     if entries and not _merge_entries(core, now_ns, append, entries):
         return
@@ -62,13 +67,15 @@ def on_snapshot_offer(core: RaftCore, now_ns: int, offer: SnapshotOffer) -> None
     """Request installation of the offered snapshot, or acknowledge it if the log already covers it."""
     if not accept_leader(core, now_ns, offer.source):
         return
-    if core.installing is not None:
+    if core.installing is not None or _stop_if_contradicted(core, now_ns, offer.index, offer.index_term):
         return
     known = offer.index <= core.commit or core.log.term_at(offer.index) == offer.index_term
     hidden = core.log.term_at(offer.index) is None and core.commit < offer.index < core.log.last_index
     unsafe = hidden and offer.index_term <= core.log.last_term  # installing could drop acknowledged entries
     if core.damaged and (offer.index < core.log.snapshot_index or unsafe):
         report_status(core)  # ask the leader for a newer snapshot
+        return
+    if not known and not _may_replace_log(core, offer):
         return
     if core.damaged or not known:
         core.installing = offer
@@ -138,8 +145,35 @@ def accept_leader(core: RaftCore, now_ns: int, leader: int) -> bool:
     return True
 
 
+def _stop_if_contradicted(core: RaftCore, now_ns: int, index: int, term: int) -> bool:
+    """Stop this replica and return True if the leader's entry at `index`, of `term`, contradicts a committed one.
+
+    That happens only if the leader was elected with the vote of a disk that has forgotten entries.
+    """
+    if index > core.commit or core.damaged:
+        return False
+    log = core.log
+    if index >= log.snapshot_index:
+        core.contradicted = log.term_at(index) not in (term, None)
+    else:  # the entry's term is no longer known, but terms never fall within a log
+        core.contradicted = term > (log.term_at(log.snapshot_index) or term)
+    if core.contradicted:
+        core.fence(now_ns, f"the leader contradicts entry {index}, which is committed")
+    return core.contradicted
+
+
+def _may_replace_log(core: RaftCore, offer: SnapshotOffer) -> bool:
+    """Return whether a snapshot may replace the uncommitted entries, of a log that lacks its last entry."""
+    log = core.log
+    is_conflict = offer.index <= log.last_index or offer.index_term < log.last_term
+    is_continued = not is_conflict and offer.index_term == log.last_term  # one leader wrote both
+    if core.may_discard is None or is_continued or core.commit == log.last_index:
+        return True
+    return core.may_discard(core.commit + 1, is_conflict)
+
+
 def _merge_entries(core: RaftCore, now_ns: int, append: Append, entries: Sequence[Entry]) -> bool:
-    """Append entries, truncating conflicts. Return False if log damage or a committed entry prevents it."""
+    """Append entries, truncating conflicts. Return False if log damage or `may_discard` prevents it."""
     log = core.log
     known = 0
     for position, entry in enumerate(entries):
@@ -151,8 +185,7 @@ def _merge_entries(core: RaftCore, now_ns: int, append: Append, entries: Sequenc
         elif term is not None:
             if known < position:
                 break  # damage hides where the logs diverge
-            if entry.index <= core.commit:
-                core.fence(now_ns, f"the leader contradicts entry {entry.index}, which is committed")
+            if core.may_discard is not None and not core.may_discard(entry.index, True):
                 return False
             core.truncate_after(entry.index - 1)
             break

@@ -22,6 +22,20 @@ class Vote:
     replica: int = 0
 
 
+@dataclass(frozen=True, slots=True)
+class Floor:
+    """The most that a replica may have acknowledged before its disk was replaced by an older copy."""
+
+    term: int
+    last_entry: tuple[int, int]
+    """The term and index. The replica helps to elect no log that ends before this, not even its own."""
+
+    def raised(self, other: Floor) -> Floor:
+        return Floor(max(self.term, other.term), max(self.last_entry, other.last_entry))
+
+
+NO_FLOOR = Floor(0, (0, 0))
+
 SCAN_ENTRIES_MAX = 4_096
 """Maximum entries scanned per probe to find where two logs diverge. The next probe continues from there."""
 

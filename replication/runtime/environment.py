@@ -72,6 +72,16 @@ class File(Protocol):
     def close(self) -> None: ...
 
 
+class FileStamp(Struct, frozen=True):
+    """What a file system knows about a file beyond its content, and no copy of the file inherits."""
+
+    inode: int
+    born_ns: int
+    """When the file was created, or 0 if that is unknown."""
+    changed_ns: int
+    """When its content, owner or permissions last changed."""
+
+
 class Disk(Protocol):
     """A data directory. File names are relative paths separated by "/". All calls block."""
 
@@ -101,6 +111,9 @@ class Disk(Protocol):
         """Make the path to the data directory durable."""
 
     def free_bytes(self) -> int: ...
+
+    def stamp(self, name: str) -> FileStamp:
+        """Raises FileNotFoundError."""
 
     def lock(self, name: str) -> None:
         """Take an exclusive file lock until `unlock` or process exit. Raises BlockingIOError if already locked."""

@@ -7,6 +7,7 @@ import fcntl
 import gc
 import os
 import socket
+import struct
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -22,6 +23,10 @@ ZEROS_BYTES = 1 << 20
 """Size of each write that fills a file on a system without posix_fallocate."""
 RWF_NOWAIT = 8
 """Linux's flag for a read that does not wait for the disk."""
+AT_FDCWD = -100
+STATX_BTIME = 0x800
+_STATX = struct.Struct("=I76xqI164x")
+"""Linux's `struct statx`: the mask of the fields that are set, and the birth time's seconds and nanoseconds."""
 PS_INTERVAL_S = 1.0
 PS_TIMEOUT_S = 10.0
 
@@ -51,6 +56,21 @@ def _full_sync(descriptor: int) -> bool:
             raise  # do not fall back to fsync, which could report success although the data is lost
         return False
     return True
+
+
+def birth_ns(path: str) -> int:
+    """Return when a file was created, or 0 if the system or the file system does not say."""
+    born_s = getattr(os.stat(path), "st_birthtime", None)
+    if born_s is not None:
+        return max(0, int(born_s * 1e9))
+    import ctypes
+
+    statx = getattr(ctypes.CDLL(None), "statx", None)
+    result = ctypes.create_string_buffer(_STATX.size)
+    if statx is None or statx(AT_FDCWD, os.fsencode(path), 0, STATX_BTIME, result) != 0:
+        return 0
+    mask, seconds, nanoseconds = _STATX.unpack(result.raw)
+    return int(seconds * 1_000_000_000 + nanoseconds) if mask & STATX_BTIME else 0
 
 
 def allocate(descriptor: int, size_bytes: int) -> None:

@@ -19,7 +19,7 @@ import trio
 from replication.runtime import portable
 from replication.runtime.cgroups import memory_limit_bytes
 from replication.runtime.download import download, download_from_kubernetes
-from replication.runtime.environment import TIMER_S_MAX, Buffer, Clock, Environment, Memory, Stream
+from replication.runtime.environment import TIMER_S_MAX, Buffer, Clock, Environment, FileStamp, Memory, Stream
 from replication.runtime.poller import Poller
 from replication.runtime.sockets import PolledListener, PolledStream
 
@@ -209,6 +209,11 @@ class RealDisk:
     def free_bytes(self) -> int:
         usage = os.statvfs(self.root)
         return usage.f_bavail * usage.f_frsize
+
+    def stamp(self, name: str) -> FileStamp:
+        path = self._path(name)
+        status = os.stat(path)
+        return FileStamp(status.st_ino, portable.birth_ns(path), status.st_ctime_ns)
 
     def lock(self, name: str) -> None:
         descriptor = os.open(self._path(name), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o640)

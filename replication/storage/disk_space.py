@@ -1,34 +1,66 @@
-"""Free disk space monitoring, and a ballast file that is deleted to make space in an emergency."""
+"""Free disk space monitoring, and two files that hold space for an emergency.
+
+The *ballast* is deleted when a running node needs room. The *start reserve* is deleted only by a start, which
+needs room for a new WAL file. The start then creates it again from the unused end of the previous WAL file.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from contextlib import closing, suppress
 from typing import Literal
 
 from replication.runtime.environment import DISK_FULL, Disk
 from replication.storage.settings import StorageSettings
 
 BALLAST = "ballast"
+START_RESERVE = "start-reserve"
+SMALL_FILES_BYTES = 16 * 1024
+"""The room that the start reserve leaves for small files, such as the manifest and the ready file."""
+WORKING_WAL_FILES = 3
+"""The room that a node needs to rotate and flush its WAL and to compact a segment, in WAL files."""
 Pressure = Literal["none", "busy", "low", "critical"]
 """Disk pressure: "busy" if flushing lags, "low" to stop publishes, "critical" to allow only freeing space."""
 
 
 class DiskSpace:
-    """Tracks free disk space and the resulting pressure level. All methods block."""
+    """Tracks free disk space and the resulting pressure level. All methods block, but no property does."""
 
     def __init__(self, disk: Disk, settings: StorageSettings) -> None:
         self._disk = disk
-        self._ballast_bytes = settings.ballast_bytes
+        self._settings = settings
         self.low_bytes = settings.low_space_bytes
         """Free space under which the pressure is "low"."""
         self.critical_bytes = settings.critical_space_bytes
         """Free space under which the pressure is "critical"."""
-        self._has_ballast = BALLAST in disk.list("")
+        files = disk.list("")
+        self._has_ballast = BALLAST in files
+        self._start_reserve_bytes = 0
+        if START_RESERVE in files:
+            with closing(disk.open(START_RESERVE)) as file:
+                self._start_reserve_bytes = file.size()
         self.pressure: Pressure = "none"
         self.free_bytes = 0
         """Free space at the last `poll`."""
+        self.wal_bytes: Callable[[], int] = lambda: 0
+        """Returns how much the WAL has written."""
+        self._polled_wal_bytes = 0
+
+    @property
+    def ballast_bytes(self) -> int:
+        """The space that `release_ballast` would free."""
+        return self._settings.ballast_bytes if self._has_ballast else 0
+
+    @property
+    def is_nearly_full(self) -> bool:
+        """Whether only the node's working room is left, counting the WAL's writes since the last `poll`."""
+        free_bytes = self.free_bytes - (self.wal_bytes() - self._polled_wal_bytes)
+        working_bytes = WORKING_WAL_FILES * self._settings.wal_file_bytes
+        return max(free_bytes, 0) < min(self.critical_bytes, working_bytes)
 
     def poll(self) -> None:
-        """Measure free space and, if there is plenty, recreate the emergency reserve file. Raises OSError."""
+        """Measure free space and, if there is enough, recreate the reserve files. Raises OSError."""
+        self._polled_wal_bytes = self.wal_bytes()
         free_bytes = self.free_bytes = self._disk.free_bytes()
         if free_bytes < self.critical_bytes:
             self.pressure = "critical"
@@ -36,12 +68,14 @@ class DiskSpace:
             self.pressure = "low"
         else:
             self.pressure = "none"
-            wanted = self._ballast_bytes
-            if wanted and not self._has_ballast and free_bytes > self.low_bytes + 2 * wanted:
-                self._create_ballast(wanted)
+        wanted = self._settings.ballast_bytes
+        if wanted and not self._has_ballast and free_bytes > self.critical_bytes + 2 * wanted:
+            self._has_ballast = self._create(BALLAST, wanted)
+        if free_bytes > self._settings.wal_file_bytes:
+            self.restore_start_reserve()
 
     def release_ballast(self) -> bool:
-        """Free space on a full disk by deleting the emergency reserve file. Return whether it existed."""
+        """Free space on a full disk by deleting the ballast. Return whether it existed."""
         self.pressure = "critical"
         if not self._has_ballast:
             return False
@@ -52,10 +86,31 @@ class DiskSpace:
             return False  # another thread was faster
         return True
 
-    def _create_ballast(self, size_bytes: int) -> None:
+    def release_start_reserve(self) -> None:
+        if self._start_reserve_bytes:
+            self._start_reserve_bytes = 0
+            with suppress(FileNotFoundError):
+                self._disk.unlink(START_RESERVE)
+
+    def restore_start_reserve(self) -> None:
+        """Give the start reserve its full size, or else nearly all the free space. Raises OSError."""
+        if self._start_reserve_bytes >= self._settings.start_reserve_bytes:
+            return
+        size_bytes = min(self._settings.start_reserve_bytes, self._disk.free_bytes() - SMALL_FILES_BYTES)
+        if size_bytes <= self._start_reserve_bytes:
+            return
+        self._start_reserve_bytes = 0
+        with suppress(FileNotFoundError):  # a crash may have left it empty
+            self._disk.unlink(START_RESERVE)
+        if self._create(START_RESERVE, size_bytes):
+            self._start_reserve_bytes = size_bytes
+
+    def _create(self, name: str, size_bytes: int) -> bool:
+        """Create a reserve file, and return whether there was room for it."""
         try:
-            self._disk.create(BALLAST, size_bytes).close()
-            self._has_ballast = True
+            self._disk.create(name, size_bytes).close()
         except OSError as error:
             if error.errno not in DISK_FULL:
                 raise
+            return False
+        return True

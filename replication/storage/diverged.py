@@ -3,16 +3,22 @@
 A *copy* is the files in FOLDER that begin with one group's id and one log index: the replica's state at that
 index, and a second name for its snapshot file and for each of its segment files. Recovery ignores the folder.
 
+The folder also takes entries that a new leader overwrites. Those files are never deleted.
+
 Rule: a group's first COPIES_MAX - 1 copies are never deleted. A later copy replaces the last one, so that a fault
 which comes back after each rebuild cannot fill the disk.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+import re
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import closing
 from functools import partial
 
+import cbor2
+
+from replication.machine.interface import Entry
 from replication.runtime.environment import Disk, File
 
 FOLDER = "diverged"
@@ -37,6 +43,33 @@ def keep_copy(disk: Disk, group: int, index: int, state: bytes | None, files: It
     disk.sync_folder(FOLDER)
     for name in superseded_files(present, group, copy):
         disk.unlink(f"{FOLDER}/{name}")
+
+
+def keep_entries(disk: Disk, group: int, entries: Sequence[Entry]) -> None:
+    """Durably keep entries, as a CBOR list of maps (blocking). Raises OSError."""
+    if disk.make_folder(FOLDER):
+        disk.sync_folder("")
+    rows = [
+        {
+            "index": entry.index,
+            "term": entry.term,
+            "kind": entry.kind,
+            "offset": entry.base_offset,
+            "records": entry.record_count,
+            "payload": bytes(entry.payload),
+        }
+        for entry in entries
+    ]
+    last = entries[-1]
+    name = f"{FOLDER}/group-{group}-entries-{entries[0].index}-{last.index}-term-{last.term}.cbor"
+    _write(disk, name, lambda file: file.pwrite([cbor2.dumps(rows)], 0))
+    disk.sync_folder(FOLDER)
+
+
+def groups_with_files(disk: Disk) -> set[int]:
+    """Return the Raft groups of which something is kept (blocking). Raises OSError."""
+    found = (re.match(r"group-(\d+)-", name) for name in disk.list(FOLDER))
+    return {int(match[1]) for match in found if match}
 
 
 def files_pattern(group: int) -> str:

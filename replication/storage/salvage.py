@@ -7,7 +7,7 @@ from dataclasses import replace
 from functools import partial
 
 from replication.machine.interface import Entry
-from replication.runtime.environment import Disk, Environment, File
+from replication.runtime.environment import Disk, Environment, File, FileStamp
 from replication.storage import segments, wal
 from replication.storage.damage import DirectoryIncomplete
 from replication.storage.log import GroupLog
@@ -50,6 +50,9 @@ class _UnchangedDisk:
 
     def free_bytes(self) -> int:
         return self._disk.free_bytes()
+
+    def stamp(self, name: str) -> FileStamp:
+        return self._disk.stamp(name)
 
     def _ignore(self, *_: str, **__: str) -> None:
         pass

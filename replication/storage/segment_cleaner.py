@@ -12,11 +12,15 @@ were live when it was written, and is rewritten only after most of those die. Th
 A flush can keep a write-ahead log (WAL) file as a segment, which saves copying its large payloads (kept_wal.py).
 A section's `wal_bytes` is the size of those payloads. Such a file mixes large sections of several groups. If only
 some of them die, the file is *split*: each remaining large section is copied to a file of its own.
+
+A rewrite needs room before it frees any. On a disk that lacks it, the cleaner borrows the space of the ballast and
+of the next WAL file.
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import AsyncExitStack
 from functools import partial
 
 from msgspec import Struct
@@ -24,7 +28,7 @@ from msgspec import Struct
 from replication.machine.interface import Entry, Range
 from replication.machine.time_slice import TimeSlice
 from replication.runtime.environment import DISK_FULL, Environment
-from replication.storage.disk_space import DiskSpace
+from replication.storage.disk_space import DiskSpace, Pressure
 from replication.storage.flush import is_needed
 from replication.storage.log import CompactEntry, GroupLog
 from replication.storage.ranges import count_within, overlaps
@@ -35,6 +39,7 @@ from replication.storage.segments import Section
 from replication.storage.settings import StorageSettings
 from replication.storage.stretches import Stretch
 from replication.storage.throttle import COMPACTION_LOAD_PERCENT, Job, Throttle
+from replication.storage.wal import Wal
 
 THREAD_QUEUE = "compaction"
 READ_BYTES = 512 * 1024
@@ -49,6 +54,10 @@ COMPACT_SPACE_PERCENT = 25
 """Share of the free disk space that a compaction's output may use."""
 LOW_SPACE_DEAD_PERCENT = 20
 """While space is low, this share of dead sections is enough for a rewrite. Moved replicas leave such sections."""
+FULL_DISK_SPACE_PERCENT = 90
+"""Replaces COMPACT_SPACE_PERCENT if space is low and no file fits otherwise. It includes the borrowed space."""
+FULL_DISK_DEAD_PERCENT = 5
+"""While space is critical, this share of dead bytes is enough for a rewrite."""
 SMALL_FILE_BYTES = 256 * 1024
 """Size under which files are merged once there are SMALL_FILES_MAX of them."""
 SMALL_FILES_MAX = 16
@@ -86,7 +95,7 @@ class SegmentCleaner:
         segment_files: SegmentFiles,
         space: DiskSpace,
         logs: Callable[[], list[GroupLog]],
-        fail: Callable[[OSError], Exception],
+        wal: Wal,
         save_manifest: Callable[[], Awaitable[None]],
         throttle: Throttle,
     ) -> None:
@@ -96,14 +105,15 @@ class SegmentCleaner:
         self._files = segment_files
         self._space = space
         self._logs = logs
-        self._fail = fail
+        self._wal = wal
         self._save_manifest = save_manifest
         self._damaged: dict[int, None] = {}  # corrupt files, kept unchanged for inspection
         # These three are keyed by file number.
         self._failed_at_bytes: dict[int, int] = {}  # the output size at which its compaction ran out of space
         self._split_due_ns: dict[int, int] = {}  # when to split it, if it was a WAL file
         self._used_bytes: dict[int, int] = {}  # the full size of its sections that still have something live
-        self._is_low_on_space = False  # at the last pass
+        self._pressure: Pressure = "none"  # at the last pass
+        self._full_disk_budget_bytes = 0  # the room for the running rewrite, if it may use more than its share
         self.compaction = CompactionStats()
         self._next_pass_ns = 0
         self._polled_ns = 0
@@ -115,10 +125,9 @@ class SegmentCleaner:
 
     async def clean(self) -> None:
         """Run one pass of deletion and compaction. Raises StorageFailed."""
-        is_low_on_space = self._space.pressure != "none"
-        if is_low_on_space and not self._is_low_on_space:
+        if self._space.pressure not in ("none", self._pressure):  # more files may be worth rewriting now
             self._files.changed = True
-        self._is_low_on_space = is_low_on_space
+        self._pressure = self._space.pressure
         if not self._files.changed and not self._files.retired:
             return
         self._files.changed = False
@@ -130,12 +139,15 @@ class SegmentCleaner:
                 await self._rewrite(chosen)
                 await self._remove_retired()
                 if self.is_due:  # it is time for the next pass, which continues with new estimates
-                    break
+                    return
                 for number in chosen:
                     del live_bytes[number]
+            if self._pressure != "none":
+                await self._rewrite_on_full_disk(live_bytes)
         except OSError as error:
             if error.errno not in DISK_FULL:
-                raise self._fail(error)
+                raise self._wal.fail(error)
+            self._files.changed = True  # try again in the next pass
 
     # ---- finding dead data
 
@@ -210,14 +222,20 @@ class SegmentCleaner:
 
     def _choose(self, live_bytes: Mapping[int, int]) -> list[int]:
         """Choose the files to merge in the next compaction."""
+        budget_bytes = self._space_budget()
+        candidates, small = self._candidates(live_bytes)
+        if len(small) >= SMALL_FILES_MAX:
+            candidates += small
+        fitting = [number for number in candidates if self._output_bytes(number, live_bytes) <= budget_bytes]
+        return self._within_limits(fitting, live_bytes, budget_bytes)
+
+    def _candidates(self, live_bytes: Mapping[int, int]) -> tuple[list[int], list[int]]:
+        """Return the files whose rewrite frees space, and the small files."""
         candidates: list[int] = []
         small: list[int] = []
-        budget_bytes = self._space_budget()
         now_ns = self._environment.clock.monotonic_ns()
         for number, file in self._files.files.items():
             if number not in live_bytes or number in self._damaged or number in self._files.fresh:
-                continue
-            if self._failed_at_bytes.get(number, 0) > budget_bytes:  # it would run out of space again
                 continue
             if number in self._split_due_ns:
                 if self._split_due_ns[number] <= now_ns:
@@ -226,9 +244,11 @@ class SegmentCleaner:
                 small.append(number)
             elif self._is_worth_rewriting(number, live_bytes[number]):
                 candidates.append(number)
-        if len(small) >= SMALL_FILES_MAX:
-            candidates += small
-        return self._within_limits(candidates, live_bytes, budget_bytes)
+        return candidates, small
+
+    def _output_bytes(self, number: int, live_bytes: Mapping[int, int]) -> int:
+        """Estimate the room that a file's rewrite needs. A failed attempt may have shown that it needs more."""
+        return max(live_bytes[number], self._failed_at_bytes.get(number, 0))
 
     def _within_limits(self, candidates: list[int], live_bytes: Mapping[int, int], budget_bytes: int) -> list[int]:
         """Return the first candidates that fit into one compaction, and into `budget_bytes` of disk space.
@@ -253,16 +273,47 @@ class SegmentCleaner:
         file = self._files.files[number]
         if live_bytes * 100 < file.size_bytes * self._settings.compact_below_percent:
             return True
-        if not self._is_low_on_space:
+        if self._pressure == "none":
             return False
-        dead_bytes = sum(section.stored_bytes for section in file.sections) - self._used_bytes[number]
+        stored_bytes = sum(section.stored_bytes for section in file.sections)
+        if self._pressure == "critical":
+            return (stored_bytes - live_bytes) * 100 >= file.size_bytes * FULL_DISK_DEAD_PERCENT
+        dead_bytes = stored_bytes - self._used_bytes[number]
         return dead_bytes * 100 >= file.size_bytes * LOW_SPACE_DEAD_PERCENT
 
     def _space_budget(self) -> int:
         """Return how many bytes a compaction may write, as a share of the free disk space."""
-        return self._space.free_bytes * COMPACT_SPACE_PERCENT // 100
+        return self._full_disk_budget_bytes or self._space.free_bytes * COMPACT_SPACE_PERCENT // 100
 
     # ---- rewriting
+
+    async def _rewrite_on_full_disk(self, live_bytes: Mapping[int, int]) -> None:
+        """Rewrite the file that needs the least room, with nearly all the space that can be had."""
+        candidates, _ = self._candidates(live_bytes)
+        if not candidates:
+            return
+        self._files.changed = True  # if there is no room now, there may be in the next pass
+        number = min(candidates, key=lambda candidate: self._output_bytes(candidate, live_bytes))
+        needed_bytes = self._output_bytes(number, live_bytes) * 100 // FULL_DISK_SPACE_PERCENT
+        space = self._space
+        offload = partial(self._environment.tasks.offload, "wal-files")
+        await offload(space.poll)  # this pass may have deleted files
+        room_bytes = space.free_bytes
+        if needed_bytes > room_bytes + self._wal.spare_bytes + space.ballast_bytes:
+            return
+        async with AsyncExitStack() as borrowed:
+            if needed_bytes > room_bytes:  # the spare goes first, because it comes back sooner than the ballast
+                room_bytes += self._wal.spare_bytes
+                await borrowed.enter_async_context(self._wal.lend_spare())
+            if needed_bytes > room_bytes:
+                room_bytes += space.ballast_bytes
+                await offload(space.release_ballast)
+            self._full_disk_budget_bytes = room_bytes * FULL_DISK_SPACE_PERCENT // 100
+            try:
+                await self._rewrite([number])
+            finally:
+                self._full_disk_budget_bytes = 0
+            await self._remove_retired()
 
     async def _rewrite(self, numbers: Sequence[int]) -> None:
         """Copy the needed entries of these files to one new file.

@@ -64,6 +64,8 @@ class StorageSettings:
     """Free disk space below which `Store.pressure` is "critical"."""
     ballast_bytes: int = 16 * MEBIBYTE
     """Size of the reserve file that is deleted when the disk is full, so that a flush can still run."""
+    start_reserve_bytes: int = 4 * MEBIBYTE
+    """Size of the reserve file that only a start deletes, so that a node with a full disk can start."""
     janitor_interval_ms: int = 1_000
     """Interval between segment cleaner passes and free space checks."""
     scrub_bytes_per_s: int = 4 * MEBIBYTE

@@ -8,7 +8,7 @@
 A deleted group's files stay until its deletion is durable, because a crash could still undo it.
 
 The *manifest* lists the files that must exist, so that recovery notices a missing one. The *quarantine* tracks
-unreadable files. The *ballast* is a reserve file that is deleted when the disk is full.
+unreadable files. The *ballast* and the *start reserve* are files that are deleted when the disk is full.
 """
 
 from __future__ import annotations
@@ -103,6 +103,7 @@ class Store:
         self._logs: dict[int, GroupLog] = {}
         self._running = False
         self._closed = False
+        self._starts_without_room = False
         self._stopped = trio.Event()
         self._deleting: dict[int, GroupLog] = {}  # deletion not durable yet, so a crash may undo it
         self._deleted: dict[int, None] = {}
@@ -133,7 +134,7 @@ class Store:
             store._build(recovered)
             # Each WAL block has an *echo*: a list of the groups that wrote to the blocks just before it. If those
             # blocks are lost, the echo shows which groups are affected.
-            await store._wal.start(recovered.first_block(), recovered.echo)
+            await store._wal.start(recovered.first_block(), recovered.echo, is_small=store._starts_without_room)
             await offload("wal", partial(store._finish, recovered))
             await store._manifest.save()
         except StorageFailed:
@@ -149,6 +150,11 @@ class Store:
         manifest = check_directory(self._environment.disk)
         self._space = DiskSpace(self._environment.disk, self.settings)
         self._space.poll()
+        # A new WAL file of the usual size must leave room for the start reserve.
+        needed_bytes = self.settings.wal_file_bytes + 2 * self.settings.start_reserve_bytes
+        self._starts_without_room = self._space.free_bytes < needed_bytes
+        if self._starts_without_room:
+            self._space.release_start_reserve()
         return read_disk(self._environment.disk, self._snapshot_files, self._segment_files, manifest)
 
     def _current_manifest(self) -> Manifest:
@@ -177,6 +183,7 @@ class Store:
         )
         self.watchdog = DiskWatchdog(self._wal, settings)
         self.throttle.wal_bytes = lambda: self._wal.bytes_written
+        self._space.wal_bytes = self.throttle.wal_bytes
         self.throttle.is_low_on_space = lambda: self.pressure in ("low", "critical")
         self.throttle.is_backlogged = self._is_backlogged
         self._installs = InstallCoordinator(environment, settings, self._segment_files, self._wal, self.throttle)
@@ -199,7 +206,7 @@ class Store:
             files,
             self._space,
             self._logs_with_data,
-            self._wal.fail,
+            self._wal,
             self._manifest.save,
             self.throttle,
         )
@@ -208,6 +215,7 @@ class Store:
     def _finish(self, recovered: RecoveredFiles) -> None:
         """Cut off the WAL's torn end, rebuild the groups' logs and count this start (blocking)."""
         truncate_wal_tail(self._environment.disk, recovered)
+        self._space.restore_start_reserve()
         builder = LogBuilder(recovered, self._snapshot_files, self._segment_files, self._new_log)
         builder.build()
         for log in builder.logs.values():  # earlier read errors may have been transient
@@ -298,13 +306,23 @@ class Store:
 
         The store does not reject appends under pressure, so admission control must check this first.
         """
-        if self._wal.disk_full or self._flusher.out_of_space:
+        if self.is_full:
             return "critical"
         if self._space.pressure != "none":
             return self._space.pressure
         # Count the full WAL files that await their flush, except those that the previous process left.
         waiting = sum(1 for number in self._flusher.full if number not in self._recovered)
         return "busy" if waiting > self.settings.wal_files_waiting_max or self.watchdog.backlogged else "none"
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the disk has no room for the next WAL file, or for a flush."""
+        return self._wal.disk_full or self._flusher.out_of_space
+
+    @property
+    def is_nearly_full(self) -> bool:
+        """Whether further messages would take the room that storage needs to free space."""
+        return self._space.is_nearly_full
 
     def _is_backlogged(self) -> bool:
         """Return whether WAL writes or flushes have fallen far behind."""
@@ -396,8 +414,11 @@ class Store:
         finally:
             self._stopped.set()
 
-    async def close(self) -> None:
-        """Write pending appends, close the WAL, wait for `run` to return and unlock the directory."""
+    async def close(self, before_unlock: Callable[[], Awaitable[None]] | None = None) -> None:
+        """Write pending appends, close the WAL, wait for `run` to return and unlock the directory.
+
+        `before_unlock` runs after the last write, if all writes have succeeded.
+        """
         self._closed = True
         await self._wal.close()
         if self._running:
@@ -405,6 +426,8 @@ class Store:
         if self._wal.closed:
             with suppress(OSError):  # all data is synced, and the next start rewrites the manifest
                 await self._manifest.save()
+            if before_unlock is not None:
+                await before_unlock()
         await self._segment_files.close()
         await self._environment.tasks.offload("wal", partial(self._environment.disk.unlock, LOCK))
 
@@ -449,6 +472,8 @@ class Store:
             # A log's old entries can be deleted only once a snapshot covers them, so force those that are overdue.
             for log in self._flusher.schedule.overdue(low_space=self._space.pressure != "none"):
                 self._installs.request_snapshot(log)
+            if self._space.pressure != "none":
+                self._flusher.trigger()  # the WAL files from before a restart may hold only removed messages
             if self._cleaner.is_due:
                 await self._cleaner.clean()
             await self._set_aside()

@@ -16,7 +16,7 @@ from replication.storage.wal_format import HardState
 
 FLUSH = 1
 """Number of the snapshot file, and origin of every segment."""
-_SETTINGS = StorageSettings(wal_file_bytes=MEBIBYTE, ballast_bytes=0)
+_SETTINGS = StorageSettings(wal_file_bytes=MEBIBYTE, ballast_bytes=0, start_reserve_bytes=0)
 SEGMENT_BYTES = 32 * MEBIBYTE
 """Size at which the next segment file begins."""
 

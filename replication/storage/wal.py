@@ -15,7 +15,8 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager
 from functools import partial
 from typing import Protocol
 
@@ -37,6 +38,7 @@ from replication.storage.wal_format import (
     FIRST_BLOCK,
     FLAG_SEAL,
     RECORD_BYTES,
+    SECTOR_BYTES,
     BlockHeader,
     Echo,
     FileHeader,
@@ -135,6 +137,7 @@ class Wal:
         "_free_space",
         "_header",
         "_idle",
+        "_is_spare_lent",
         "_large_blocks",
         "_next",
         "_on_full",
@@ -180,9 +183,9 @@ class Wal:
         free_space: Callable[[], bool],
         save_manifest: Callable[[], Awaitable[None]],
     ) -> None:
-        """Create the writer. `next_header` is the header of its first file, apart from the salt.
+        """`next_header` is the header of the writer's first file, apart from the salt.
 
-        `free_space` deletes the reserve file when the disk is full and returns whether it freed anything.
+        `free_space` deletes the ballast when the disk is full and returns whether it freed anything.
         """
         self._environment = environment
         self._settings = settings
@@ -218,6 +221,7 @@ class Wal:
         self._spare: tuple[File, str] | None = None
         self._spares = 0  # counts the spare files, to give each a new name
         self._spare_taken = trio.Event()
+        self._is_spare_lent = False
         self._rotate_through = 0  # the highest file number for which `rotate` was called
         self._large_blocks: list[Block] = []  # this file's blocks whose payloads a flush may leave in place
         self.layouts: dict[int, WalLayout] = {}
@@ -239,8 +243,7 @@ class Wal:
         """Total time spent writing and syncing blocks."""
         self.sync_began_ns = 0
         """Start time of the sync in flight, or 0 if there is none."""
-        self.slow_syncs = 0
-        """Number of syncs that took at least SLOW_SYNC_MS."""
+        self.slow_syncs = 0  # those that took at least SLOW_SYNC_MS
 
     @property
     def number(self) -> int:
@@ -338,10 +341,17 @@ class Wal:
         if file is not None and not self._writing:  # a write outlives a cancelled `run`
             await self._environment.tasks.offload("wal", file.close)
 
-    async def start(self, first: FirstBlock | None, echo: Echo) -> None:
-        """Create this process's first WAL file, starting with block `first` if given. Raises OSError."""
+    async def start(self, first: FirstBlock | None, echo: Echo, *, is_small: bool = False) -> None:
+        """Create this process's first WAL file, starting with block `first` if given. Raises OSError.
+
+        With `is_small`, the file leaves most of a nearly full disk's room to others.
+        """
         self._echo = echo
-        await self._open_next(FIRST_BLOCK, first)
+        min_bytes = FIRST_BLOCK
+        if first is not None:
+            block_bytes = BLOCK_HEADER_BYTES + first.records * RECORD_BYTES + first.payload_bytes
+            min_bytes += align(block_bytes + self._echo_bytes())
+        await self._open_next(min_bytes, first, is_small=is_small)
 
     async def run(self) -> None:
         """Write until closed. Raises StorageFailed."""
@@ -366,7 +376,7 @@ class Wal:
     async def keep_spare(self) -> None:
         """Keep the next WAL file preallocated until cancelled. Raises StorageFailed."""
         while True:
-            if self._spare is None:
+            if self._spare is None and not self._is_spare_lent:
                 await self._prepare_spare()
                 self._wake.set()
             self._spare_taken = trio.Event()
@@ -375,6 +385,25 @@ class Wal:
                     await self._spare_taken.wait()
             else:
                 await self._spare_taken.wait()
+
+    @property
+    def spare_bytes(self) -> int:
+        """The space that `lend_spare` would free."""
+        return self._settings.wal_file_bytes if self._spare is not None else 0
+
+    @asynccontextmanager
+    async def lend_spare(self) -> AsyncIterator[None]:
+        """Free the space of the next WAL file during the `with` block. Raises OSError."""
+        spare = self._spare
+        self._spare = None
+        self._is_spare_lent = True
+        try:
+            if spare is not None:
+                await self._environment.tasks.offload("wal-files", partial(self._delete_spare, *spare))
+            yield
+        finally:
+            self._is_spare_lent = False
+            self._spare_taken.set()
 
     # ---- the writer
 
@@ -624,7 +653,7 @@ class Wal:
             await self._environment.tasks.offload("wal", old_file.close)
         return closed_number
 
-    async def _open_next(self, min_bytes: int, first: FirstBlock | None) -> None:
+    async def _open_next(self, min_bytes: int, first: FirstBlock | None, *, is_small: bool = False) -> None:
         """Start the next WAL file with a size of at least `min_bytes`."""
         salt = self._environment.random.getrandbits(64)
         unsalted = self._next
@@ -640,7 +669,7 @@ class Wal:
         self._entries = 0
         self._zeros_from = 0
         parts = self._first_parts(first) if first is not None else []
-        start = partial(self._start_file, header, min_bytes, spare, parts)
+        start = partial(self._start_file, header, min_bytes, is_small, spare, parts)
         self._file, self._size_bytes = await self._environment.tasks.offload("wal", start)
         self._header = header
         self.allocated_bytes = self._size_bytes
@@ -668,11 +697,16 @@ class Wal:
         self._sealed = bool(header.flags & FLAG_SEAL)
 
     def _start_file(
-        self, header: FileHeader, min_bytes: int, spare: tuple[File, str] | None, parts: list[Buffer]
+        self,
+        header: FileHeader,
+        min_bytes: int,
+        is_small: bool,
+        spare: tuple[File, str] | None,
+        parts: list[Buffer],
     ) -> tuple[File, int]:
         """Write and sync a new file's header and first block, then rename the file durably (blocking)."""
         disk = self._environment.disk
-        file, name = spare or self._create(f"{FOLDER}/{header.number:012d}.tmp", min_bytes)
+        file, name = spare or self._create(f"{FOLDER}/{header.number:012d}.tmp", min_bytes, is_small)
         file.bypass_cache()  # filling the page cache costs several times the CPU of a large write
         # separate writes, so that one misdirected write cannot lose both copies
         for position in FILE_HEADER_POSITIONS:
@@ -684,18 +718,29 @@ class Wal:
         disk.sync_folder(FOLDER)
         return file, file.size()
 
-    def _create(self, name: str, min_bytes: int) -> tuple[File, str]:
-        """Preallocate a WAL file. If the disk is full, delete the reserve file, then try smaller sizes."""
+    def _create(self, name: str, min_bytes: int, is_small: bool) -> tuple[File, str]:
+        """Preallocate a WAL file. On a full disk, try a small one, delete the ballast, and halve the size."""
         usual_bytes = max(self._settings.wal_file_bytes, min_bytes)
-        small_bytes = min(max(SMALL_FILE_BYTES, min_bytes), usual_bytes)
-        for size_bytes in (usual_bytes, usual_bytes, small_bytes):  # the second try follows `_free_space`
-            try:
-                return self._environment.disk.create(name, size_bytes), name
-            except OSError as error:
-                if error.errno not in DISK_FULL:
-                    raise
-                self._free_space()
-        return self._environment.disk.create(name, min_bytes), name
+        size_bytes = min(max(SMALL_FILE_BYTES, min_bytes), usual_bytes)
+        if usual_bytes > size_bytes and not is_small and (file := self._try_create(name, usual_bytes)):
+            return file, name
+        while True:
+            if file := self._try_create(name, size_bytes):
+                return file, name
+            if self._free_space():
+                continue
+            size_bytes = max(min_bytes, size_bytes // 2 // SECTOR_BYTES * SECTOR_BYTES)
+            if size_bytes == min_bytes:
+                return self._environment.disk.create(name, min_bytes), name
+
+    def _try_create(self, name: str, size_bytes: int) -> File | None:
+        """Preallocate a file, or return None if the disk has no room for it."""
+        try:
+            return self._environment.disk.create(name, size_bytes)
+        except OSError as error:
+            if error.errno not in DISK_FULL:
+                raise
+            return None
 
     async def _prepare_spare(self) -> None:
         self._spares += 1
@@ -713,6 +758,10 @@ class Wal:
         file = self._environment.disk.create(name, self._settings.wal_file_bytes)
         file.sync()
         return file, name
+
+    def _delete_spare(self, file: File, name: str) -> None:
+        file.close()
+        self._environment.disk.unlink(name)
 
 
 def file_name(number: int) -> str:

@@ -111,6 +111,14 @@ class Disk:
             os.posix_fallocate(ballast.fileno(), 0, max(1, free - left))
         return self.free_bytes()
 
+    def fill_up(self) -> None:
+        """Take every byte that is free, also if the disk was filled before."""
+        with suppress(OSError), (self.folder / BALLAST).open("ab", buffering=0) as ballast:
+            with suppress(OSError):
+                os.posix_fallocate(ballast.fileno(), ballast.tell(), max(1, self.free_bytes()))
+            while ballast.write(bytes(1_024)):
+                pass
+
     def free(self) -> None:
         """Delete the filler file."""
         with suppress(OSError):

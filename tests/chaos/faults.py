@@ -18,6 +18,7 @@ import trio
 import plait
 from plait.client.client import Client
 from tests.chaos.boxes import Box, BoxFailed, is_running, until
+from tests.chaos.disk_faults import copied_disk, start_on_full_disk
 from tests.chaos.fleet import ASK_S, Fleet
 from tests.chaos.membership_faults import remove_while_down, shrink_while_down, until_healthy
 from tests.chaos.paused_leader import paused_leader
@@ -460,6 +461,8 @@ KINDS = (
     Kind("slow wire", slow_wire, 6),
     Kind("lossy wire", lossy_wire, 8),
     Kind("full disk", full_disk, 6),
+    Kind("start on a full disk", start_on_full_disk, 3, alone=True),
+    Kind("copied disk", copied_disk, 3, alone=True),
     Kind("read-only disk", read_only_disk, 5),
     Kind("slow disk", slow_disk, 5),
     Kind("capped disk", capped_disk, 5, extra_s=SLOW_S_MAX),
@@ -489,7 +492,7 @@ def possible(fleet: Fleet) -> tuple[list[Kind], dict[str, str]]:
     """Return the faults that this machine supports, and the reasons for skipping the others."""
     why_not: dict[str, str] = {}
     if fleet.shelf.why_not:
-        why_not |= dict.fromkeys(("full disk", "read-only disk"), fleet.shelf.why_not)
+        why_not |= dict.fromkeys(("full disk", "start on a full disk", "read-only disk"), fleet.shelf.why_not)
     if fleet.shelf.why_not or not shutil.which("fsfreeze"):
         why_not["hung disk"] = fleet.shelf.why_not or "fsfreeze is not installed"
     if fleet.shelf.why_not_slow:

@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from random import Random
 from typing import NoReturn
 
-from replication.runtime.environment import Buffer
+from replication.runtime.environment import Buffer, FileStamp
 from tests.sim.crash import SECTOR_BYTES, NameChange, Names, Survival, cut_power, settle_some
 from tests.sim.faults import Fault, FaultKind, Faults, Operation, OperationKind, PlannedFaults
 from tests.sim.pages import Inode
@@ -221,6 +221,11 @@ class SimDisk:
     def free_bytes(self) -> int:
         """See environment.Disk."""
         return max(self._room(), 0)
+
+    def stamp(self, name: str) -> FileStamp:
+        """See environment.Disk. Not an operation. `copy()` keeps the stamps, as a block-level snapshot does."""
+        number = self._find(name).number
+        return FileStamp(number, born_ns=number, changed_ns=number)
 
     def lock(self, name: str) -> None:
         """See environment.Disk. Process exit also releases the lock."""

@@ -64,6 +64,7 @@ def settings_of(shape: Shape) -> StorageSettings:
         segment_index_bytes=2_048,
         wal_write_bytes=16_384,
         ballast_bytes=8_192,
+        start_reserve_bytes=0,
         low_space_bytes=0,
         critical_space_bytes=0,
         janitor_interval_ms=100,

@@ -7,10 +7,12 @@ import shutil
 import subprocess
 import sys
 from pathlib import Path
+from typing import Any
 
 import trio
 import yaml
 
+from node.raft_groups.kept_entries import MAY_BE_CONFIRMED
 from plait.broker_process import environment
 from plait.config.exit_codes import UNREACHABLE
 from tests.chaos.boxes import Box, BoxFailed, until
@@ -142,11 +144,16 @@ class ProductionFleet(Fleet):
         while self.lost_ids:
             await self.command("node", "remove", str(self.lost_ids.pop()), "--wait")
         with trio.move_on_after(SETTLE_S):
-            while problems := (await self.ask(lambda client: client.cluster_status()))["setup_problems"]:
+            while problems := await self._problems():
                 self.events.note("status", problems)
                 await trio.sleep(RETRY_S)
             return
         self.events.violation(f"the status still has a set-up problem after {after}")
+
+    async def _problems(self) -> list[dict[str, Any]]:
+        """Leave out the unconfirmed entries that are kept after several kills. The loads check for losses."""
+        status = await self.ask(lambda client: client.cluster_status())
+        return [problem for problem in status["setup_problems"] if problem["cause"] != MAY_BE_CONFIRMED]
 
     async def check_at_end(self) -> None:
         await self.check_status("the last round")

@@ -75,6 +75,8 @@ async def test_follower_with_full_disk_does_not_block_publishes(tmp_path: Path, 
         await stored(via.broker, "jobs", *(b"%d" % number for number in range(20)))
         await stored(full.broker, "jobs", b"through the full one")
         assert cluster.replica(leader.node_id, "jobs").failure is None
+        assert cluster.replica(full.node_id, "jobs").state.next_offset == 0, "it keeps its last room for itself"
+        machines[full.node_id].free_bytes = LOW
         await cluster.agreed("jobs")
 
 

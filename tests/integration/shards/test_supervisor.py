@@ -107,8 +107,8 @@ def test_ctrl_c_stops_all_shards_cleanly_and_a_second_one_at_once(new_host):
 
 
 def test_another_broker_cannot_share_a_port_even_before_the_shards_listen(new_host):
-    waiting, second = new_host(), new_host()
-    waiting.launch(2, "--initial", f"{waiting.peer},{second.peer}")
+    waiting, absent, second = new_host(), new_host(), new_host()
+    waiting.launch(2, "--initial", f"{waiting.peer},{absent.peer}")
     until(lambda: waiting.page("/healthz")[0] == 200)
     for shards in (2, 1):
         assert second.refuses(shards, "--native", waiting.native) == 1

@@ -50,6 +50,7 @@ def settings_of(shape: Shape) -> Settings:
         low_space_bytes=0,
         critical_space_bytes=0,
         ballast_bytes=8_192,
+        start_reserve_bytes=0,
         janitor_interval_ms=500,
     )
     peers = PeerSettings(

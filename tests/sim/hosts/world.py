@@ -30,7 +30,9 @@ from tests.sim.pauses import NODE
 DEAD_AFTER_MS = 3_000
 POLL_S = 0.1
 WAIT_S = 120
-STORAGE = StorageSettings(wal_file_bytes=1 << 18, ballast_bytes=0, low_space_bytes=0, critical_space_bytes=0)
+STORAGE = StorageSettings(
+    wal_file_bytes=1 << 18, ballast_bytes=0, start_reserve_bytes=0, low_space_bytes=0, critical_space_bytes=0
+)
 
 
 class SimShard:

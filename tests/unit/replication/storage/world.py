@@ -21,6 +21,7 @@ TINY = StorageSettings(
     segment_own_bytes=16_384,
     segment_index_bytes=2_048,
     ballast_bytes=8_192,
+    start_reserve_bytes=0,
     low_space_bytes=0,
     critical_space_bytes=0,
     scrub_bytes_per_s=0,
