@@ -26,6 +26,8 @@ class Principal(Struct, frozen=True):
     """The name of that token's issuer."""
     subject_name: str = ""
     """That token's `preferred_username` or `email`, which its holder may have chosen."""
+    unverified_user: str = ""
+    """The name that the client gave while authentication was off. It gives no rights."""
 
 
 ANONYMOUS = Principal()

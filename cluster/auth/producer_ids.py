@@ -1,7 +1,7 @@
 """Producer ids that name their user, so that any node can check a batch without a lookup.
 
-Such an id is the bits 001, 21 bits of a hash of the user's name, and 40 bits of the allocated id. Ids of anonymous
-clients and of earlier versions are below 2**53 and belong to no user.
+Such an id is the bits 001, 21 bits of a hash of the user's name, and 40 bits of the allocated id. Ids of clients
+that gave no name, and of earlier versions, are below 2**53 and belong to no user.
 """
 
 from __future__ import annotations
@@ -22,9 +22,8 @@ def bind_producer_id(allocated: int, user: str) -> int:
 
 
 def is_foreign(producer_id: int, tag: int) -> bool:
-    """Return whether an id belongs to a user other than the one with `tag`."""
-    found = producer_id >> SERIAL_BITS
-    return found != tag and found >> _HASH_BITS == 1
+    """Return whether an id is not one of the user with `tag`. A negative one stands for no id."""
+    return producer_id >= 0 and producer_id >> SERIAL_BITS != tag
 
 
 def replaces(offered: int, held: int) -> bool:

@@ -65,8 +65,7 @@ def hello(session: Session, request: core.Hello, _: memoryview) -> None:
     elif session.login.required and session.certificate_names:
         _welcome_after(session, request, session.login.check_certificate(session.certificate_names))
     else:
-        # An SDK that supports logins sends the SCRAM option even without a password, but empty.
-        _admit_anonymous(session, knows_login=client_first is not None)
+        _admit_anonymous(session, client_first)
         _welcome(session, request)
 
 
@@ -105,10 +104,12 @@ def _welcome_after(session: Session, request: core.Hello, login: Awaitable[None]
     session.node.tasks.spawn("native login", run)
 
 
-def _admit_anonymous(session: Session, knows_login: bool) -> None:
+def _admit_anonymous(session: Session, client_first: object) -> None:
     """Go on without a login, or raise if the cluster requires one. `knows_login` is False for an older SDK."""
+    # An SDK that supports logins sends the SCRAM option even without a password, but empty.
+    knows_login = client_first is not None
     try:
-        session.login.skip()
+        session.login.skip_scram(client_first)
     except AuthenticationFailed:
         if knows_login:
             raise

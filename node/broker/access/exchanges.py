@@ -174,6 +174,7 @@ class SessionExchanges(MeteredService):
         publisher = self._broker.exchange_publisher
         try:
             if not is_translated and self._guard.user:
+                self.authorize(exchange, routing_key)  # before the headers are parsed
                 self._require_origins(exchange, headers)
             plan = self._plans.get((exchange, routing_key))
             if plan is None or more_keys or self._plans_version != self._catalogue.version:

@@ -372,7 +372,7 @@ class Guard:
 
     def require_own_producer(self, producer_id: int) -> None:
         if is_foreign(producer_id, self._producer_tag) and not self.unrestricted:
-            self.refuse(f"right to producer id {producer_id}, which is another user's", "request a new id")
+            self.refuse(f"right to producer id {producer_id}, which was not issued to it", "restart the producer")
 
     def publish_key(self, name: str, batch: Buffer) -> str:
         """Return the key to publish a batch to, after checking that its producer id is not another user's.

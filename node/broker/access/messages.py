@@ -43,7 +43,8 @@ from replication.runtime.promise import Promise, rejected
 class SessionPublisher(MeteredService):
     def new_producer(self) -> Promise[tuple[int, int]]:
         self._guard.require_producer_id()
-        return self._broker.publisher.new_producer(self._guard.user)
+        # A client that already has its credentials keeps its id when authentication is turned on.
+        return self._broker.publisher.new_producer(self._guard.user or self._guard.who.unverified_user)
 
     def publish(
         self,

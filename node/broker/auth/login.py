@@ -37,7 +37,7 @@ from node.broker.auth.credentials import (
 )
 from node.broker.auth.issuers import IssuerService
 from node.broker.auth.plain_passwords import PlainPasswords
-from node.broker.auth.scram import ScramExchange, import_mechanism
+from node.broker.auth.scram import ScramExchange, import_mechanism, user_in
 from node.broker.service import BrokerContext, BrokerService
 from plait.wire.errors import (
     FEATURE_LEVEL,
@@ -307,7 +307,7 @@ class Login:
         ends_ms = self._auth.expiring.get(self) if self.has_token else None
         return 0 if ends_ms is None else max(1, ends_ms - self._auth.clock.wall_ms())
 
-    def skip(self) -> None:
+    def skip(self, unverified_user: str = "") -> None:
         """Continue as an anonymous client. Raises AuthenticationFailed if authentication is on."""
         if self.required:
             self._auth.record_failure(self.principal, "anonymous")
@@ -315,7 +315,12 @@ class Login:
                 "this cluster requires a user name and password; put them in the address, as in "
                 "plait://USER:PASSWORD@HOST:PORT, or set PLAIT_USER and PLAIT_PASSWORD"
             )
+        self.principal = replace(self.principal, unverified_user=unverified_user)
         self._auth.logins[self] = None
+
+    def skip_scram(self, client_first: object) -> None:
+        """Like `skip`, for a client that may have offered to log in with SCRAM."""
+        self.skip(user_in(client_first))
 
     def start_scram(self, client_first: str, mechanism: str = MECHANISM) -> Promise[str]:
         """Return the challenge (server-first-message). Unknown users get one too."""
@@ -344,7 +349,7 @@ class Login:
             auth.check_enabled()
             self._admit(who.user, UsedPassword((matched_hash,), scram.mechanism))
         else:
-            self.skip()
+            self.skip(who.user)
         return server_final
 
     async def check_password(self, user: str, password: str) -> None:
@@ -353,7 +358,7 @@ class Login:
         Raises AuthenticationFailed, LimitReached or Unavailable.
         """
         if not self.required:
-            self.skip()
+            self.skip(user)
             return
         await self._catch_up()
         if not TOKEN.fullmatch(password):

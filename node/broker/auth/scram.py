@@ -61,6 +61,14 @@ class ScramExchange:
         return verifier.salt, stored_key, server_key, verifier.iterations
 
 
+def user_in(client_first: object) -> str:
+    """Return the user that a client-first-message such as "n,,n=shop,r=nonce" names, or ""."""
+    fields = client_first.split(",", 3) if isinstance(client_first, str) else []
+    if len(fields) < 4 or not fields[2].startswith("n="):
+        return ""
+    return fields[2].removeprefix("n=").replace("=2C", ",").replace("=3D", "=")
+
+
 def import_mechanism(name: str) -> Any:
     from scramp import ScramMechanism  # type: ignore[import-untyped]  # no stubs
 

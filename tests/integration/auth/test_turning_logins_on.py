@@ -4,11 +4,13 @@ from contextlib import ExitStack
 
 import pika
 import pytest
+from confluent_kafka import Producer
 
 import plait.blocking
 from plait.broker_process import BrokerProcess
 from tests.integration.auth.logins import ADMIN, CLUSTER_SECRET, password_flags
 from tests.integration.clusters import free_port
+from tests.integration.kafka.broker import running_broker
 
 
 def test_consumers_lose_only_their_connection(tmp_path):
@@ -46,3 +48,33 @@ def test_consumers_lose_only_their_connection(tmp_path):
         queue.publish(b"after")
         topic.publish(b"after")
         assert [next(consumer).value, next(reader).value] == [b"after", b"after"]
+
+
+def test_a_producer_with_credentials_keeps_its_id(tmp_path):
+    login = {"user": "shop,=", "password": ADMIN["password"]}
+    with running_broker(tmp_path) as node, ExitStack() as stack:
+        with node.native() as anonymous:
+            anonymous.create_user(login["user"], login["password"])
+            anonymous.grant(login["user"], write="orders")
+            anonymous.topic("orders")
+        sasl = {"sasl.mechanism": "PLAIN", "sasl.username": login["user"], "sasl.password": login["password"]}
+        options = {
+            "bootstrap.servers": node.bootstrap,
+            "security.protocol": "SASL_PLAINTEXT",
+            "enable.idempotence": True,
+        }
+        producer = Producer(options | sasl)
+        topic = stack.enter_context(node.native(**login)).topic("orders")
+        errors = []
+
+        def publish():
+            topic.publish(b"native")
+            producer.produce("orders", b"kafka", on_delivery=lambda error, _: errors.append(error))
+            producer.flush(60)
+
+        publish()
+        node.stop()
+        node.flags += [*password_flags(tmp_path), "--native", node.address]
+        node.start()
+        publish()
+        assert errors == [None, None]

@@ -103,7 +103,10 @@ def test_producer_id_of_another_user_is_refused_also_after_restart(broker, admin
         forged = send(other, name, b"forged", producer)
         assert send(owner, name, b"real", producer) == Code.NONE
         assert (values(fetch(owner, name, 0)[0]), forged) == ([b"real"], DENIED)
-        assert send(other, name, b"old", {"producer_id": 1 << 50, "producer_epoch": 0}) == Code.NONE
+        assert (
+            send(other, name, b"old", {"producer_id": 1 << 50, "producer_epoch": 0})
+            == Code.TOPIC_AUTHORIZATION_FAILED
+        )
 
 
 def test_other_writer_cannot_write_into_a_transaction(broker, admin, name):

@@ -118,7 +118,7 @@ class ScriptedBroker:
         def finish_scram(client_final):
             raise BadRequest("no login is in progress")
 
-        login = SimpleNamespace(required=False, principal=ANONYMOUS, skip=lambda: None, close=lambda: None)
+        login = SimpleNamespace(required=False, principal=ANONYMOUS, skip_scram=lambda _: None, close=lambda: None)
         login.finish_scram, login.has_token = finish_scram, False
         return SimpleNamespace(new_login=lambda source, on_revoked, protocol: login)
 
