@@ -7,6 +7,7 @@ from contextlib import suppress
 import trio
 
 from cluster.auth.principal import Principal
+from cluster.auth.producer_ids import bind_producer_id
 from plait.wire.native.frames import encode_frame, encode_plain
 from plait.wire.native.parser import REQUESTS
 from plait.wire.native.requests.definitions import PreviewRequest
@@ -70,7 +71,10 @@ async def respond(site, user, layout, is_preview=False):
     talk = Talk(site.broker, hello=False)
     talk.session.login.principal = Principal(user)
     talk.session.establish("")
-    head = [layout.kind.KIND, *(sample(check) for _, check in layout.checks)]
+    fields = {name: sample(check) for name, check in layout.checks}
+    if "producer_id" in fields:
+        fields["producer_id"] = bind_producer_id(1, user)
+    head = [layout.kind.KIND, *fields.values()]
     if layout.word == "CONSUME":
         head[-1] = {}
     if layout.word == "FETCH_MATCHING":
