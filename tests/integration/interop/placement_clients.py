@@ -83,8 +83,9 @@ class Publishers:
             self.name, sent.body, sent.key, headers=sent.headers, on_delivery=lambda error, _: errors.append(error)
         )
         assert producer.flush(30) == 0
-        if errors != [None]:
-            assert errors[0].code() in (KafkaError.INVALID_RECORD, KafkaError.INVALID_REQUEST), errors
+        (error,) = errors
+        if error is not None:
+            assert error.code() in (KafkaError.INVALID_RECORD, KafkaError.INVALID_REQUEST), error
             raise Refused
 
     def http(self, sent):
