@@ -72,6 +72,19 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'plait_names_hidden{job="plait",instance="a"}', values: 1x60}
+      - {series: 'plait_names_hidden{job="plait-2",instance="b"}', values: 0x60}
+    alert_rule_test:
+      - alertname: PlaitScrapeLacksLogin
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: plait}
+            exp_annotations:
+              summary: "plait hides its queues' metrics, so their alerts cannot fire."
+              description: "Give Prometheus the login of a user with the tag monitoring."
+
+  - interval: 1m
+    input_series:
       - {series: 'plait_unavailable_partitions{job="plait",instance="a"}', values: 2x60}
       - {series: 'plait_unavailable_partitions{job="plait-2",instance="b"}', values: 0x60}
     alert_rule_test:

@@ -42,6 +42,14 @@ groups:
           summary: "No node of {{ $labels.job }} reports backlogs, so their alerts cannot fire."
           description: "Only the leader of the catalogue reports them. Check that Prometheus scrapes every node."
 
+      - alert: PlaitScrapeLacksLogin
+        expr: max by (job) (plait_names_hidden) == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} hides its queues' metrics, so their alerts cannot fire."
+          description: "Give Prometheus the login of a user with the tag monitoring."
+
       - alert: PlaitPartitionsUnavailable
         expr: max by (job) (plait_unavailable_partitions) > 0
         for: 2m

@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
+from cluster.auth.accounts import MONITORING
 from gateways.common.http.messages import HttpRequest, HttpResponse, split_target
 from gateways.common.http.policy import ConsolePolicy, check_origin
 from gateways.common.http.responses import Refusal, json_response, method_not_allowed, response
@@ -30,7 +31,8 @@ API_PREFIX = "/api/"
 TESTING_PREFIX = b"/api/v1/testing/"
 STATIC_PREFIX = "/static/"
 
-Scrape = Callable[[], Awaitable[bytes]]
+Scrape = Callable[[bool], Awaitable[bytes]]
+"""Takes whether to include the metrics with names."""
 
 
 class HttpRoutes:
@@ -110,6 +112,8 @@ class HttpRoutes:
             return await self._asset(request, "index.html")
         if path == "/metrics":
             self._policy.check_scraper(request.headers)
+            if await self._may_scrape_names(request):
+                return await self._metrics(with_names=True)
         if path == "/readyz" and query == "fast":  # also fails on a slow host, for load balancers
             return await self._readyz(*self._health.reasons_to_avoid())
         return await self._handlers[path]()
@@ -154,8 +158,27 @@ class HttpRoutes:
         _, readiness_failures = await self._health.of_host()
         return self._health_response("ready", [*readiness_failures, *other_reasons])
 
-    async def _metrics(self) -> HttpResponse:
-        return response(200, METRICS_TYPE, await self._scrape())
+    async def _metrics(self, with_names: bool = False) -> HttpResponse:
+        return response(200, METRICS_TYPE, await self._scrape(with_names))
+
+    async def _may_scrape_names(self, request: HttpRequest) -> bool:
+        """Return whether a scraper may see the names in all namespaces. Raises Refusal for a wrong login."""
+        broker = self.broker
+        if broker is None:  # the node is starting or stopping, and cannot check a login
+            return False
+        if not broker.auth.required:
+            return True
+        if b"authorization" not in request.headers:
+            return False
+        from gateways.common.http.logins import check_credentials  # it imports the broker
+
+        try:
+            user = (await check_credentials(broker.auth, request, "http")).user
+        except PlaitError as error:
+            raise Refusal(503 if error.retriable else 401, error.code, error.message) from None
+        if not (broker.access.is_administrator(user) or broker.access.has_tag(user, MONITORING)):
+            raise Refusal(403, "permission_denied", f"user {user!r} needs the tag {MONITORING} to read metrics")
+        return True
 
     def _health_response(self, check: str, reasons: list[str]) -> HttpResponse:
         body: dict[str, Any] = {check: not reasons, "reasons": reasons, **self._health.details()}

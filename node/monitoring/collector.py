@@ -76,20 +76,27 @@ class MetricsCollector:
         self._began_ns = environment.clock.monotonic_ns()
         self._lock = trio.Lock()
         self._page = b""
+        self._page_without_names = b""
         self._page_ns = 0
 
-    async def scrape(self) -> bytes:
-        """Return all metrics in the Prometheus text format."""
+    async def scrape(self, with_names: bool = True) -> bytes:
+        """Return the metrics in the Prometheus text format."""
         requested_ns = self._clock.monotonic_ns()
         async with self._lock:
-            if self._page and self._page_ns > requested_ns - SCRAPE_INTERVAL_MS * 1_000_000:
-                return self._page
-            page = await self.collect()
-            if self.add_shards is not None:
-                page = await self.add_shards(page)
-            self._page = page.encode()
-            self._page_ns = self._clock.monotonic_ns()
-            return self._page
+            if not self._page or self._page_ns <= requested_ns - SCRAPE_INTERVAL_MS * 1_000_000:
+                await self._refresh()
+            return self._page if with_names else self._page_without_names
+
+    async def _refresh(self) -> None:
+        page = await self.collect()
+        if self.add_shards is not None:
+            page = await self.add_shards(page)
+        page.put(metrics.NAMES_HIDDEN, 0)
+        self._page = page.encode()
+        page = page.without_names()
+        page.put(metrics.NAMES_HIDDEN, 1)
+        self._page_without_names = page.encode()
+        self._page_ns = self._clock.monotonic_ns()
 
     async def collect(self) -> MetricsPage:
         """Return this process's metrics."""

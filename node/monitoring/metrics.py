@@ -19,6 +19,7 @@ LOOP_LAG = Metric("loop_lag_seconds", "gauge", "Worst event loop delay among rec
 LOOP_STALLS = Metric("loop_stalls_total", "counter", "Event loop stalls of at least 500 ms.")
 SLOW = Metric("slow", "gauge", "1 while this host is set aside for a slow cpu, disk or network.", ("cause",))
 SCRAPE = Metric("scrape_seconds", "gauge", "Time taken to collect these metrics.")
+NAMES_HIDDEN = Metric("names_hidden", "gauge", "1 if this scrape lacks the login that metrics with names need.")
 
 DISK_FREE = Metric("disk_free_bytes", "gauge", "Free space of the disk with the data directory.")
 DISK_PRESSURE = Metric(

@@ -8,6 +8,7 @@ from typing import Any, Literal
 
 Kind = Literal["counter", "gauge"]
 PREFIX = "plait_"
+NAMING_LABELS = frozenset({"queue", "topic", "subscription", "group", "name"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,6 +53,14 @@ class MetricsPage:
             own_samples = self._values.setdefault(with_label, {})
             for label_values, sample in samples:
                 own_samples[(*label_values, value)] = sample
+
+    def without_names(self) -> MetricsPage:
+        """Return a page without the metrics that name queues, groups, users or namespaces."""
+        page = MetricsPage()
+        page._values = {
+            metric: samples for metric, samples in self._values.items() if NAMING_LABELS.isdisjoint(metric.labels)
+        }
+        return page
 
     def encode(self) -> bytes:
         """Encode all samples, sorted by metric name and labels."""

@@ -115,6 +115,8 @@ networkPolicy:
 # Both need the Prometheus operator. The rules cover all clusters, so enable them in one release.
 prometheus:
   podMonitor: false
+  # A Secret with the keys username and password, of a user with the tag monitoring. Queues' metrics need it.
+  loginSecret: ""
   rules: false
   labels: {}
 

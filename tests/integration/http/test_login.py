@@ -135,3 +135,16 @@ def test_changes_of_exchanges_and_bindings_are_audited(broker, admin):
         if "audited" in line and "administrative request" in line
     ]
     assert [each[1] for each in actions] == ["create exchange", "bind", "unbind", "delete exchange"]
+
+
+def test_metrics_with_names_need_a_monitors_login(api, admin):
+    admin.put_user("prometheus", password=PASSWORD, tags=["monitoring"])
+    for user in ("prometheus", "admin"):
+        page = api.as_user(user, PASSWORD).get_when("/metrics", lambda page: b'queue="bank.orders"' in page)
+        assert b"\nplait_names_hidden 0\n" in page
+    anonymous = api.get("/metrics")
+    assert b"orders" not in anonymous
+    assert b"\nplait_names_hidden 1\n" in anonymous
+    assert b"\nplait_ready 1\n" in anonymous
+    assert api.as_user("ann", PASSWORD).request("GET", "/metrics").refusal == (403, "permission_denied")
+    assert api.as_user("prometheus", "wrong").request("GET", "/metrics").status == 401

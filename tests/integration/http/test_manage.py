@@ -380,5 +380,6 @@ def test_the_acked_metric_leaves_out_a_purge(api, client):
     queue.publish_many([b"x"] * 3)
     queue.receive(1)[0].ack()
     queue.purge()
-    page = Api(api.address).get_when("/metrics", lambda page: b'consumed_records_total{queue="metered"} 3' in page)
+    scraper = Api(api.address).as_user("admin", PASSWORD)
+    page = scraper.get_when("/metrics", lambda page: b'consumed_records_total{queue="metered"} 3' in page)
     assert b'plait_queue_acked_records_total{queue="metered"} 1' in page

@@ -26,6 +26,7 @@ from plait import LimitReached, Unavailable
 from plait.cli.app import run
 from tests.integration.amqp.broker import running_broker, wait_until
 from tests.integration.auth.logins import ADMIN, password_flags
+from tests.integration.http.client import Api
 from tests.integration.kafka.broker import running_cluster
 
 RATE = 100_000
@@ -244,11 +245,8 @@ def test_connections_of_all_protocols_count_together(tenant):
         admin = AdminClient(tenant.kafka)
         wait_until(lambda: "the login failed: user" in tenant.broker.log.read_text())
     assert admin.list_topics(timeout=30).brokers
-    with urlopen(f"http://{tenant.broker.ready['http']}/metrics") as response:
-        assert (
-            f'plait_quotas_reached_total{{limit="user_quota_connections",name="{tenant.name}"}}'
-            in response.read().decode()
-        )
+    page = Api(tenant.broker.ready["http"]).as_user(**ADMIN).get("/metrics").decode()
+    assert f'plait_quotas_reached_total{{limit="user_quota_connections",name="{tenant.name}"}}' in page
 
 
 def test_an_administrator_can_always_connect(tenant):

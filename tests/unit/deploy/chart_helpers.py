@@ -25,7 +25,7 @@ EVERYTHING = {
     "apply": {"definitions": {"topics": {"no": {"retention_ms": 2**50}}}, "passwordsSecret": "p", "prune": True},
     "issuers": {"sso": {"url": "https://sso.example.com", "audience": "plait"}},
     "networkPolicy": {"from": [{"namespaceSelector": {}}]},
-    "prometheus": {"podMonitor": True, "rules": True},
+    "prometheus": {"podMonitor": True, "rules": True, "loginSecret": "prometheus-login"},
     "nodeSelector": {"disk": "ssd"},
     "tolerations": [{"operator": "Exists"}],
     "podLabels": {"team": "a"},

@@ -16,6 +16,11 @@ spec:
       relabelings:
         - {targetLabel: job, replacement: plait/{{ .Release.Namespace }}/{{ $name }}}
         - {targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name]}
+      {{- with .Values.prometheus.loginSecret }}
+      basicAuth:
+        username: {name: {{ quote . }}, key: username}
+        password: {name: {{ quote . }}, key: password}
+      {{- end }}
       {{- if not .Values.insecure }}
       scheme: https
       tlsConfig:

@@ -61,7 +61,7 @@ class Served:
         return Client(await self._network.connect("broker", self._port))
 
 
-async def metrics() -> bytes:
+async def metrics(with_names: bool) -> bytes:
     return b"plait_up 1\n"
 
 
@@ -182,7 +182,10 @@ async def test_status_of_unusual_requests(autojump_clock: MockClock, head: bytes
 
 
 async def test_slow_handler_returns_503(autojump_clock: MockClock) -> None:
-    async with served(scrape=trio.sleep_forever) as server:
+    async def slow(with_names: bool) -> None:
+        await trio.sleep_forever()
+
+    async with served(scrape=slow) as server:
         client = await server.connect()
         assert (await client.ask("/metrics"))[0] == 503
         assert (await client.ask("/healthz"))[0] == 200
@@ -191,7 +194,7 @@ async def test_slow_handler_returns_503(autojump_clock: MockClock) -> None:
 async def test_failing_handler_returns_500_and_keeps_the_connection(
     autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
 ) -> None:
-    async def broken() -> bytes:
+    async def broken(with_names: bool) -> bytes:
         raise RuntimeError("a defect")
 
     async with served(scrape=broken) as server:
@@ -201,7 +204,7 @@ async def test_failing_handler_returns_500_and_keeps_the_connection(
 
 
 async def test_client_that_does_not_read_is_disconnected(autojump_clock: MockClock) -> None:
-    async def large() -> bytes:
+    async def large(with_names: bool) -> bytes:
         return b"#" * 10_000_000
 
     async with served(scrape=large) as server:
