@@ -744,6 +744,7 @@ class Node:
         metadata.on_misplaced = self.replicas.misplaced.update
         self.broker = self._make_broker()
         await self.replicas.open_all()
+        self.groups.is_starting = False
         environment.tasks.spawn("catalogue", self.replicas.follow_catalogue)
         self._on_assignment(METADATA_GROUP)
         # A partition's "home" is the host near its clients, which should lead it.

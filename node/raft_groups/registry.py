@@ -99,6 +99,8 @@ class GroupRegistry:
         self.gate = ApplyGate()
         """Lets a backup pause the applying of entries in the groups."""
         self.space = SpaceGuard()
+        self.is_starting = True
+        """Whether the groups being opened may be older than this process."""
         self.is_being_copied: Callable[[int], bool] = lambda group: False
         """Returns whether a backup still reads a group's log. If so, its deletion waits for `drop_postponed`."""
         self._postponed_drops: dict[tuple[int, int], None] = {}
@@ -143,6 +145,9 @@ class GroupRegistry:
         # A CommandReplica holds the catalogue, a coordinator or the Redis strings. Other machines are partitions.
         settings = self._settings if isinstance(machine, CommandReplica) else self._partition_settings
         log = self.log_of(group, replica)
+        # A group that began with only this replica would begin again, empty, without asking any other.
+        if self.is_starting and members is not None and len(members.members()) == 1:
+            self._store.suspect_loss(log)
         opened = Group(
             self._scheduler,
             group,

@@ -267,6 +267,12 @@ class Store:
         self._wal.defer(Append(log, [encode_control_record(CREATE, group)], records=1))
         return log
 
+    def suspect_loss(self, log: GroupLog) -> None:
+        """Mark an empty log as lost for good, if recovery has found a loss that may have taken all of it."""
+        if self.unattributed_loss is not None and log.last_index == 0 and not log.damages:
+            log.record_damage(self.unattributed_loss)
+            self._installs.request_snapshot(log)  # its flush stores the damage
+
     def delete(self, group: int, done: Done) -> None:
         """Delete a group and its data. Raises KeyError for an unknown group.
 
