@@ -115,7 +115,7 @@ class Broker:
         self.declared = DeclaredQueues(context, self.admin, exclusives)
         self.keys = KeyService(context, self.admin, visibility)
         self.strings = StringService(context, self.keys, self.access.is_registered, forwarder.incarnation)
-        self.vhosts = VhostAdmin(context, visibility, self.declared, self.overview, self.strings)
+        self.vhosts = VhostAdmin(context, visibility, self.declared, self.overview, self.strings.clear_namespace)
         self.permissions = PermissionAdmin(context, self.vhosts)
         self.previews = Previews(context)
         self.definitions = DefinitionAdmin(context, visibility)

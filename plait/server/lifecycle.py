@@ -114,8 +114,7 @@ async def serve_node(settings: Settings, plan: StartupPlan, link: SupervisorLink
             nursery.start_soon(garbage_collection.collect_large_heap, trio.sleep, node.peers.announce_busy)
             warn_if_open(settings, listening | {"http": http_address}, node.broker.auth.required)
             routes.broker = node.broker
-            scheme = "https" if has_tls else "http"
-            console = routes.console_url(scheme, http_address) if http_address else ""
+            console = routes.console_url("https" if has_tls else "http", http_address) if http_address else ""
             ready = Ready(node.broker.cluster_id, node.node_id, listening | {"http": http_address}, console)
             if testing is not None:
                 testing.serve(routes, gateways.listeners, ready)

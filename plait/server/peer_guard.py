@@ -107,7 +107,7 @@ def _require_guard(plan: StartupPlan) -> None:
 def _knows_other_hosts(data: str) -> bool:
     """An unreadable identity counts as none, because the node then reports it and does not start."""
     own = set()
-    known = set()
+    known: set[int] = set()
     for number in (0, *joined_shards(data)):
         with suppress(OSError, PlaitError):
             identity = read_identity(RealDisk(shard_folder(data, number))) if has_joined(data, number) else None

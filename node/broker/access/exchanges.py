@@ -28,7 +28,7 @@ from node.broker.exchanges.traffic import ExchangeCounts
 from node.broker.facade import Broker
 from node.records.origins import origins_in
 from node.routing.publish_forwarder import FlowControl
-from plait.wire.batch import read_headers
+from plait.wire.batch import packed_headers, read_headers
 from plait.wire.batch.builder import Headers
 from plait.wire.errors import NotFound, PermissionDenied, PlaitError
 from plait.wire.names import ESCAPE
@@ -196,7 +196,7 @@ class SessionExchanges(MeteredService):
         return publisher.when_current(client, len(value or b"") + len(headers), retry, flow)
 
     def _require_origins(self, exchange: str, headers: Headers | bytes) -> None:
-        pairs = read_headers(headers) if isinstance(headers, bytes) else headers
+        pairs = read_headers(headers if isinstance(headers, bytes) else packed_headers(headers))
         # Routing replaces the header that names the exchange.
         origins = (origin for origin in origins_in(pairs) if origin.kind != "exchange")
         require_origins(self._guard, self._key(exchange), origins)

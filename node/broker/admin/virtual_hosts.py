@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from hashlib import sha256
 from typing import Any
@@ -31,12 +31,9 @@ from cluster.model.features import LEVEL_8
 from cluster.model.names import check_namespace
 from node.broker.admin.declared_queues import DeclaredQueues
 from node.broker.overview.collector import ClusterOverview
-from node.broker.redis.strings import StringService
 from node.broker.service import BrokerContext, BrokerService, spawned
 from node.coordinator.registry import coordinator_groups
 from node.metadata.visibility import CatalogueVisibility
-from node.redis_strings.index import string_prefix
-from node.redis_strings.operations import Operation
 from node.rpc.backup import ListOffsetsRpc
 from plait.wire.errors import AlreadyExists, InUse, NameInvalid, NotFound, Unavailable
 from plait.wire.names import ESCAPE
@@ -48,7 +45,6 @@ ADOPTED_LISTED = 100
 """Maximum adopted names in a response, so that it fits in a frame header."""
 DELETED_TOGETHER = 100
 """Maximum deletions in flight while a namespace is emptied."""
-STRINGS_PER_STEP = 500
 ATTEMPTS = 5
 """How often `put` looks for a free namespace."""
 
@@ -68,14 +64,14 @@ class VhostAdmin(BrokerService):
         visibility: CatalogueVisibility,
         declared: DeclaredQueues,
         overview: ClusterOverview,
-        strings: StringService,
+        clear_strings: Callable[[str, bool], Awaitable[None]],
     ) -> None:
         super().__init__(context)
         self._vhosts = self._catalogue.definitions.vhosts
         self._visibility = visibility
         self._declared = declared
         self._overview = overview
-        self._strings = strings
+        self._clear_strings = clear_strings
 
     def find(self, namespace: str) -> VirtualHost:
         vhost = self._vhosts.of_namespace(namespace)
@@ -187,26 +183,12 @@ class VhostAdmin(BrokerService):
         keys = [topic.name for topic in self.topics(namespace)]
         if keys:
             raise InUse(f"namespace {namespace!r} was not deleted: delete {_listing(keys)} first")
-        await self._require_no_strings(namespace, deletes=force)
+        await self._clear_strings(namespace, force)  # a later namespace of this name must not find them
         if can_mark_vhost and (has_escaped_groups or _adoptable(self._catalogue, escaped_prefix)):
             # Escaped names are found only while the namespace is known, so keep its record.
             await self._submit(PutVirtualHost(vhost.amqp_name, "", {"state": "deleted"}))
         else:
             await self._submit(DeleteVirtualHost(vhost.name))
-
-    async def _require_no_strings(self, namespace: str, deletes: bool) -> None:
-        """A later namespace of the same name must not find this one's Redis strings."""
-        prefix = string_prefix(namespace)
-        cursor = 0
-        while True:
-            cursor, scanned = await self._strings.scan(cursor, STRINGS_PER_STEP)
-            names = [name for name in scanned if name.startswith(prefix)]
-            if names and not deletes:
-                raise InUse(f"namespace {namespace!r} was not deleted: it has Redis strings; pass --force")
-            if names:
-                await self._strings.run([Operation("delete", names)])
-            if cursor == 0:
-                return
 
     async def _empty(self, vhost: VirtualHost) -> None:
         """Close a virtual host's AMQP connections, and delete its queues and topics."""

@@ -39,7 +39,7 @@ from node.redis_strings.operations import first_page as first_page
 from node.routing.publish_forwarder import retry_delay_ns
 from node.rpc.redis.strings import CountStringsRpc, ReadStringsRpc, ScanStringsRpc, WriteStringsRpc
 from plait.mapping.redis_keys import NAME_BYTES_MAX
-from plait.wire.errors import BadRequest, NameInvalid, Overloaded, PlaitError, StaleGeneration
+from plait.wire.errors import BadRequest, InUse, NameInvalid, Overloaded, PlaitError, StaleGeneration
 from plait.wire.names import ESCAPE, collides
 from replication.machine.time_slice import TimeSlice
 from replication.runtime.environment import NS_PER_MS
@@ -119,6 +119,20 @@ class StringService(BrokerService):
         if group is not None:
             return await self._rpc.call(group, ScanStringsRpc(cursor, min(count, NAMES_MAX))).wait()
         return 0, [self.name_of(key) for key in self._catalogue.keys.strings if self._catalogue_value(key)]
+
+    async def clear_namespace(self, namespace: str, force: bool) -> None:
+        """Delete the strings of a namespace that is being deleted. Without `force`, raise InUse if it has any."""
+        prefix = string_prefix(namespace)
+        cursor = 0
+        while True:
+            cursor, scanned = await self.scan(cursor, EXPORT_NAMES)
+            names = [name for name in scanned if name.startswith(prefix)]
+            if names and not force:
+                raise InUse(f"namespace {namespace!r} was not deleted: it has Redis strings; pass --force")
+            if names:
+                await self.run([Operation("delete", names)])
+            if cursor == 0:
+                return
 
     async def export(self, bucket: int, after: str) -> tuple[int, str, dict[str, Value]]:
         """Read a page of strings for a backup, in the order of (bucket, name). The first page is (0, "").
