@@ -86,7 +86,6 @@ def _store(channel: Channel, publish: Publish, message: Incoming, flow: FlowCont
         client,
         more_keys=message.more_keys,
         flow=flow,
-        is_translated=True,
     )
 
 

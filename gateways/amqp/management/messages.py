@@ -88,7 +88,6 @@ async def publish(call: Call, vhost: str, exchange: str) -> Json:
         message.headers,
         scope.client,
         more_keys=message.more_keys,
-        is_translated=True,
     )
     try:
         return {"routed": await routed.wait() > 0}

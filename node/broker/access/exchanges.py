@@ -17,7 +17,7 @@ from msgspec.structs import asdict, replace
 from cluster.exchanges.table import ALTERNATE_ARGUMENTS, DEFAULT_EXCHANGE
 from node.broker.access.guard import Guard
 from node.broker.access.meter import Meter, MeteredService, message_bytes
-from node.broker.access.origins import require_origins
+from node.broker.access.origins import TRANSLATED_PROTOCOLS, require_origins
 from node.broker.audit import AuditedRequest
 from node.broker.auth.rights import Right
 from node.broker.exchanges.admin import BindingInfo, ExchangeInfo, ListedExchange
@@ -47,6 +47,7 @@ class SessionExchanges(MeteredService):
         self._namespace = guard.names.name
         self._catalogue = guard.catalogue
         self._traffic = broker.overview.exchange_traffic
+        self._checks_origins = bool(guard.user) and guard.who.protocol not in TRANSLATED_PROTOCOLS
         self._plans: dict[tuple[str, str], Plan] = {}
         self._plans_version = -1  # the catalogue version of the plans; a change of permissions also raises it
 
@@ -157,7 +158,6 @@ class SessionExchanges(MeteredService):
         key: bytes | None = None,
         more_keys: Sequence[str] = (),
         flow: FlowControl | None = None,
-        is_translated: bool = False,
     ) -> Promise[int]:
         """Route a message. Resolve to the number of copies once all are committed, or to 0 if it is unroutable.
 
@@ -165,7 +165,6 @@ class SessionExchanges(MeteredService):
         - Messages of one `client` keep their order, and are stored even if it disconnects.
         - `key` is the message's own key, as in Kafka. `more_keys` are more routing keys (CC and BCC).
         - With `flow`, each copy waits for its own destination through any overload or failover.
-        - `is_translated` says that a gateway has made the headers, and has checked who they name as the sender.
 
         Never raises. If nothing was stored, it rejects with NotFound for a missing exchange, PermissionDenied
         (also for an internal exchange), RecordTooLarge, BadRequest or BatchInvalid. If only some copies were
@@ -173,7 +172,7 @@ class SessionExchanges(MeteredService):
         """
         publisher = self._broker.exchange_publisher
         try:
-            if not is_translated and self._guard.user:
+            if self._checks_origins:
                 self.authorize(exchange, routing_key)  # before the headers are parsed
                 self._require_origins(exchange, headers)
             plan = self._plans.get((exchange, routing_key))

@@ -13,6 +13,8 @@ from node.broker.access.guard import Guard
 from node.records.origins import Origin
 from plait.wire.names import ESCAPE
 
+TRANSLATED_PROTOCOLS = ("amqp", "sqs")
+"""Their gateways make a record's headers, from facts that they have checked."""
 ADVICE = "nothing was stored: leave out that header, or ask an administrator for the tag impersonator"
 
 
