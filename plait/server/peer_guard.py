@@ -1,4 +1,4 @@
-"""Keeps strangers off the peer port and out of the data directory of a broker that requires logins.
+"""Keeps strangers off the peer port of a broker that requires logins, and keeps those logins on.
 
 Nodes trust each other fully. So the rule is: a node that requires logins serves no client unless its peers must
 prove a cluster secret or a certificate. The one exception is explicit: --previous-cluster-secret-file none.
@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import os
 import secrets
-import stat
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -80,7 +79,6 @@ def guard_open_node(settings: Settings, plan: StartupPlan, node: Node, is_first_
     _require_guard(plan)
     if not is_first_shard:
         return
-    _make_private(settings.data)
     if node.broker.auth.accounts.enabled:
         with suppress(OSError):  # a full disk must not prevent the start
             marker.touch()
@@ -115,13 +113,6 @@ def _knows_other_hosts(data: str) -> bool:
                 own.add(identity.node_id)
                 known.update(identity.addresses)
     return not known.issubset(own)
-
-
-def _make_private(data: str) -> None:
-    """Take the directory from other accounts. A volume that belongs to another owner keeps that owner's choice."""
-    with suppress(OSError):
-        mode = stat.S_IMODE(os.stat(data).st_mode)
-        os.chmod(data, mode & ~(stat.S_IRWXG | stat.S_IRWXO))
 
 
 def _keep_secret(path: str, secret: bytes) -> None:

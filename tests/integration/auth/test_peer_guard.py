@@ -48,7 +48,6 @@ def test_a_single_node_admits_only_a_node_with_the_secret_that_it_has_made(tmp_p
         assert_refuses_strangers(tmp_path, first)
         assert hosts(first, **ADMIN) == 1
         assert stat.S_IMODE(first.secret_file.stat().st_mode) == 0o600
-        assert stat.S_IMODE(first.secret_file.parent.stat().st_mode) == 0o700
         with new_node(
             tmp_path / "second", "--join", first.peer, "--cluster-secret-file", first.secret_file
         ) as second:
