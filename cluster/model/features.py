@@ -66,6 +66,11 @@ FEATURES = 11
     - AMQP: asking a queue for its pending dead letters, so that a read of their target can wait for them.
     - Mirrors: their notes, which are the catalogue commands 445 and 446 (mirror_commands.py).
     - Queues: any header name in `fair_by`, whatever the node's Python.
+11: - Users: the owners of groups and subscriptions, which are the catalogue commands 470 and 471.
+    - Placement: both of two replicas vote.
+    - Deduplication in topics and across partitions: the entry flag DEDUPLICATES_ANYWHERE, the partition commands
+      360 to 363 (placement.py), and a topic's `dedup_window_ms`. Adding partitions to a queue.
+    - Asking a topic's leader for a lag (CountUnreadRpc), and the coordinators for unread records (FindUnreadRpc).
 """
 FIRST_FEATURE = 0
 """The level of a cluster that has activated none yet, and of the commands that need none."""

@@ -26,6 +26,8 @@ def test_state_outputs_and_metrics_match_the_release(tmp_path, release):
             recorded[namespace]["queue describe dead"]["output"][0].pop(
                 "stuck", None
             )  # it was wrongly no_consumers
+            (locked,) = recorded[namespace]["queue describe locked"]["output"]
+            locked["partitions_detail"][0]["leased"] = 1  # `describe` left out what an open transaction holds
             assert list(differences(recorded[namespace], state, namespace)) == []
         seen = outputs.metrics(broker)
         assert missing(recorded["keys"], outputs.output_keys(broker)) == []

@@ -31,7 +31,9 @@ def test_clients_of_every_protocol_continue(tmp_path, case):
         unpack_data(tmp_path, release, f"gateways-{source}")
     with gateways.Node(CURRENT, tmp_path, gateways.REOPENED_AT_S, saved["access key"], shards) as node:
         if source == "backup":
-            CURRENT.run("plait", "restore", FIXTURES / release / source, "--server", node.admin_url)
+            CURRENT.run(
+                "plait", "restore", FIXTURES / release / source, "--no-pause-expiry", "--server", node.admin_url
+            )
         if source == "archive":
             Archive(CURRENT, tmp_path).restore("--no-pause-expiry", "--server", node.admin_url)
         gateways.check(node, saved)

@@ -23,7 +23,7 @@ def test_old_and_new_messages_keep_their_order_delays_and_counts(tmp_path, case)
     folder, gateways = saved if source == "data" else tmp_path, name != RELEASES[0]
     with sequences.start(CURRENT, folder, sequences.UPGRADED_AT_S, gateways) as broker:
         if source == "backup":
-            CURRENT.run("plait", "restore", saved / "backup", "--server", broker.address)
+            CURRENT.run("plait", "restore", saved / "backup", "--no-pause-expiry", "--server", broker.address)
         sequences.publish(broker, rounds - 1)
         sequences.check_order(broker, rounds)
         broker.stop()

@@ -35,7 +35,7 @@ from plait.cli.common.filter_options import FilterFlags, ReadFlags
 from plait.cli.common.message_format import to_json_line
 from plait.cli.common.message_text import describe_briefly
 from plait.cli.common.options import DEFAULT_OPTIONS, Flag, Options, flags_given, parse_position
-from plait.cli.common.pipes import is_pipe, stop_without_reader, wait_until_read
+from plait.cli.common.pipes import can_wait_until_read, is_pipe, stop_without_reader, wait_until_read
 from plait.cli.common.session import usage_error, with_client
 from plait.client.queues.browse import Browsable
 from plait.client.topics.subscription import AUTO_COMMIT_S
@@ -118,7 +118,7 @@ def consume(
 def _must_wait_for_reader(acknowledges: bool, max_records: int | None) -> bool:
     if not acknowledges or not is_pipe(sys.stdout.fileno()):
         return False
-    if sys.platform != "win32":
+    if can_wait_until_read():
         return True
     if max_records is None:
         raise BadRequest(

@@ -50,8 +50,12 @@ def is_pipe(descriptor: int) -> bool:
     return stat.S_ISFIFO(os.fstat(descriptor).st_mode)
 
 
+def can_wait_until_read() -> bool:
+    return sys.platform != "win32"
+
+
 async def wait_until_read(pipe: int) -> None:
-    """Wait until a pipe is empty. Raises BrokenPipeError if its reader leaves first. Windows cannot do this."""
+    """Wait until a pipe is empty. Raises BrokenPipeError if its reader leaves first."""
     for _ in range(QUICK_CHECKS):
         if _is_read(pipe):
             return

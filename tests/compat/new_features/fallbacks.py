@@ -75,6 +75,30 @@ def resize(via: Routes, name: str) -> None:
         assert client.resize(name, partitions=2).partitions == 2
 
 
+def deduplicate_in_two_partitions(via: Routes, name: str) -> None:
+    with via.sdk() as client:
+        queue = client.queue(name, partitions=2)
+        for _ in range(2):
+            queue.publish(b"once", key="key", dedup_id="id")
+        assert queue.backlog().records == 1
+
+
+def trim_acked_in_redis(via: Routes, name: str) -> None:
+    with via.redis() as client:
+        client.xgroup_create(name, "g", mkstream=True)
+        client.xadd(name, {"n": 1})
+        assert client.execute_command("XTRIM", name, "MAXLEN", 0, "ACKED") == 0
+
+
+def describe_lag(via: Routes, name: str) -> None:
+    with via.sdk() as client:
+        topic = client.topic(name)
+        topic.publish_many([b"read", b"unread"])
+        with topic.subscribe("reader", from_="beginning") as subscription:
+            next(subscription)
+        assert [each["lag_records"] for each in topic.subscriptions()] == [1]
+
+
 def nack_with_delayed_retry(via: Routes, name: str) -> None:
     arguments = {"x-queue-type": "quorum", "x-delayed-retry-type": "all", "x-delayed-retry-min": 1}
     with via.amqp() as channel:

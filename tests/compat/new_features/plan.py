@@ -77,7 +77,18 @@ FALLBACKS: dict[Fallback, list[str]] = {
         "catalogue PutAccountKeepingLogins password_hash ?with SHA-512",
         "catalogue ReplacePermissions",
     ],
-    fallbacks.resize: ["catalogue ResizeSpreadTopic"],
+    fallbacks.resize: [
+        "catalogue ResizeSpreadTopic",
+        "partition hold_for_resize",
+        "partition release_resize_hold",
+    ],
+    fallbacks.deduplicate_in_two_partitions: [
+        "entry DEDUPLICATES_ANYWHERE",
+        "partition claim_dedup_ids",
+        "partition find_dedup_ids",
+    ],
+    fallbacks.trim_acked_in_redis: ["rpc FindUnreadRpc"],
+    fallbacks.describe_lag: ["rpc CountUnreadRpc"],
     fallbacks.nack_with_delayed_retry: [
         "catalogue CreateLocalTopic",
         "partition nack",
@@ -164,7 +175,6 @@ NO_CLIENT: dict[str, list[str]] = {
         "rpc JoinWithUsualGroupsRpc",
         "rpc NoteRegistrationRpc",
     ],
-    "Below its level, a lag is the distance to the end. See test_counts.py.": ["rpc CountUnreadRpc"],
     "Below its level, a node makes no claims. See test_access_upgrade.py.": [
         "catalogue ClaimGroup",
         "catalogue ReleaseGroups",
