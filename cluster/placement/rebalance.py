@@ -192,11 +192,13 @@ def is_obsolete(assignment: Assignment, placements: Sequence[Placement], cluster
     """Return whether an unfinished reassignment should be redirected to the newer `placements`.
 
     It should if only the newer ones have a live majority. It also should if it gives a vote to a dead or draining
-    node, and the newer ones do not.
+    node, and the newer ones do not, or if it leads to two voters and the newer ones to more.
     """
     if cluster.has_majority(placements) and not cluster.has_majority(assignment.placements):
         return True
     voting = {node for node, votes in placements if votes}
+    if len(assignment.voters) == 2 < len(voting):
+        return True
     return any(
         replica.votes and not cluster.is_healthy(replica.node) and replica.node not in voting
         for replica in assignment.target

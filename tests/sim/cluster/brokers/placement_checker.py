@@ -98,7 +98,8 @@ def _group(catalogue: Catalogue, group: int, assignment: Assignment, whole: list
     wanted = asked or USUAL_REPLICAS
     if not min(wanted, len(whole)) <= len(nodes) <= wanted:
         yield f"group {group} has {len(nodes)} replicas of {wanted}; {len(whole)} nodes could have one"
-    if voters != (len(nodes) if asked is not None and len(nodes) == wanted else _odd(len(nodes))):
+    all_vote = len(nodes) == 2 or (asked is not None and len(nodes) == wanted)
+    if voters != (len(nodes) if all_vote else _odd(len(nodes))):
         yield f"group {group} has {voters} voters of {len(nodes)} replicas"
     left = [node for node in nodes if node not in whole]
     if left and any(node not in nodes for node in whole):
