@@ -107,7 +107,12 @@ class Execution:
                 await broker.subscriptions.change(key, name, settings).wait()
             case ChangeGroupConfigs(group, values):
                 await broker.share_groups.configure(group, values).wait()
-            case Unbind() | DeleteExchange() | DeletePolicy() | Unsubscribe():
+            case Unsubscribe(key, name):
+                with suppress(NotFound):  # it is already gone, perhaps through an earlier attempt
+                    await broker.subscriptions.unsubscribe(
+                        key, name, shared=True, unmoved="wait" if self._is_forced else "refuse"
+                    ).wait()
+            case Unbind() | DeleteExchange() | DeletePolicy():
                 with suppress(NotFound):  # it is already gone, perhaps through an earlier attempt
                     await broker.definitions.submit(command)
             case _:

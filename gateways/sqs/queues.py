@@ -261,10 +261,13 @@ async def _delete(request: Request, params: QueueParams) -> Result:
     with suppress(NotFound):  # an earlier attempt, or another request, deleted it
         if queue.subscription:
             await through_failover(
-                request.env.clock, lambda: broker.subscriptions.unsubscribe(*queue.source, shared=True).wait()
+                request.env.clock,
+                lambda: broker.subscriptions.unsubscribe(*queue.source, shared=True, unmoved="wait").wait(),
             )
         else:
-            await through_failover(request.env.clock, lambda: broker.admin.delete(name, queue.id).wait())
+            await through_failover(
+                request.env.clock, lambda: broker.admin.delete(name, queue.id, unmoved="wait").wait()
+            )
     if request.context.cooldowns:
         request.context.cooldowns.start("delete", name)
     return {}

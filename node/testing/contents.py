@@ -67,7 +67,7 @@ async def _create_topic(broker: Broker, kind: str, name: str, settings: dict[str
             await broker.admin.create(kind, name, settings).wait()
             return
         with suppress(NotFound):
-            await broker.admin.delete(name).wait()
+            await broker.admin.delete(name, unmoved="discard").wait()
     await broker.admin.create(kind, name, settings).wait()
 
 
@@ -80,7 +80,7 @@ async def delete(broker: Broker, namespaces: Collection[str] | None) -> None:
     for namespace in sorted(chosen, reverse=True):  # the default namespace, "", comes last
         names = Namespace(namespace, broker.access.is_registered, qualified_names=False)
         topics = [topic for topic in catalogue.topics() if not topic.internal and names.has(topic.name)]
-        deletions = [broker.admin.delete(topic.name, topic.topic_id) for topic in topics]
+        deletions = [broker.admin.delete(topic.name, topic.topic_id, unmoved="discard") for topic in topics]
         for deleting in deletions:
             with suppress(NotFound):  # the queue of a closed connection may have deleted itself
                 await deleting.wait()

@@ -505,8 +505,7 @@ class Client:
     async def delete(self, name: str) -> None:
         """Delete a topic or queue and all its messages. Raises NotFound.
 
-        Dead letters not yet moved to the dead-letter queue are deleted too. `describe` counts them; the backlog
-        does not.
+        The broker first moves the waiting dead letters to their target, and raises InUse if it cannot.
         """
         try:
             await delete(self._connection, name)

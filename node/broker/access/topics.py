@@ -24,6 +24,7 @@ from cluster.model.subscription_settings import SubscriptionSettings, check_same
 from node.broker.access.exchanges import DEFAULT_EXCHANGE_ALIAS
 from node.broker.access.guard import DENY_ADVICE, Guard, GuardedService
 from node.broker.auth.rights import Right
+from node.broker.auto_delete.dead_letter_drain import Unmoved
 from node.broker.consume.filtered_fetch import FetchFrom
 from node.broker.consume.subscriptions import describe_subscription
 from node.broker.exchanges.dead_letter_router import exchange_leads_to
@@ -108,10 +109,10 @@ class SessionAdmin(GuardedService):
         # An ACL that allows Delete on the cluster gives "delete_any", a right on every topic.
         return self._guard.key("delete_any" if self._guard.acl("cluster", "delete") else "delete", name)
 
-    def delete(self, name: str, topic_id: int = 0) -> Promise[None]:
+    def delete(self, name: str, topic_id: int = 0, unmoved: Unmoved = "refuse") -> Promise[None]:
         key = self.delete_key(name)
         with self._guard.log("delete", key) as audited:
-            return audited.follow(self._broker.admin.delete(key, topic_id))
+            return audited.follow(self._broker.admin.delete(key, topic_id, unmoved))
 
     def names(self, kind: str, after_id: int = -1) -> Promise[list[TopicInfo]]:
         """List the topics and queues on which the user has any right, or the page of them after `after_id`."""
@@ -265,10 +266,10 @@ class SessionSubscriptions(GuardedService):
         ) as audited:
             return audited.follow(guard.localized(self._broker.subscriptions.change(key, name, settings)))
 
-    def unsubscribe(self, topic: str, name: str, shared: bool) -> Promise[None]:
+    def unsubscribe(self, topic: str, name: str, shared: bool, unmoved: Unmoved = "refuse") -> Promise[None]:
         key, name = self.configure_keys(topic, name, "delete")
         with self._guard.log("delete subscription", key, subscription=name) as audited:
-            return audited.follow(self._broker.subscriptions.unsubscribe(key, name, shared))
+            return audited.follow(self._broker.subscriptions.unsubscribe(key, name, shared, unmoved))
 
     def seek(
         self, topic: str, name: str, shared: bool, partition: int, start: str | int, start_ms: int | None

@@ -14,6 +14,7 @@ from cluster.catalogue.topics import Topic
 from cluster.model.features import LEVEL_7
 from cluster.model.topic_settings import QueueSettings, settings_to_mapping
 from node.broker.admin.topics import TopicAdmin
+from node.broker.auto_delete.dead_letter_drain import DeadLetterDrain
 from node.broker.auto_delete.exclusive_queues import ExclusiveQueues, node_of_owner
 from node.broker.exchanges.dead_letter_barrier import DeadLetterBarrier
 from node.broker.service import BrokerContext, BrokerService, spawned
@@ -78,6 +79,7 @@ class DeclaredQueues(BrokerService):
     def __init__(self, context: BrokerContext, admin: TopicAdmin, exclusives: ExclusiveQueues) -> None:
         super().__init__(context)
         self._admin = admin
+        self._drain = DeadLetterDrain(context)
         self._exclusives = exclusives
         self.dead_letters = DeadLetterBarrier(context)
         context.peers.serve(CHANNEL, self._serve)
@@ -121,16 +123,19 @@ class DeclaredQueues(BrokerService):
         """Delete a queue if it still exists. Resolves with False if `if_empty` is set and it has ready messages.
 
         This checks only the first partition for messages. If there are several, check their `status` first.
+        Dead letters get some time to move. Those that remain count for `if_empty`, and are otherwise deleted.
         """
         topic = self._catalogue.topic_by_id(topic_id)
         if topic is None or topic.name != name:
             return True
+        if if_empty and await self._drain.wait(topic):
+            return False
         # `expire_if_empty` marks an empty queue for deletion, and returns whether it did. A marked queue deletes
         # itself, and may do so before the call below, which then raises NotFound.
         with suppress(NotFound):
             if if_empty and topic.kind == "queue" and not await self._apply(topic, usage.expire_if_empty()):
                 return False
-            await self._admin.delete(name, topic_id).wait()
+            await self._admin.delete(name, topic_id, unmoved="wait").wait()
         return True
 
     async def _may_be_closing(self, owner: str) -> bool:

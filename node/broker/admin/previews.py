@@ -25,7 +25,8 @@ from cluster.model.topic_settings import (
 )
 from cluster.policies.settings import may_discard
 from cluster.policies.table import Policies
-from node.broker.service import BrokerService
+from node.broker.auto_delete.dead_letter_drain import DeadLetterDrain
+from node.broker.service import BrokerContext, BrokerService
 from node.rpc.queues import ForecastRpc
 from plait.wire.errors import PlaitError
 from replication.runtime.pacing import ITEMS_PER_CHECK, paced
@@ -68,6 +69,10 @@ class Preview(Struct, frozen=True):
 
 
 class Previews(BrokerService):
+    def __init__(self, context: BrokerContext) -> None:
+        super().__init__(context)
+        self._drain = DeadLetterDrain(context)
+
     async def of_policies(self, policies: Policies) -> list[Change]:
         return await self._changes(policies, self._catalogue.shared_settings)
 
@@ -128,6 +133,8 @@ class Previews(BrokerService):
             removed = sum(forecast["removed"] for forecast in counts.values())
             is_estimate = any(forecast["estimated"] for forecast in counts.values())
             if new is None:
+                if topic.kind == "queue":  # a topic's count already has the records of its dead letters
+                    stored += await self._drain.count(topic)
                 return Effect(topic.name, topic.kind, changes, messages=stored, removed=stored, note="deleted")
             risk = _risk(changes) if may_discard(old, new) else ""
             notes = [risk] if risk else []

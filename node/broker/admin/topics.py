@@ -24,6 +24,7 @@ from cluster.model.features import LEVEL_6, LEVEL_7, LEVEL_11
 from cluster.model.topic_settings import QueueSettings
 from cluster.placement.leaders import unknown_rack_warnings
 from node.broker.admin import resize_hold
+from node.broker.auto_delete.dead_letter_drain import DeadLetterDrain, Unmoved
 from node.broker.consume.lag import LagService
 from node.broker.consume.subscriptions import TopicSubscriptions
 from node.broker.overview.collector import ClusterOverview
@@ -84,6 +85,7 @@ class TopicAdmin(BrokerService):
         self._overview = overview
         self._quotas = quotas
         self._lag = LagService(context)
+        self._drain = DeadLetterDrain(context)
         self._partitioner = partitioner
         self._shared = shared
         self._visibility = visibility
@@ -251,11 +253,15 @@ class TopicAdmin(BrokerService):
         return replace(info, warnings=warnings or UNSET, unavailable=unavailable or UNSET)
 
     @spawned("delete")
-    async def delete(self, name: str, topic_id: int = 0) -> None:
+    async def delete(self, name: str, topic_id: int = 0, unmoved: Unmoved = "refuse") -> None:
         """Delete a topic or queue and its messages. If `topic_id` is nonzero, delete it only if it has that id.
 
         Completes once every connected node knows, so that none acknowledges a later publish to the deleted topic.
+        Rejects with InUse if dead letters cannot be moved first, unless `unmoved` allows their loss.
         """
+        known = self._catalogue.topic(name)
+        if known is not None and topic_id in (0, known.topic_id):
+            await self._drain.before_deleting(known, unmoved)
         try:
             topic = await self._metadata.delete(name, topic_id)
         except NotFound:  # a concurrent request, or an earlier attempt, may have just deleted it

@@ -35,7 +35,7 @@ from cluster.model.subscription_settings import (
     subscription_settings_changed,
     subscription_settings_from,
 )
-from node.broker.auto_delete.dead_letter_drain import DeadLetterProbe
+from node.broker.auto_delete.dead_letter_drain import DeadLetterDrain, DeadLetterProbe, Unmoved
 from node.broker.consume.attachment import Attachment
 from node.broker.consume.filtered_fetch import FetchFrom, fetch_filtered
 from node.broker.resolver import SubscriptionMissing
@@ -76,6 +76,7 @@ class TopicSubscriptions(BrokerService):
     def __init__(self, context: BrokerContext) -> None:
         super().__init__(context)
         self._dead_letter_probe = DeadLetterProbe(context.metadata, context.rpc)
+        self._drain = DeadLetterDrain(context)
 
     @spawned("subscribe")
     async def subscribe(self, name: str, subscription: str, settings: Mapping[str, Any]) -> SubscriptionInfo:
@@ -111,9 +112,14 @@ class TopicSubscriptions(BrokerService):
         return await self._sync_partitions(topic, groups, subscription, settings.get("dead_letter"))
 
     @spawned("unsubscribe")
-    async def unsubscribe(self, name: str, subscription: str, shared: bool) -> None:
-        """Delete a subscription and notify its consumers. Rejects with NotFound."""
+    async def unsubscribe(self, name: str, subscription: str, shared: bool, unmoved: Unmoved = "refuse") -> None:
+        """Delete a subscription and notify its consumers. Rejects with NotFound.
+
+        Rejects with InUse if dead letters cannot be moved first, unless `unmoved` allows their loss.
+        """
         if shared:
+            if (known := self._catalogue.topic(name)) is not None and known.kind == "topic":
+                await self._drain.before_deleting(known, unmoved, subscription)
             await self._metadata.submit_nowait(Unsubscribe(name, subscription)).wait()
             return
         topic = await self._resolver.find_or_refresh(name, "topic")

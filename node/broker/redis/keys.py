@@ -211,7 +211,7 @@ class KeyService(BrokerService):
         async def attempt() -> bool:
             nonlocal may_have_deleted
             try:
-                await self._admin.delete(topic.name, topic.topic_id).wait()
+                await self._admin.delete(topic.name, topic.topic_id, unmoved="wait").wait()
             except NotFound:
                 # An earlier attempt with an unknown outcome may be what deleted it.
                 return may_have_deleted

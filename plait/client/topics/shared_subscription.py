@@ -171,7 +171,9 @@ class SubscriptionAdmin:
         return (await self._connection.request(build_request, Listed)).items
 
     async def delete_subscription(self, name: str, *, kind: SubscriptionKind | None = None) -> None:
-        """Delete a subscription, its offsets and any dead letters not yet moved. Its consumers are notified.
+        """Delete a subscription and its offsets. Its consumers are notified.
+
+        The broker first moves its dead letters, and raises InUse if it cannot.
 
         A topic can have both an offset-based ("stream") and a queue-like ("shared") subscription named `name`. In
         that case `kind` must select one, or AlreadyExists is raised. Raises NotFound if there is none.

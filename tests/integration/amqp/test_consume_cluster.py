@@ -6,6 +6,7 @@ import socket
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
+from itertools import product
 
 import aio_pika
 import pika
@@ -269,3 +270,22 @@ def test_reply_to_a_deleted_queue_does_not_wait_for_its_paused_node(nodes):
             assert time.monotonic() < given_up_s
         finally:
             nodes[0].process.send_signal(signal.SIGCONT)
+
+
+@pytest.mark.verify
+@pytest.mark.parametrize("consumes", [True, False])
+def test_a_reject_right_before_a_deletion_is_dead_lettered_through_any_node(nodes, consumes):
+    arguments = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "failed"}
+    for done, (declaring, rejecting) in enumerate(list(product(nodes, nodes)) * 3, start=1):
+        with declaring.connect() as connection:
+            channel = connection.channel()
+            channel.queue_declare("failed", durable=True)
+            channel.queue_declare("jobs", durable=True, arguments=arguments)
+            channel.confirm_delivery()
+            channel.basic_publish("", "jobs", b"job")
+        with rejecting.connect() as connection:
+            channel = connection.channel()
+            method, _, _ = next(channel.consume("jobs")) if consumes else channel.basic_get("jobs")
+            channel.basic_reject(method.delivery_tag, requeue=False)
+            channel.queue_delete("jobs")
+            assert channel.queue_declare("failed", passive=True).method.message_count == done

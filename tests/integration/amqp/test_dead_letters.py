@@ -147,3 +147,29 @@ def test_a_headers_exchange_routes_by_the_reason_of_death(channel):
     channel.basic_publish("", "jobs", b"job")
     reject(channel, "jobs")
     assert get(channel, "failed")[2] == b"job"
+
+
+def test_deleting_a_queue_right_after_a_reject_keeps_the_dead_letters(channel):
+    count = 1_000
+    declare(channel, "failed")
+    declare(channel, "jobs", "", "failed")
+    for _ in range(count):
+        channel.basic_publish("", "jobs", b"job")
+    for method, _, _ in channel.consume("jobs"):
+        if method.delivery_tag == count:
+            break
+    channel.basic_nack(count, multiple=True, requeue=False)
+    channel.queue_delete("jobs")
+    assert channel.queue_declare("failed", passive=True).method.message_count == count
+
+
+def test_blocked_dead_letters_prevent_only_a_conditional_deletion(channel):
+    at_least_once = {"queue_type": "quorum", "overflow": "reject-publish", "dead_letter_strategy": "at-least-once"}
+    declare(channel, "jobs", "missing", **at_least_once)
+    channel.basic_publish("", "jobs", b"job")
+    reject(channel, "jobs")
+    with pytest.raises(pika.exceptions.ChannelClosedByBroker, match="not empty"):
+        channel.connection.channel().queue_delete("jobs", if_empty=True)
+    channel.queue_delete("jobs")
+    with pytest.raises(pika.exceptions.ChannelClosedByBroker, match="NOT_FOUND"):
+        channel.queue_declare("jobs", passive=True)

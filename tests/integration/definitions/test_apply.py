@@ -350,3 +350,15 @@ def test_a_mistake_is_not_reported_again_for_the_items_that_need_its_item(team):
     assert "topics/events" in output
     assert "bindings" not in output
     assert "billing" not in output
+
+
+def test_waiting_dead_letters_count_as_messages(team):
+    client, put = team
+    put("queues: {failed: , q: {dead_letter: failed}}")
+    client.delete("failed")
+    queue = client.queue("q")
+    queue.publish("order")
+    (message,) = queue.receive()
+    message.reject()
+    assert "1 message" in put("queues: {}", "--prune", code=1)
+    assert "1 deleted" in put("queues: {}", "--prune", "--force")

@@ -258,3 +258,13 @@ def test_removing_the_policy_requeues_messages_that_could_not_move_unless_fifo(b
     for each in messages:
         sqs.delete_message(QueueUrl=url, ReceiptHandle=each["ReceiptHandle"])
     assert backlog(sqs, url) == 0
+
+
+def test_delete_queue_succeeds_although_dead_letters_cannot_move(broker, sqs, name):
+    with broker.native() as client:
+        queue = client.queue(name, dead_letter=f"{name}-missing")
+        queue.publish("order")
+        (message,) = queue.receive()
+        message.reject()
+    sqs.delete_queue(QueueUrl=sqs.get_queue_url(QueueName=name)["QueueUrl"])
+    assert "QueueUrls" not in sqs.list_queues(QueueNamePrefix=name)
