@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from msgspec import Struct, field
 
+from cluster.exchanges.attributes import needs_sns
+from cluster.exchanges.binding import Binding
 from cluster.exchanges.consistent_hash import HashMatcher, hashed_value, hashes_headers
 from cluster.exchanges.matchers import HeaderValues
 from cluster.exchanges.table import DELAYED_TYPE, Exchange, Exchanges
@@ -16,6 +18,8 @@ class Route(Struct):
     """The key of each queue or topic, and whether the message reached it through a delayed exchange."""
     reads_headers: bool = False
     """Whether other headers could give another route."""
+    sns_only: list[Binding] = field(default_factory=list)
+    """The bindings on the route that `needs_sns`."""
 
 
 def route(exchanges: Exchanges, start: Exchange, routing_keys: Sequence[str], headers: HeaderValues) -> Route:
@@ -34,6 +38,8 @@ def route(exchanges: Exchanges, start: Exchange, routing_keys: Sequence[str], he
             keys = routing_keys if matching in ("direct", "topic") else routing_keys[:1] or ("",)
             bindings = [binding for key in keys for binding in matcher.match(key, headers)]
         onward = [exchange.alternate] if exchange.alternate and not bindings else []
+        if exchange.type == "fanout":
+            found.sns_only += _sns_only(exchanges, bindings)
         for binding in bindings:
             if binding.to == "queue":
                 found.destinations.setdefault(binding.destination, delayed)
@@ -44,3 +50,14 @@ def route(exchanges: Exchanges, start: Exchange, routing_keys: Sequence[str], he
                 seen.add(name)
                 visits.append((following, delayed))
     return found
+
+
+def _sns_only(exchanges: Exchanges, bindings: Iterable[Binding]) -> list[Binding]:
+    if not exchanges.attributes:
+        return []
+    return [
+        binding
+        for binding in bindings
+        if binding.is_plain
+        and needs_sns(exchanges.attributes.get((binding.vhost, binding.source, binding.destination)))
+    ]

@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
+from cluster.exchanges.attributes import RAW
 from cluster.exchanges.table import Exchange
 from cluster.model.commands import Command
 from cluster.model.definition_commands import Bind, ConfigureFanout, DeclareExchange, DeleteExchange
@@ -20,7 +21,7 @@ from gateways.definitions.commands.topics import with_dead_letter_key
 from gateways.definitions.places import Place
 from gateways.definitions.schema import as_texts, convert
 from gateways.definitions.state import State
-from gateways.sqs.sns.subscriptions import RAW, REDRIVE, checked_attributes
+from gateways.sqs.sns.subscriptions import REDRIVE, checked_attributes
 from gateways.sqs.sns.tags import TAG_PREFIX
 from gateways.sqs.sns.topics import checked_attribute
 from plait.wire.errors import BadRequest

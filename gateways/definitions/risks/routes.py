@@ -14,6 +14,7 @@ from itertools import product
 from typing import NamedTuple
 
 from cluster.catalogue.topics import Topic
+from cluster.exchanges.attributes import FILTER, RAW
 from cluster.exchanges.binding import Binding
 from cluster.exchanges.consistent_hash import CONSISTENT_HASH
 from cluster.exchanges.matchers import HeaderValues, expected_headers, needs_all_headers
@@ -24,7 +25,7 @@ from gateways.definitions.places import Note, Place
 from gateways.definitions.risks.comparison import kept_subscriptions, kept_topics
 from gateways.definitions.state import State
 from gateways.sqs.sns.resources import is_same
-from gateways.sqs.sns.subscriptions import ATTRIBUTES_SCOPE, FILTER, RAW, SCOPE
+from gateways.sqs.sns.subscriptions import ATTRIBUTES_SCOPE, SCOPE
 from node.broker.exchanges.dead_letter_router import exchange_owner, reachable_bindings, reachable_exchanges
 from node.broker.exchanges.routing import find_destinations
 from plait.wire.plural import listing

@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from cluster.exchanges.attributes import FILTER, RAW
 from gateways.sqs import fifo
 from gateways.sqs.batches import batch_result, check_entry_ids, single_result
 from gateways.sqs.errors import SNS, AwsError
@@ -22,7 +23,7 @@ from gateways.sqs.sns.filter_policy import compile_policy
 from gateways.sqs.sns.notification import Content, Notification, notification_of
 from gateways.sqs.sns.partial_publishes import Attempt, PartialPublishes
 from gateways.sqs.sns.resources import TopicParams, find_topic, invalid, subscription_arn, topic_name
-from gateways.sqs.sns.subscriptions import BODY_SCOPE, FILTER, RAW, SCOPE
+from gateways.sqs.sns.subscriptions import BODY_SCOPE, SCOPE
 from node.broker import through_failover
 from node.broker.access.fanouts import Orphan, Subscriber
 from plait.mapping.sqs import Message, headers_of

@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from cluster.exchanges.attributes import FILTER, RAW
 from cluster.model.names import check_queue_name
 from gateways.sqs.addresses import ACCOUNT
 from gateways.sqs.errors import SNS, SQS, AwsError
@@ -38,12 +39,6 @@ from node.broker.exchanges.admin import BindingInfo
 from plait.wire.errors import LimitReached, NotFound
 from replication.runtime.pacing import ITEMS_PER_CHECK
 
-RAW = "RawMessageDelivery"
-"""Subscribe always stores this attribute, by default as "false".
-
-A binding that was made over another protocol lacks it, and behaves as if it were "true".
-"""
-FILTER = "FilterPolicy"
 SCOPE = "FilterPolicyScope"
 REDRIVE = "RedrivePolicy"
 BODY_SCOPE = "MessageBody"

@@ -115,13 +115,18 @@ class SessionFanouts(MeteredService):
         }
 
     def subscribers(self, name: str) -> list[Subscriber]:
-        """List everything that the exchange routes to, for a user who may publish to it. Raises NotFound."""
+        """List everything that the exchange routes to, for a user who may publish to it.
+
+        Raises NotFound, or BadRequest if it leads to another SNS topic whose subscriptions it would bypass.
+        """
         self._exchanges.require("write", name)
         vhost = self._find(name).vhost
         attributes = self._definitions.exchanges.attributes
         destinations = find_destinations(
             self._guard.catalogue, self._namespace, name, routing_keys=[""], headers={}
         )
+        if destinations is not None:
+            destinations.check_sns(name)
         return [
             Subscriber(self._guard.names.unqualify(topic.name), topic, attributes.get((vhost, name, topic.name)))
             for topic in (destinations.topics if destinations else ())

@@ -48,7 +48,10 @@ class CatalogueRouter:
                 if self._catalogue.topic(queue_key) is None:
                     await self._metadata.read_barrier(queue_key)
         destinations = find_destinations(self._catalogue, namespace, exchange, routing_keys, dict(headers))
-        return [] if destinations is None else destinations.topics
+        if destinations is None:
+            return []
+        destinations.check_sns()  # the dead letter then waits, and `describe` shows why
+        return destinations.topics
 
     def leads_to(self, source: Topic, queue: str) -> bool:
         return exchange_leads_to(self._catalogue, source, queue)

@@ -14,6 +14,7 @@ from typing import NamedTuple
 from zlib import crc32
 
 from cluster.catalogue.topics import Topic
+from cluster.exchanges.binding import Binding
 from cluster.model.topic_settings import Settings, record_limit_bytes
 from node.broker.exchanges.temporary_queues import TemporaryQueues, node_of_queue
 from node.broker.exchanges.temporary_sender import TemporarySender
@@ -56,6 +57,21 @@ class Destinations(NamedTuple):
     """Whether other headers could give other destinations."""
     deferred: Sequence[str] = ()
     """The keys of temporary queues that the catalogue lacks."""
+    sns_only: Sequence[Binding] = ()
+    """The SNS subscriptions on the route that have a filter or an envelope."""
+
+    def check_sns(self, sns_topic: str | None = None) -> None:
+        """Raise BadRequest if a subscription's filter or envelope would be bypassed.
+
+        `sns_topic` is the topic of an SNS publish, which applies those of its own subscriptions.
+        """
+        for binding in self.sns_only:
+            if binding.source != sns_topic:
+                raise BadRequest(
+                    f"the SNS topic {binding.source} has a subscription with a filter policy or without raw "
+                    "delivery; nothing was stored: publish to that topic through SNS, or give its subscriptions "
+                    "RawMessageDelivery and no FilterPolicy"
+                )
 
 
 class Target(NamedTuple):
@@ -130,8 +146,10 @@ class ExchangePublisher(BrokerService):
     def plan(self, destinations: Destinations, exchange: str, routing_key: str | None) -> Plan:
         """Prepare the publishes to some destinations.
 
-        `routing_key` is None if it is the name of the only destination.
+        `routing_key` is None if it is the name of the only destination. Raises BadRequest.
         """
+        if destinations.sns_only:
+            destinations.check_sns()
         topics = destinations.topics
         sender = self._temporary
         # The sender tries to pass a message straight to a temporary queue's consumer, without storing it.

@@ -32,7 +32,9 @@ def find_destinations(
         return None
     found = route(catalogue.definitions.exchanges, start, routing_keys, headers)
     delayed = frozenset(key for key, is_delayed in found.destinations.items() if is_delayed)
-    return Destinations(existing(catalogue, list(found.destinations)), delayed, found.reads_headers)
+    sns_only = [binding for binding in found.sns_only if catalogue.topic(binding.destination) is not None]
+    topics = existing(catalogue, list(found.destinations))
+    return Destinations(topics, delayed, found.reads_headers, sns_only=sns_only)
 
 
 def existing(catalogue: Catalogue, keys: Sequence[str]) -> list[Topic]:
