@@ -20,7 +20,10 @@ from node.broker.kafka.classic_groups import Caller
 from node.broker.redis.stream_calls import StreamCalls
 from node.broker.redis.stream_groups import OnRead, StreamGroupHandle
 from node.coordinator.kafka.group_offsets import GroupOffset
+from node.rpc.base import Rpc
+from node.rpc.redis.stream_groups import GroupCommandRpc
 from node.state.commands import leases
+from node.state.commands.redis.stream_groups import Operation
 from node.testing.faults import Faults
 from plait.wire.native.pinning import unpinned
 from replication.runtime.promise import Promise, all_of
@@ -179,7 +182,7 @@ class Duplicates:
     def _open_redis_group(
         self,
         open_group: Callable[..., StreamGroupHandle],
-        stream: Callable[[bool], str],
+        stream: Callable[[Rpc[Any]], str],
         group: bytes,
         on_read: OnRead,
         calls: StreamCalls,
@@ -190,12 +193,16 @@ class Duplicates:
         return handle
 
     async def _ack_redis(
-        self, ack: Any, handle: StreamGroupHandle, stream: Callable[[bool], str], group: bytes, ids: Sequence[int]
+        self,
+        ack: Any,
+        handle: StreamGroupHandle,
+        stream: Callable[[Rpc[Any]], str],
+        group: bytes,
+        ids: Sequence[int],
     ) -> Any:
         """Acknowledge entries. If the fault hits one, first move the group back, so it never looks drained."""
-        is_read_only = False
-        # `stream` checks the permissions, here for a change, and returns the stream's key.
-        key = unpinned(stream(is_read_only))
+        # `stream` checks the permissions for a request, and returns the stream's key.
+        key = unpinned(stream(GroupCommandRpc((), Operation.ACK, group, [])))
         groups = (await self._broker.stream_groups.describe(key)).groups
         last_id = next((described.last_id for described in groups if described.name == group), 0)
         for entry_id in sorted(ids):

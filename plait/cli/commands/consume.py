@@ -116,7 +116,7 @@ def consume(
 
 
 def _must_wait_for_reader(acknowledges: bool, max_records: int | None) -> bool:
-    if not acknowledges or not is_pipe(sys.stdout.fileno()):
+    if not acknowledges or not is_pipe(sys.stdout):
         return False
     if can_wait_until_read():
         return True

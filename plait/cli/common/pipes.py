@@ -46,8 +46,11 @@ def stop_without_reader() -> None:
         output.needs_reader = True
 
 
-def is_pipe(descriptor: int) -> bool:
-    return stat.S_ISFIFO(os.fstat(descriptor).st_mode)
+def is_pipe(output: TextIO) -> bool:
+    try:
+        return stat.S_ISFIFO(os.fstat(output.fileno()).st_mode)
+    except io.UnsupportedOperation:  # a program that calls the command has redirected its output to memory
+        return False
 
 
 def can_wait_until_read() -> bool:

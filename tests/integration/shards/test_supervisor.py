@@ -12,7 +12,7 @@ import pytest
 import plait.blocking
 from plait.config.settings import parse_address
 from tests.chaos.boxes import is_running, reserve_ports
-from tests.integration.clusters import WAIT_S
+from tests.integration.clusters import WAIT_S, free_port
 from tests.integration.secured import Authority, peer_flags
 from tests.integration.shards.hosts import until
 
@@ -107,8 +107,8 @@ def test_ctrl_c_stops_all_shards_cleanly_and_a_second_one_at_once(new_host):
 
 
 def test_another_broker_cannot_share_a_port_even_before_the_shards_listen(new_host):
-    waiting, absent, second = new_host(), new_host(), new_host()
-    waiting.launch(2, "--initial", f"{waiting.peer},{absent.peer}")
+    waiting, second = new_host(), new_host()
+    waiting.launch(2, "--initial", f"{waiting.peer},127.0.0.1:{free_port()}")
     until(lambda: waiting.page("/healthz")[0] == 200)
     for shards in (2, 1):
         assert second.refuses(shards, "--native", waiting.native) == 1

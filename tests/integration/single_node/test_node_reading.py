@@ -45,9 +45,10 @@ async def test_time_search_tolerates_an_undecodable_batch(tmp_path: Path) -> Non
         broker = node.broker
         await broker.admin.create("topic", "events", {}).wait()
         await broker.publisher.publish("events", 0, encode_batch([b"a"], 500), "c").wait()
-        with patch(
-            "node.broker.publisher.check_batch", lambda batch, *_, **__: batch
-        ):  # older brokers stored it unchecked
+        with (  # older brokers stored it unchecked
+            patch("node.broker.publisher.check_batch", lambda batch, *_, **__: batch),
+            patch("node.partition.publish.parse_options", lambda *_, **__: []),
+        ):
             await broker.publisher.publish("events", 0, resealed(rubbish), "c").wait()
         with trio.fail_after(60):
             assert (await broker.reader.locate("events", 0, 900).wait()).offset == 1

@@ -16,10 +16,17 @@ from node.broker.redis import interest, pubsub
 from node.clock.monitor import ReadClock
 from node.comparison import comparer, hashes
 from node.locality import cpu
-from node.metadata import bootstrap, copier, load_survey, rpc, siblings, visibility, voter_reads
+from node.metadata import bootstrap, copier, live_copy, load_survey, rpc, siblings, visibility, voter_reads
 from node.monitoring import catch_up, status
 from node.partition.mailbox import Published
-from node.raft_groups import announcements, controlled_shutdown, disk_alarms, leadership_offers, outages
+from node.raft_groups import (
+    announcements,
+    controlled_shutdown,
+    disk_alarms,
+    full_follower,
+    leadership_offers,
+    outages,
+)
 from node.routing import messages as routing
 from node.slow_hosts import monitor as slow_hosts
 from node.testing import clock
@@ -82,6 +89,10 @@ RECORDED = [
     (disk_alarms.DiskReport(level="none"), ["none"]),
 ]
 TRANSCRIBED = [
+    (live_copy.AskLogEnds(awaited=[2]), [[2]]),
+    (live_copy.LogEnds(members=[1, 2], removed=[3]), [[1, 2], [3]]),
+    (full_follower.AskLiveOffsets(group=7), [7]),
+    (full_follower.LiveOffsets(applied_index=9), [9]),
     (
         routing.ForwardPublish(
             group=9,

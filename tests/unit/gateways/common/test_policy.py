@@ -16,7 +16,7 @@ from tests.sim.disk import SimDisk
 from tests.sim.environment import sim_environment
 
 
-async def metrics():
+async def metrics(with_names):
     return b"plait_up 1\n"
 
 

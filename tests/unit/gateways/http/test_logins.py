@@ -30,7 +30,9 @@ def request(token=""):
 
 async def test_tokens_expire_and_a_user_evicts_only_their_own():
     now_ns, random = 0, Random(1)
-    broker = SimpleNamespace(auth=SimpleNamespace(required=True, new_login=AnyPassword))
+    broker = SimpleNamespace(
+        auth=SimpleNamespace(required=True, new_login=AnyPassword, check_source=lambda _: None)
+    )
     logins = Logins(broker, SimpleNamespace(monotonic_ns=lambda: now_ns), lambda: random.randbytes(32))
     users = ["bob"] + ["ann"] * (TOKENS_PER_USER + 1)
     bob, evicted, kept, *_ = [(await logins.log_in(request(), user, ""))[1] for user in users]
