@@ -82,6 +82,9 @@ async def _declare_in_catalogue(channel: Channel, method: methods.QueueDeclare) 
         name = channel.queue_name(method.queue)
         await wait_for_dead_letters(channel, name)
         queue = await find_queue(channel, name, touch=True, exact=False)
+        if queue is not None and queue.is_partial and not queue.deliverable:
+            # Clients stop workers and delete queues when they see 0, so wait for the other partitions, or fail.
+            queue = await find_queue(channel, name)
         if queue is None:
             raise channel.not_found("queue", name)
         ready = queue.deliverable
@@ -91,6 +94,9 @@ async def _declare_in_catalogue(channel: Channel, method: methods.QueueDeclare) 
         owner = channel.session.state(ExclusiveOwner).register if method.exclusive else None
         queue = await find_or_create(channel, name, method, owner)
         ready = 0 if queue is None else queue.deliverable
+        if queue is not None and queue.is_partial:
+            # This declaration must succeed for applications to start, but it may not claim an empty queue.
+            ready = max(ready, 1)
         consumers = 0 if queue is None else queue.consumers
         if not (method.exclusive or method.auto_delete or channel.session.closing):
             channel.broker.note_declared_queue(name)  # so that `plait apply` warns before deleting it

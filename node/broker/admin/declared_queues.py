@@ -66,6 +66,8 @@ class QueueStatus(Struct, frozen=True):
     """Messages that wait to move to the dead-letter queue. They are not part of `ready`."""
     declared: dict[str, Any] = {}
     """The settings without policies, which a redeclaration compares."""
+    is_partial: bool = False
+    """Whether the counts leave out unavailable partitions."""
 
     @property
     def deliverable(self) -> int:
@@ -187,6 +189,7 @@ class DeclaredQueues(BrokerService):
             delayed=sum(partition.delayed for partition in counts),
             dead_letters=sum(partition.dead_letters for partition in counts),
             declared=settings_to_mapping(topic.declared) if has_policy_or_default else settings,
+            is_partial=len(counts) < len(topic.groups),
         )
 
     def _counts_request(self, topic: Topic) -> QueueCountsRpc:

@@ -214,6 +214,23 @@ def test_a_consumer_starts_while_some_partitions_are_unavailable(nodes):
 
 
 @pytest.mark.verify
+def test_a_declaration_never_reports_0_while_a_partition_is_unavailable(nodes):
+    with nodes[0].native() as client:
+        queue = client.queue("q", partitions=3, replicas=1)
+        for partition in range(3):
+            queue.publish(b"%d" % partition, partition=partition)
+        nodes[2].process.kill()
+        wait_until(lambda: client.cluster_status()["missing_nodes"])
+        client.queue("elected")  # the SDK waits through a catalogue election
+    with nodes[0].connect() as connection:
+        channel = connection.channel()
+        Inbox(channel).wait(2)  # leaves no message ready in the available partitions
+        assert channel.queue_declare("q", durable=True).method.message_count == 1
+        with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="CONNECTION_FORCED"):
+            channel.queue_declare("q", passive=True)
+
+
+@pytest.mark.verify
 @pytest.mark.parametrize("is_on_leader", [True, False])
 def test_exclusive_consumer_of_a_killed_node_is_admitted_at_its_first_try(nodes, is_on_leader):
     with nodes[0].connect() as connection:
