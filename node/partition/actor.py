@@ -55,6 +55,7 @@ from node.partition.settings_barrier import SettingsBarrier
 from node.partition.time_correction import correct_time
 from node.raft_groups.disk_alarms import quorum_disk_pressure
 from node.records.cache import RecordCache
+from node.records.delivery_options import is_fifo_queue
 from node.records.entries import KIND_COMMANDS
 from node.records.tiered_log import TieredLog
 from node.state.machine import PartitionState
@@ -128,6 +129,7 @@ class Partition(Actor):
             )
             is_compacted = self.cleaner.apply_settings(topic.settings)
             self.publishes.needs_keys = is_compacted
+        self.publishes.is_fifo = is_fifo_queue(topic.name, topic.settings)
         self.publishes.stamps_append_time = stamps_append_time(topic.settings)
         self.retention = Retention(self.state, log)
         self._exporter: Exporter | None = None
@@ -213,6 +215,7 @@ class Partition(Actor):
         self.lifecycle.apply_settings(topic)
         self.publishes.is_loading = topic.is_loading
         self.publishes.settings = topic.settings
+        self.publishes.is_fifo = is_fifo_queue(topic.name, topic.settings)
         self.movers.apply_settings(topic.settings)
         if self.cleaner is not None:
             is_compacted = self.cleaner.apply_settings(topic.settings)

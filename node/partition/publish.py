@@ -46,8 +46,10 @@ from node.partition.zero_ttl import zero_ttl_indexes
 from node.raft_groups.final_answers import refuse
 from node.records.decompress import DECODED_BYTES_MAX
 from node.records.delivery_options import (
+    NO_OPTIONS,
     OptionRun,
     has_no_options,
+    missing_fifo_options,
     option_runs_of,
     parse_options,
     refusal,
@@ -195,6 +197,7 @@ class PublishHandler:
         "has_new_sqs_groups",
         "has_spare_memory",
         "has_sqs_groups",
+        "is_fifo",
         "is_importing",
         "is_in_grace_period",
         "is_loading",
@@ -226,6 +229,8 @@ class PublishHandler:
         self.features: Callable[[], int] = lambda: FEATURES
         self.needs_keys = False
         """Whether records must have keys because the topic is compacted."""
+        self.is_fifo = False
+        """Whether messages must have a group because this is an SQS FIFO queue."""
         self.stamps_append_time = False
         """Whether the leader replaces the producer's timestamps with its own (Kafka's LogAppendTime)."""
         self.is_importing = False
@@ -783,9 +788,13 @@ class PublishHandler:
         if may_be_from_sqs and not self.has_sqs_groups:
             self.has_sqs_groups = may_have_sqs_groups(publish.batch)
             self.has_new_sqs_groups = self.has_sqs_groups
+        is_from_client = publish.header.producer_id < OUTBOX_PRODUCERS
+        if self.is_fifo and is_from_client:
+            runs = publish.options or [OptionRun(0, publish.header.last_offset_delta, NO_OPTIONS)]
+            if (missing := missing_fifo_options(self._name, settings, runs)) is not None:
+                return missing
         if not publish.options:
             return None
-        is_from_client = publish.header.producer_id < OUTBOX_PRODUCERS
         unsupported = unsupported_options(self._name, settings, publish.options) if is_from_client else None
         return unsupported or self._check_option_limits(publish)
 

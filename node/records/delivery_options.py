@@ -24,6 +24,7 @@ from plait.wire.amqp.tables import MALFORMED
 from plait.wire.batch import BatchHeader, as_bytes, header_runs, read_headers, sections
 from plait.wire.errors import BadRequest
 from plait.wire.headers.delivery import (
+    DEDUP,
     DELAY,
     DELIVER_AT,
     EXPIRES_AT,
@@ -38,6 +39,7 @@ from plait.wire.headers.delivery import (
 )
 from plait.wire.headers.protocols import AMQP_PROPERTIES
 from plait.wire.queue_arguments import AMQP_PRIORITY
+from plait.wire.tenants import SQS_FIFO_SUFFIX
 from replication.runtime.environment import Buffer
 
 
@@ -59,6 +61,8 @@ OptionCache = dict[bytes, tuple[Delivery, int, str]]
 MESSAGE_ID = "sqs.id"
 """The header with the id that the SQS gateway gave a message. A duplicate's sender gets the original's id."""
 MESSAGE_ID_BYTES = 36
+CONTENT_BASED_DEDUPLICATION = "sqs.ContentBasedDeduplication"
+"""The attribute in which the SQS gateway stores that setting of a FIFO queue."""
 
 NO_OPTIONS = Delivery()
 _NO_HEADERS = b"\0"
@@ -215,7 +219,10 @@ def _has_property(pairs: Iterable[tuple[str, bytes | None]], name: str) -> bool 
 def check_message_options(name: str, settings: Settings, headers: bytes) -> None:
     """Raise BadRequest if a topic or queue cannot honour the options in one message's encoded headers."""
     options = _read(headers, 0, is_strict=False, is_topic=isinstance(settings, TopicSettings))
-    error = unsupported_options(name, settings, [OptionRun(0, 0, *options)])
+    runs = [OptionRun(0, 0, *options)]
+    error = unsupported_options(name, settings, runs)
+    if error is None and is_fifo_queue(name, settings):
+        error = missing_fifo_options(name, settings, runs)
     if error is not None:
         raise error
 
@@ -237,6 +244,31 @@ def unsupported_options(name: str, settings: Settings, runs: Sequence[OptionRun]
     if not refused:
         return None
     return refusal(refused, f"{name} cannot honour {PRIORITY}; nothing was stored: raise its max_priority from 0")
+
+
+def is_fifo_queue(name: str, settings: Settings | None) -> bool:
+    """Return whether a queue is an SQS FIFO queue. To an AMQP client that declares one, the name means nothing."""
+    return name.endswith(SQS_FIFO_SUFFIX) and isinstance(settings, QueueSettings) and not settings.rules.by_amqp
+
+
+def missing_fifo_options(name: str, settings: Settings, runs: Sequence[OptionRun]) -> BadRequest | None:
+    """Return an error if a FIFO queue could not order or deduplicate some records. `runs` must cover them all."""
+    # Only the SQS gateway derives a deduplication id from the content.
+    needs_id = (settings.attributes or {}).get(CONTENT_BASED_DEDUPLICATION) == "true"
+    refused = [run for run in runs if not run.delivery.group or (needs_id and not run.delivery.dedup)]
+    if not refused:
+        return None
+    if refused[0].delivery.group:
+        return refusal(
+            refused,
+            f"{name} has ContentBasedDeduplication, which applies only to SQS and SNS; nothing was stored: "
+            f"give the message a deduplication id ({DEDUP})",
+        )
+    return refusal(
+        refused,
+        f"{name} is a FIFO queue, which orders messages by their group; nothing was stored: "
+        f"give the message a group ({GROUP})",
+    )
 
 
 def _queue_only(delivery: Delivery) -> list[str]:

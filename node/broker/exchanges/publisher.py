@@ -19,7 +19,7 @@ from cluster.model.topic_settings import Settings, record_limit_bytes
 from node.broker.exchanges.temporary_queues import TemporaryQueues, node_of_queue
 from node.broker.exchanges.temporary_sender import TemporarySender
 from node.broker.service import BrokerContext, BrokerService
-from node.records.delivery_options import check_message_options, contains_option_name
+from node.records.delivery_options import check_message_options, contains_option_name, is_fifo_queue
 from node.routing.accumulator import (
     WAITING_BYTES_MAX,
     WAITING_MESSAGE_BYTES,
@@ -108,6 +108,8 @@ class Plan(NamedTuple):
 
     A single queue with one partition needs neither, since its leader refuses what it cannot honour.
     """
+    needs_options: bool = False
+    """Whether a target is a FIFO queue, so that a message without delivery options is checked too."""
 
 
 def lowest_limit_bytes(targets: list[Target]) -> int:
@@ -194,8 +196,10 @@ class ExchangePublisher(BrokerService):
                 put_all = self._fanout(accumulators).put
         packed_without_count = packed_headers(headers)[1:]  # a count of at most 2 takes one byte
         reads_options = len(targets) > 1 or any(topic.kind == "topic" or len(topic.groups) > 1 for topic in topics)
+        needs_options = reads_options and any(is_fifo_queue(topic.name, topic.settings) for topic in topics)
+        lowest_bytes = lowest_limit_bytes(targets)
         return Plan(
-            targets, tuple(headers), packed_without_count, put_all, lowest_limit_bytes(targets), reads_options
+            targets, tuple(headers), packed_without_count, put_all, lowest_bytes, reads_options, needs_options
         )
 
     def _fanout(self, queues: tuple[Accumulator, ...]) -> Fanout:
@@ -215,14 +219,14 @@ class ExchangePublisher(BrokerService):
         flow: FlowControl | None = None,
     ) -> Promise[int]:
         """Store a copy in each target. Raises PlaitError, and stores nothing, if any copy is invalid."""
-        targets, route_headers, packed_route_headers, put_all, limit_bytes, reads_options = plan
+        targets, route_headers, packed_route_headers, put_all, limit_bytes, reads_options, needs_options = plan
         if not targets:
             return resolved(0)
         packed = self._valid_headers.get(headers) if type(headers) is bytes else None
         if packed is None:
             packed = self._checked(headers)
         placed_by = key
-        if reads_options and PREFIX in packed and contains_option_name(packed):
+        if needs_options or (reads_options and PREFIX in packed and contains_option_name(packed)):
             placed_by = partitioning_key(key, read_headers(packed))
             for target in targets:
                 if target.settings is not None:

@@ -106,10 +106,11 @@ def run_program(broker, client, name, kind, seed, ways):
             received += drain(destination)
             try_resize(rng, broker, client, name)
         else:
+            groups = NAMES[:3] if kind == "fifo" else [None, *NAMES[:3]]
             sent = Sent(
                 f"message {step}",
                 key=rng.choice([None, *NAMES[:4]]),
-                group=rng.choice([None, *NAMES[:3]]) if kind != "topic" else None,
+                group=rng.choice(groups) if kind != "topic" else None,
                 dedup_id=rng.choice(NAMES) if rng.random() < id_share else None,
             )
             with suppress(Refused):
@@ -265,3 +266,41 @@ def test_topic_deduplicates_across_failovers_and_restarts(tmp_path):
             node.kill()
             publish_all(number)
             node.start()
+
+
+@pytest.mark.parametrize("partitions", [1, 2])
+@pytest.mark.parametrize("way", ["sdk", "sdk_exchange", "amqp", "kafka", "http"])
+def test_fifo_queue_refuses_what_it_cannot_order_or_deduplicate(broker, client, name, way, partitions):
+    queue = client.queue(f"{name}.fifo", partitions=partitions)
+    client.exchange(queue.name, "fanout").bind(queue)
+    publish = getattr(Publishers(broker, client, queue), way)
+    refusals = (plait.BadRequest, pika.exceptions.ChannelClosedByBroker, HTTPError, Refused)
+    with pytest.raises(refusals):
+        publish(Sent("no group"))
+    queue.publish("grouped", group="a")
+    with closing(broker.client("sqs")) as sqs:
+        url = sqs.get_queue_url(QueueName=queue.name)["QueueUrl"]
+        sqs.set_queue_attributes(QueueUrl=url, Attributes={"ContentBasedDeduplication": "true"})
+    with pytest.raises(refusals):
+        publish(Sent("no id", group="a"))
+    queue.publish("complete", group="a", dedup_id="1")
+    assert drain(queue) == ["grouped", "complete"]
+
+
+def test_exchange_stores_no_copy_of_what_a_fifo_queue_refuses(client, name):
+    exchange = client.exchange(name, "fanout")
+    standard = client.queue(name)
+    exchange.bind(standard)
+    exchange.bind(client.queue(f"{name}.fifo"))
+    with pytest.raises(plait.BadRequest, match="is a FIFO queue"):
+        exchange.publish("no group")
+    assert backlog(standard) == 0
+
+
+def test_queue_that_amqp_declared_with_a_fifo_name_needs_no_group(broker, client, name):
+    with pika.BlockingConnection(pika.URLParameters(f"amqp://{broker.ready['amqp']}/")) as connection:
+        channel = connection.channel()
+        channel.confirm_delivery()
+        channel.queue_declare(f"{name}.fifo", durable=True)
+        channel.basic_publish("", f"{name}.fifo", b"plain")
+    assert drain(client.queue(f"{name}.fifo", create=False)) == ["plain"]

@@ -242,7 +242,7 @@ def test_messages_stay_receivable_while_the_dead_letter_queue_is_missing(sqs, na
 def test_removing_the_policy_requeues_messages_that_could_not_move_unless_fifo(broker, sqs, name, suffix):
     name += suffix
     with broker.native() as client:
-        client.queue(f"dead-{name}", max_backlog_records=1).publish(b"fills the queue")
+        client.queue(f"dead-{name}", max_backlog_records=1).publish(b"fills the queue", group="other")
     url = create(sqs, name, RedrivePolicy=policy(f"dead-{name}"))
     send(sqs, url, 3, MessageGroupId="g")
     release(sqs, url, receive(sqs, url, 3))
