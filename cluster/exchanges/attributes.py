@@ -17,21 +17,8 @@ OWNER_BYTES_MAX = 64 << 10
 TOTAL_BYTES_MAX = 16 << 20
 """Maximum encoded size of all such attributes in a cluster."""
 
-RAW = "RawMessageDelivery"
-"""SNS's Subscribe always stores this attribute, by default as "false".
-
-A binding that was made over another protocol lacks it, and behaves as if it were "true".
-"""
-FILTER = "FilterPolicy"
-"""An empty policy is not stored."""
-
 Owner = tuple[str, str, str]
 """(virtual host, exchange, bound queue). The queue is empty for the exchange itself."""
-
-
-def needs_sns(attributes: Mapping[str, str]) -> bool:
-    """Return whether a binding has a filter or an envelope, which only a publish to its SNS topic applies."""
-    return attributes.get(RAW) == "false" or FILTER in attributes
 
 
 class RoutingAttributes:
@@ -39,9 +26,6 @@ class RoutingAttributes:
         self._values: dict[Owner, dict[str, str]] = {}
         self._encoded: dict[Owner, bytes] = {}
         self._total_bytes = 0
-
-    def __len__(self) -> int:
-        return len(self._values)
 
     def get(self, owner: Owner) -> Mapping[str, str]:
         return self._values.get(owner, {})

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 
 from msgspec import Struct, field
 
-from cluster.exchanges.attributes import needs_sns
 from cluster.exchanges.binding import Binding
 from cluster.exchanges.consistent_hash import HashMatcher, hashed_value, hashes_headers
 from cluster.exchanges.matchers import HeaderValues
@@ -18,8 +17,8 @@ class Route(Struct):
     """The key of each queue or topic, and whether the message reached it through a delayed exchange."""
     reads_headers: bool = False
     """Whether other headers could give another route."""
-    sns_only: list[Binding] = field(default_factory=list)
-    """The bindings on the route that `needs_sns`."""
+    fanout_bindings: list[Binding] = field(default_factory=list)
+    """The bindings of the fanout exchanges on the route, which may be SNS subscriptions."""
 
 
 def route(exchanges: Exchanges, start: Exchange, routing_keys: Sequence[str], headers: HeaderValues) -> Route:
@@ -39,7 +38,7 @@ def route(exchanges: Exchanges, start: Exchange, routing_keys: Sequence[str], he
             bindings = [binding for key in keys for binding in matcher.match(key, headers)]
         onward = [exchange.alternate] if exchange.alternate and not bindings else []
         if exchange.type == "fanout":
-            found.sns_only += _sns_only(exchanges, bindings)
+            found.fanout_bindings += bindings
         for binding in bindings:
             if binding.to == "queue":
                 found.destinations.setdefault(binding.destination, delayed)
@@ -50,14 +49,3 @@ def route(exchanges: Exchanges, start: Exchange, routing_keys: Sequence[str], he
                 seen.add(name)
                 visits.append((following, delayed))
     return found
-
-
-def _sns_only(exchanges: Exchanges, bindings: Iterable[Binding]) -> list[Binding]:
-    if not exchanges.attributes:
-        return []
-    return [
-        binding
-        for binding in bindings
-        if binding.is_plain
-        and needs_sns(exchanges.attributes.get((binding.vhost, binding.source, binding.destination)))
-    ]

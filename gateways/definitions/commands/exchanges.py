@@ -12,7 +12,6 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from cluster.exchanges.attributes import RAW
 from cluster.exchanges.table import Exchange
 from cluster.model.commands import Command
 from cluster.model.definition_commands import Bind, ConfigureFanout, DeclareExchange, DeleteExchange
@@ -24,6 +23,7 @@ from gateways.definitions.state import State
 from gateways.sqs.sns.subscriptions import REDRIVE, checked_attributes
 from gateways.sqs.sns.tags import TAG_PREFIX
 from gateways.sqs.sns.topics import checked_attribute
+from node.broker.exchanges.sns import RAW
 from plait.wire.errors import BadRequest
 from plait.wire.native.requests.exchanges import PREDECLARED
 

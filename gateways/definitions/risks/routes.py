@@ -14,7 +14,6 @@ from itertools import product
 from typing import NamedTuple
 
 from cluster.catalogue.topics import Topic
-from cluster.exchanges.attributes import FILTER, RAW
 from cluster.exchanges.binding import Binding
 from cluster.exchanges.consistent_hash import CONSISTENT_HASH
 from cluster.exchanges.matchers import HeaderValues, expected_headers, needs_all_headers
@@ -28,6 +27,7 @@ from gateways.sqs.sns.resources import is_same
 from gateways.sqs.sns.subscriptions import ATTRIBUTES_SCOPE, SCOPE
 from node.broker.exchanges.dead_letter_router import exchange_owner, reachable_bindings, reachable_exchanges
 from node.broker.exchanges.routing import find_destinations
+from node.broker.exchanges.sns import FILTER, RAW
 from plait.wire.plural import listing
 
 UNUSED_WORD = "\0"

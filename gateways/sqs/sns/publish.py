@@ -11,7 +11,6 @@ from typing import NamedTuple
 
 import msgspec
 
-from cluster.exchanges.attributes import FILTER, RAW
 from gateways.sqs import fifo
 from gateways.sqs.batches import batch_result, check_entry_ids, single_result
 from gateways.sqs.errors import SNS, AwsError
@@ -26,6 +25,7 @@ from gateways.sqs.sns.resources import TopicParams, find_topic, invalid, subscri
 from gateways.sqs.sns.subscriptions import BODY_SCOPE, SCOPE
 from node.broker import through_failover
 from node.broker.access.fanouts import Orphan, Subscriber
+from node.broker.exchanges.sns import FILTER, RAW
 from plait.mapping.sqs import Message, headers_of
 from plait.wire.batch.builder import Headers
 from plait.wire.errors import NotFound, PlaitError

@@ -11,7 +11,6 @@ from typing import NamedTuple
 
 import msgspec
 
-from cluster.exchanges.attributes import FILTER, RAW
 from cluster.model.names import check_queue_name
 from gateways.sqs.addresses import ACCOUNT
 from gateways.sqs.errors import SNS, SQS, AwsError
@@ -36,6 +35,7 @@ from gateways.sqs.sns.resources import (
 )
 from node.broker.access.fanouts import DEAD_LETTER
 from node.broker.exchanges.admin import BindingInfo
+from node.broker.exchanges.sns import FILTER, RAW
 from plait.wire.errors import LimitReached, NotFound
 from replication.runtime.pacing import ITEMS_PER_CHECK
 

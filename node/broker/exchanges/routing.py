@@ -10,6 +10,7 @@ from cluster.exchanges.matchers import HeaderValues
 from cluster.exchanges.routing import route
 from cluster.exchanges.table import DEFAULT_EXCHANGE, Exchange
 from node.broker.exchanges.publisher import Destinations
+from node.broker.exchanges.sns import needing_sns
 from node.broker.namespace import Namespace
 
 
@@ -32,7 +33,7 @@ def find_destinations(
         return None
     found = route(catalogue.definitions.exchanges, start, routing_keys, headers)
     delayed = frozenset(key for key, is_delayed in found.destinations.items() if is_delayed)
-    sns_only = [binding for binding in found.sns_only if catalogue.topic(binding.destination) is not None]
+    sns_only = needing_sns(catalogue, found.fanout_bindings)
     topics = existing(catalogue, list(found.destinations))
     return Destinations(topics, delayed, found.reads_headers, sns_only=sns_only)
 
