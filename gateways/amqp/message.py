@@ -99,9 +99,14 @@ def _published_properties(headers: dict[str, bytes | None]) -> tuple[bytes | Non
         return None, None
     try:
         properties = decode_properties(encoded)
-        decode_table(properties.get("headers", b""))
+        table = decode_table(properties.get("headers", b""))
     except MALFORMED:
         return None, None
+    if (
+        delivery.DEDUP in table
+    ):  # a consumer that publishes the message again, as Celery's retry does, would lose it
+        encoded = with_headers(encoded, added={}, removed=(delivery.DEDUP,))
+        properties = decode_properties(encoded)
     # A dead letter must not have an `expiration`. Dead-lettering has removed only the record's TTL header, so
     # remove the property now.
     if "expiration" in properties and delivery.TTL not in headers:

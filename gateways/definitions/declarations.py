@@ -77,7 +77,7 @@ class Declarations:
 
         kept = {name: old[name] for name in _KEPT if name in old}
         given = declared | kept | own | {"attributes": attributes}
-        if body.get("redis") and given["partitions"] != 1:
+        if _is_stream(body) and given["partitions"] != 1:
             raise BadRequest("a Redis stream needs `partitions: 1`")
         return settings_to_mapping(settings_from(self._kind, given, self._record_limit_bytes))
 
@@ -157,7 +157,7 @@ class Declarations:
         for SQS.
         """
         layers: list[Table] = []
-        if convert(body.get("redis", False), bool):
+        if _is_stream(body):
             layers.append(STREAM_SETTINGS)
         if "amqp" in body:
             auto_delete = body.get("auto_delete") is True
@@ -218,3 +218,7 @@ def sqs_queue(name: str, settings: QueueSettings) -> sqs.SqsQueue:
 def _with_prefix_removed(attributes: Mapping[str, Any], prefix: str) -> Table:
     """Return only the attributes whose keys start with `prefix`, keyed by the rest."""
     return {key.removeprefix(prefix): value for key, value in attributes.items() if key.startswith(prefix)}
+
+
+def _is_stream(body: Table) -> bool:
+    return convert(unquoted(body).get("redis", False), bool)

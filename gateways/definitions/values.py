@@ -32,6 +32,7 @@ _NOT_TEXT = {
     *NUMBER_AND_BOOLEAN_ARGUMENTS,
     *QUOTAS,
     "keep_old_ms",
+    "redis",
 }
 """The settings, policy keys, AMQP arguments and quotas whose values are numbers or booleans."""
 

@@ -353,8 +353,8 @@ class Coordinator(Actor):
         """The (member, generation) of each AcknowledgeAssignment in flight."""
         self._topics_changing: set[int] = set()
         """The ids of the topics for which `_propose_size` has a command in flight."""
-        self._seek_watchers = SeekWatchers(self._position)
-        self.state.on_seek = self._seek_watchers.notify
+        self.seek_watchers = SeekWatchers(self._position)
+        self.state.on_seek = self.seek_watchers.notify
 
     @property
     def group(self) -> Group | None:
@@ -452,7 +452,7 @@ class Coordinator(Actor):
                     return
             now_ns = self.scheduler.clock.monotonic_ns()
             until_ns = now_ns + min(wait_ms, SEEK_WAIT_MS_MAX) * 1_000_000
-            self._seek_watchers.watch((subscription, topic_id), known_epoch, until_ns, now_ns, promise)
+            self.seek_watchers.watch((subscription, topic_id), known_epoch, until_ns, now_ns, promise)
             self._set_alarm()
 
         self.replica.read_index().then(confirmed)
@@ -610,7 +610,7 @@ class Coordinator(Actor):
     def _set_alarm(self) -> None:
         times = [
             at
-            for at in (self._sessions.next_ns, self._poll_deadlines.next_ns, self._seek_watchers.next_ns)
+            for at in (self._sessions.next_ns, self._poll_deadlines.next_ns, self.seek_watchers.next_ns)
             if at is not None
         ]
         if times and (self.alarm_ns is None or min(times) < self.alarm_ns):
@@ -623,7 +623,7 @@ class Coordinator(Actor):
             self._complete_poll(key)
         for key in self._sessions.due(now_ns):
             self._expire_session(key)
-        self._seek_watchers.expire(now_ns)
+        self.seek_watchers.expire(now_ns)
         self._set_alarm()
 
     def _expire_session(self, key: MemberKey) -> None:
@@ -664,7 +664,7 @@ class Coordinator(Actor):
         self._waiting = {}
         for promise in waiting.values():
             promise.reject(self._refusal(replica.name, replica.group))
-        self._seek_watchers.fail(self._refusal(replica.name, replica.group))
+        self.seek_watchers.fail(self._refusal(replica.name, replica.group))
 
     def on_partitions_added(self) -> None:
         """Rebalance the groups with long-polling members after partitions were added."""
@@ -677,7 +677,7 @@ class Coordinator(Actor):
         """Remove a deleted topic's state if this node leads. On failure, the next leader removes it."""
         if self.replica.ready:
             self.replica.submit(encode_command(ForgetTopic(topic_id)))
-            self._seek_watchers.topic_deleted(topic_id)
+            self.seek_watchers.topic_deleted(topic_id)
 
     def forget_deleted(self) -> None:
         """Remove the offsets and assignments of all deleted topics."""

@@ -73,6 +73,9 @@ class SeekWatchers:
             self._deadlines.set(self._number, until_ns)
             promise.when_abandoned(partial(self._remove, self._number))
 
+    def subscriptions(self, topic_id: int) -> list[str]:
+        return [subscription for subscription, watched_id in self._by_subscription if watched_id == topic_id]
+
     def notify(self, key: SubscriptionKey) -> None:
         """Send the current position to all watchers of a subscription."""
         for number in list(self._by_subscription.get(key, ())):
@@ -80,9 +83,8 @@ class SeekWatchers:
 
     def topic_deleted(self, topic_id: int) -> None:
         """Complete all long polls on a deleted topic, so that its readers look it up again and notice."""
-        for subscription, watched_id in list(self._by_subscription):
-            if watched_id == topic_id:
-                self.notify((subscription, topic_id))
+        for subscription in self.subscriptions(topic_id):
+            self.notify((subscription, topic_id))
 
     def expire(self, now_ns: int) -> None:
         for number in self._deadlines.due(now_ns):

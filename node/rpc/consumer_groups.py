@@ -93,7 +93,7 @@ class FetchOffsetsRpc(CoordinatorRead[OffsetsBySubscription]):
 class FindUnreadRpc(CoordinatorRead[int | None]):
     """Return the lowest offset of a topic's first partition that some group here still needs, or None.
 
-    A group whose members have not committed yet, or whose start is pending, needs everything.
+    A connected reader or member that has not committed yet, or whose start is pending, needs everything.
     """
 
     topic_id: int
@@ -102,6 +102,7 @@ class FindUnreadRpc(CoordinatorRead[int | None]):
     def read(self, coordinator: Coordinator) -> int | None:
         state = coordinator.state
         readers = set(state.positions.subscriptions(self.topic_id))
+        readers.update(coordinator.seek_watchers.subscriptions(self.topic_id))
         for name in state.groups.names():
             group = state.groups.group(name)
             if group is not None and self.topic_id in group.partitions:

@@ -191,6 +191,12 @@ def within(batches: Sequence[Buffer], next_offset: int, remaining_bytes: int) ->
     return batches, next_offset
 
 
+@handles(core.Lag)
+def lag(session: Session, request: core.Lag, _: memoryview) -> None:
+    promise = session.broker.reader.lag(request.name, request.partition, request.offset)
+    session.reply_with(request.correlation, promise, lambda count: responses.ok(request.correlation, count))
+
+
 @handles(core.Locate)
 def locate(session: Session, request: core.Locate, _: memoryview) -> None:
 

@@ -31,6 +31,7 @@ from plait.wire.native.features import (
     FEATURE_FLOW,
     FEATURE_ID,
     FEATURE_IDENTITY,
+    FEATURE_LAG,
     FEATURE_MIRROR,
     FEATURE_NEAREST,
     FEATURE_PAGES,
@@ -171,6 +172,7 @@ def _welcome(session: Session, request: core.Hello) -> None:
             FEATURE_DECLARATIONS,
             FEATURE_MIRROR,
             FEATURE_COMPARE,
+            FEATURE_LAG,
         ],
     }
     login = session.login

@@ -7,7 +7,7 @@ The rules:
   request. An ACL that denies it overrides a grant.
 - Groups and transactions are *shared*: without an ACL, a right on any name in their namespace is enough. But a
   group that some user's `group` pattern matches is *reserved* for the users with such a pattern. Any other group
-  or subscription *belongs* to the first user who consumes through it or moves it, and is refused to the others.
+  or subscription *belongs* to the first user who creates, consumes or moves it, and is refused to the others.
 - Reply queues have implicit rights (`Guard.may`).
 - Only successful checks are cached, and `reconcile` drops them whenever permissions change.
 
@@ -166,14 +166,8 @@ class Guard:
         return key
 
     def moved_group_key(self, name: str, topic_key: str) -> str:
-        """Like `consumed_group_key`, for a commit or a seek, which an administrator may make for another user."""
+        """Like `consumed_group_key`, but an administrator may create, commit or seek for another user."""
         return self.names.qualify(name) if self.unrestricted else self.consumed_group_key(name, topic_key)
-
-    def created_group_key(self, name: str, topic_key: str) -> str:
-        """Like `consumed_group_key`, for a declaration, which a user with configure may make for another user."""
-        if self.may(topic_key, "configure"):
-            return self.group_key(name, topic_key)
-        return self.consumed_group_key(name, topic_key)
 
     def configured_group_key(self, name: str, topic_key: str, operation: str) -> str:
         """Return the key of a subscription that is changed or deleted. `operation` is that in Kafka's ACLs."""
@@ -184,7 +178,7 @@ class Guard:
         return key
 
     def inspected_group_key(self, name: str) -> str:
-        """Return the key of a Redis group that is only looked at, which need not belong to the user."""
+        """Return the key of a group that is only looked at, which need not belong to the user."""
         key = self.names.qualify(name)
         if not self._has_group_right(key):
             self._require_unreserved(key)
@@ -196,6 +190,14 @@ class Guard:
         if self.check_acl("group", operation, key):
             return key
         return self.shared_key("read", "group", name)
+
+    def committing_group_key(self, name: str) -> str:
+        """Like `used_group_key`, before a commit's topics are known. `moved_group_key` checks each one's owner."""
+        key = self.names.qualify(name)
+        if not self.check_acl("group", "read", key):
+            self.inspected_group_key(name)
+            self._require_share("read", "group", name)
+        return key
 
     def viewed_group_key(self, name: str, operation: str = "describe") -> str:
         """Return the key of a group that is only described. The caller checks its topics."""
@@ -329,6 +331,11 @@ class Guard:
     def shared_key(self, right: Right, kind: str, name: str) -> str:
         """Return the key of a group or transaction, which needs `right` on some name in its namespace."""
         key = self.group_key(name) if kind == "group" else self.names.qualify(name)
+        self._require_share(right, kind, name)
+        return key
+
+    def _require_share(self, right: Right, kind: str, name: str) -> None:
+        key = self.names.qualify(name)
         if not self.may_share(right, key):
             self.refuse(
                 f"{right} permission on any name in {self._describe_namespace(key)}, which {kind} "
@@ -336,7 +343,6 @@ class Guard:
                 f"connect with a namespace in which the user may {right}, or {GRANT_ADVICE}",
                 "transactional_id" if kind == "transaction" else kind,
             )
-        return key
 
     def require(self, right: Right, key: str) -> None:
         if not self.may(key, right):

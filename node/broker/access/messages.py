@@ -116,6 +116,9 @@ class SessionReader(MeteredService):
         # Looking up an offset needs no read permission: any grant on the name gives the right "use".
         return self._broker.reader.locate(self._guard.visible_key(name, "use"), partition, at)
 
+    def lag(self, name: str, partition: int, offset: int) -> Promise[int]:
+        return self._broker.reader.lag(self._guard.visible_key(name, "use"), partition, offset)
+
     def peek(self, name: str, partition: int, query: PeekQuery) -> Promise[PeekPage]:
         query = query._replace(subscription=self._guard.subscription_key(query.subscription))
         return self._broker.reader.peek(self._guard.key("read", name), partition, query)

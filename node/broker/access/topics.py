@@ -226,7 +226,7 @@ class SessionSubscriptions(GuardedService):
     def subscribe(self, topic: str, name: str, settings: dict[str, Any]) -> Promise[SubscriptionInfo]:
         guard = self._guard
         key = guard.key("read", topic)
-        name = guard.created_group_key(name, key)
+        name = guard.moved_group_key(name, key)
         settings = guard.names.qualify_settings(settings)
         if _may_dead_letter(guard, key, settings):
             return guard.localized(self._create(key, name, settings))

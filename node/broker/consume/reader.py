@@ -13,7 +13,7 @@ from node.partition.browse.cursor import PeekQuery
 from node.partition.reading.fetch import Fetched, Located
 from node.rpc.base import Rpc
 from node.rpc.browse import PeekRpc, PendingRpc, TraceRpc
-from node.rpc.partition import FetchRpc, FindOffsetRpc
+from node.rpc.partition import CountUnreadRpc, FetchRpc, FindOffsetRpc
 from plait.wire.errors import PlaitError
 from replication.runtime.promise import Promise, rejected
 
@@ -43,6 +43,14 @@ class Reader(BrokerService):
     def locate(self, name: str, partition: int, at: str | int) -> Promise[Located]:
         """Find the offset of "start", "end", a pending start, or the first record from a timestamp in ms on."""
         return self._resolver.retry_if_stale(lambda: self._call(name, partition, FindOffsetRpc(at)))
+
+    def lag(self, name: str, partition: int, offset: int) -> Promise[int]:
+        """Count a topic's records from `offset` on. From level 11, that leaves out those that readers skip."""
+        if self._catalogue.features < CountUnreadRpc.SINCE:
+            return self.locate(name, partition, "end").map(lambda at: max(0, at.end - max(offset, at.start)))
+        request = CountUnreadRpc([offset])
+        counts = self._resolver.retry_if_stale(lambda: self._call(name, partition, request, "topic"))
+        return counts.map(lambda lags: lags[0])
 
     def peek(self, name: str, partition: int, query: PeekQuery) -> Promise[PeekPage]:
         """Return a page of messages without leasing them."""

@@ -21,10 +21,10 @@ from plait.client.topics.reader import Position, Reader, locate
 from plait.client.topics.seek_watcher import SeekWatcher
 from plait.wire.errors import BadRequest, NotFound, PlaitError, StaleGeneration
 from plait.wire.filters import Filter
-from plait.wire.native.features import POSITIONS_MAX
-from plait.wire.native.requests.core import Commit, MemberCommit
+from plait.wire.native.features import FEATURE_LAG, POSITIONS_MAX
+from plait.wire.native.requests.core import Commit, Lag, MemberCommit
 from plait.wire.native.requests.transactions import CommitInTransaction
-from plait.wire.native.responses import Empty, Located
+from plait.wire.native.responses import Counted, Empty, Located
 
 C = TypeVar("C", bound=Commit | MemberCommit | CommitInTransaction)
 AUTO_COMMIT_S = 1.0
@@ -107,11 +107,16 @@ class Subscription(Reader):
         await self.start()
         self._follow_partitions(await self._topic.refresh())
         positions = self._positions_now(with_current=True)
-        lag = {}
-        for partition in self._partitions:
+        return {
+            partition: await self._lag(partition, positions.get(partition, 0)) for partition in self._partitions
+        }
+
+    async def _lag(self, partition: int, offset: int) -> int:
+        if not self._connection.supports(FEATURE_LAG):  # a node that is not upgraded yet
             located = await locate(self._connection, self._topic, partition, "end")
-            lag[partition] = max(0, located.end - max(positions.get(partition, 0), located.start))
-        return lag
+            return max(0, located.end - max(offset, located.start))
+        counted = await self._connection.request(lambda: Lag(self._topic.wire_name, partition, offset), Counted)
+        return counted.count
 
     async def seek(self, to: Position, partition: int | None = None) -> None:
         """Move this reader to `to` in one or all partitions. The next commit stores the new position.

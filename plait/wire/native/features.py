@@ -53,6 +53,8 @@ FEATURE_MIRROR = "mirror"
 """Broker feature: MIRROR."""
 FEATURE_COMPARE = "compare"
 """Broker feature: COMPARE and COMPARISON."""
+FEATURE_LAG = "lag"
+"""Broker feature: LAG."""
 FEATURE_ID = "id"
 """Broker feature: DELETE and PURGE can check a `topic_id`, and DESCRIBE can use local statistics (`known`)."""
 

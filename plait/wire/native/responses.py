@@ -377,6 +377,13 @@ class Positioned:
 
 
 @dataclass(slots=True)
+class Counted:
+    """Response to LAG."""
+
+    count: int
+
+
+@dataclass(slots=True)
 class Settled:
     """Response to SETTLE, the request that acks, nacks or rejects messages or extends their leases."""
 
@@ -419,6 +426,7 @@ _RESULTS: dict[type[Any], Layout[Any]] = {
         layout("the response to COMMITTED", Positions, tuples("partition offset", I31_MAX)),
         layout("the response to POSITION", Positioned, U63, positions(I31_MAX)),
         layout("the response to JOIN or HEARTBEAT", Assigned, U63, partitions_by_topic),
+        layout("the response to LAG", Counted, U63),
         layout("the response to SETTLE", Settled, U63, ranges("first last", I31_MAX)),
     )
 }
@@ -432,6 +440,7 @@ R = TypeVar(
     Published,
     Fetched,
     Located,
+    Counted,
     Positions,
     Positioned,
     Assigned,

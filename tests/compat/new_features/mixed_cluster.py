@@ -54,7 +54,8 @@ class MixedCluster:
         """
         first, *others = map(definitions, self._clients)
         for other in others:
-            assert list(differences(other, first)) == []
+            found = list(differences(other, first))
+            assert found == [], found
             for section in first.keys() - {"settings"}:
                 assert first[section].keys() == other[section].keys(), section
         return first
@@ -89,7 +90,8 @@ def definitions(client: Client) -> Definitions:
         "subscriptions": {row["subscription"]: row["settings"] for row in subscriptions},
         "exchanges": _by_name(client.exchanges()),
         "policies": _by_name(client.policies()),
-        "issuers": _by_name(client.issuers()),
+        # Each version works out an issuer's warnings by its own rules. The catalogue does not store them.
+        "issuers": _by_name([issuer | {"warnings": []} for issuer in client.issuers()]),
         "users": _by_name(client.users()),
         "settings": {row["name"]: row["value"] for row in client.cluster_settings()},
     }

@@ -65,8 +65,6 @@ async def test_configure_on_the_topic_does_not_reach_another_users_subscription(
     await topics_of(site, "billing")
     await topics_of(site, "team", configure="*")
     billing, team = session(site, "billing"), session(site, "team")
-    await team.subscriptions.subscribe("orders", "workers", {}).wait()
-    await team.subscriptions.change("orders", "workers", {"max_deliveries": 3}).wait()
     await billing.subscriptions.subscribe("orders", "workers", {}).wait()
     for request in (
         lambda: team.subscriptions.change("orders", "workers", {"max_deliveries": 1}),
@@ -78,6 +76,18 @@ async def test_configure_on_the_topic_does_not_reach_another_users_subscription(
             request()
     await site.admin.topic("invoices")
     await team.subscriptions.seek("invoices", "workers", False, -1, "end", None).wait()
+
+
+@secured
+async def test_a_group_is_safe_from_its_creation_on(site):
+    await topics_of(site, "billing", configure="*")
+    await topics_of(site, "intern")
+    billing, intern = session(site, "billing"), session(site, "intern")
+    await billing.subscriptions.subscribe("orders", "workers", {}).wait()
+    await billing.stream_groups.open("orders", b"redis").create(0, None)
+    for name in ("workers", "redis"):
+        with denied():
+            intern.subscriptions.seek("orders", name, True, -1, "end", None)
 
 
 @secured

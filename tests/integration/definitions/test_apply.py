@@ -324,7 +324,10 @@ queues: {
   jobs: {max_deliveries: "5", dead_letter: '404', message_ttl_ms: "60000", single_active_consumer: "true"},
   '404': {amqp: {x-max-length: "10", x-note: '7', durable: "true"}}
 },
-topics: {events: {partitions: "2", subscriptions: {billing: {max_deliveries: "3"}}}},
+topics: {
+  events: {partitions: "2", redis: "false", subscriptions: {billing: {max_deliveries: "3"}}},
+  log: {redis: "true"}
+},
 exchanges: {work: {type: topic, durable: "true", bindings: [{queue: jobs, routing_key: '007'}]}},
 policies: {short: {pattern: ^x, priority: "2", definition: {max-length: "9", dead-letter-routing-key: '1'}}},
 quotas: {connections: "500"}

@@ -54,6 +54,25 @@ def test_a_kafka_group_refuses_another_user(broker, protocol):
     assert partition.error.code() == KafkaError.GROUP_AUTHORIZATION_FAILED
 
 
+def test_a_subscription_on_another_topic_does_not_lock_a_kafka_committer_out(broker):
+    with broker.native(**ADMIN) as admin:
+        admin.topic("public").publish("first")
+        admin.grant("intern", read="public")
+    with (
+        broker.native(user="intern", password=PASSWORD) as intern,
+        intern.topic("public").subscribe("twin") as reader,
+    ):
+        assert next(reader).text == "first"
+    with closing(Consumer(kafka_options(broker, "billing") | {"group.id": "twin"})) as consumer:
+        consumer.commit(offsets=[TopicPartition("orders", 0, 1)], asynchronous=False)
+        assert consumer.committed([TopicPartition("orders", 0)], 60)[0].offset == 1
+    with (
+        closing(Consumer(kafka_options(broker, "intern") | {"group.id": "twin"})) as consumer,
+        pytest.raises(KafkaException, match="GROUP_AUTHORIZATION_FAILED"),
+    ):
+        consumer.commit(offsets=[TopicPartition("orders", 0, 9)], asynchronous=False)
+
+
 def test_a_share_group_refuses_another_user(broker):
     def join(user):
         with broker.raw() as raw:

@@ -242,6 +242,27 @@ def test_queue_without_priorities_refuses_one(client, name):
         client.queue(name, max_priority=0).publish("", priority=1)
 
 
+def test_amqp_consumer_can_publish_a_deduplicated_message_again(broker, client, name):
+    client.queue(name)
+    with pika.BlockingConnection(pika.URLParameters(f"amqp://{broker.ready['amqp']}")) as connection:
+        channel = connection.channel()
+        channel.confirm_delivery()
+        channel.basic_publish("", name, b"job", pika.BasicProperties(headers={"plait.dedup": "7", "retries": 0}))
+        _, properties, body = channel.basic_get(name, auto_ack=True)
+        assert properties.headers == {"retries": 0}
+        channel.basic_publish("", name, body, properties)
+        assert channel.basic_get(name, auto_ack=True)[2] == b"job"
+
+
+def test_sdk_lag_leaves_out_duplicates(client, name):
+    topic = client.topic(name)
+    topic.publish_many([plait.Message(text, dedup_id=text) for text in "abbbb"])
+    with topic.subscribe("billing") as subscription:
+        assert subscription.lag() == {0: 2}
+        assert [next(subscription).text for _ in "ab"] == ["a", "b"]
+        assert subscription.lag() == {0: 0}
+
+
 def test_redis_stream_has_no_duplicates(broker, client, name):
     topic = client.topic(name)
     with redis.Redis.from_url(f"redis://{broker.ready['redis']}") as stream:

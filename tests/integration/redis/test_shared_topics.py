@@ -203,7 +203,6 @@ def shared_subscription(broker, topic, stack):
 
 def sdk_subscription(broker, topic, stack):
     subscription = stack.enter_context(topic.subscribe(topic.name, from_="beginning", auto_commit_s=None))
-    subscription.commit()  # the broker learns of a subscription with its first commit
     next(subscription)
     return subscription.commit
 

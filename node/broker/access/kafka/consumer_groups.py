@@ -36,10 +36,10 @@ class SessionKafkaGroups(GuardedService):
 
     def authorize(self, group: str, operation: str) -> None:
         """Raise PermissionDenied for the group, which Kafka reports before the errors of topics."""
-        if "describe" in operation:  # "describe" or "describe_configs"
+        if operation == "describe":
             self._guard.viewed_group_key(group, operation)
         else:
-            self._guard.used_group_key(group, operation)
+            self._guard.committing_group_key(group)
 
     def require_topic(self, topic_id: int, views: bool = False) -> str:
         """Return the key of a topic that the user may read. With `views`, view permission is enough.
@@ -57,7 +57,7 @@ class SessionKafkaGroups(GuardedService):
         self, group: str, member: str, generation: int, instance_id: str | None, offsets: list[GroupOffset]
     ) -> Promise[None]:
         topics = [self.require_topic(topic_id) for topic_id in {offset.topic_id for offset in offsets}]
-        key = self._key(group)
+        key = self._guard.committing_group_key(group) if topics else self._key(group)
         for topic in topics:
             self._guard.moved_group_key(group, topic)
         return self._broker.kafka_groups.commit(key, member, generation, instance_id, offsets)

@@ -44,7 +44,7 @@ class SessionProducers(GuardedService):
 
     async def add_group(self, transaction: TransactionKey, group: str) -> None:
         transaction = await self._checked_transaction(transaction)
-        await self._broker.producers.add_group(transaction, self._guard.used_group_key(group), self._tickets)
+        await self._broker.producers.add_group(transaction, self._guard.committing_group_key(group), self._tickets)
 
     def join_partition(
         self, transaction: TransactionKey, name: str, number: int, is_added: bool = False
@@ -69,7 +69,7 @@ class SessionProducers(GuardedService):
                 guard.refuse(f"read permission on the topic with id {topic_id}")
             guard.require("read", topic.name)
             guard.moved_group_key(committer.group, topic.name)
-        committer = replace(committer, group=guard.group_key(committer.group))
+        committer = replace(committer, group=guard.committing_group_key(committer.group))
         if joins and offsets:
             await self._broker.producers.join_and_commit(transaction, committer, offsets, owner, self._tickets)
         else:

@@ -33,7 +33,6 @@ from node.rpc.redis.streams import (
     SetStreamIdRpc,
     TrimStreamRpc,
 )
-from node.state.commands.redis.stream_groups import Operation
 from node.state.commands.redis.stream_references import STEP_ENTRIES
 from node.state.commands.redis.stream_references import Outcome as Outcome
 from node.state.commands.redis.stream_references import References as References
@@ -126,8 +125,6 @@ class SessionStreamGroups(_StreamService):
             stream_key = guard.changed_stream_key("read", name)
             if not isinstance(request, GroupCommandRpc):  # XREADGROUP
                 guard.consumed_group_key(group_name, stream_key)
-            elif request.operation == Operation.CREATE:
-                guard.created_group_key(group_name, stream_key)
             else:
                 guard.moved_group_key(group_name, stream_key)
             return stream_key

@@ -207,6 +207,15 @@ class Locate(Request):
     at: Annotated[str | int, locate_target]
 
 
+@request(245, "LAG", read_only=True)
+class Lag(Request):
+    """Count the records that a reader has yet to get from `offset` on."""
+
+    name: str
+    partition: Annotated[int, U31]
+    offset: Annotated[int, U63]
+
+
 @request(24, "COMMIT", last_optional=True)
 class Commit(Request):
     """Commit a stream subscription's offsets, as (partition, next offset to read) pairs."""
