@@ -31,6 +31,7 @@ class FollowerStatus:
     """Whether committed entries from before the last heartbeat have yet to be sent to the follower. A leadership
     transfer to it would stop publishes until it has them.
     """
+    is_up: bool = True
 
 
 def followers(core: RaftCore, now_ns: int) -> list[FollowerStatus]:
@@ -47,6 +48,7 @@ def followers(core: RaftCore, now_ns: int) -> list[FollowerStatus]:
             index=progress.match,
             # `heartbeat_index` is where the leader's log ended at the last heartbeat.
             has_backlog=progress.next <= min(core.commit, core.heartbeat_index),
+            is_up=progress.node not in core.down,
         )
         for _, progress in sorted(core.progress.items())
     ]

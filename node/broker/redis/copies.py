@@ -42,6 +42,11 @@ class UsedGroups:
         else:
             self.has_overflowed = True
 
+    def lowest(self) -> tuple[int, SyncedReplicas]:
+        """Return the counted group with the fewest synced followers, and its count."""
+        counted = [(group, count) for group, count in self.counts.items() if count is not None]
+        return min(counted, key=lambda each: each[1].synced_followers)
+
     def forget_complete(self) -> None:
         """Of the groups whose replicas all have the writes, keep only the smallest, which limits the count."""
         complete = {
@@ -77,6 +82,9 @@ class CopyCounter(BrokerService):
         async for group, count in paced(self._clock, list(used.counts.items())):
             if count is None or not _copies(count).satisfy(wanted):
                 calls[group] = self._rpc.call(group, CountSyncedRpc(count.index if count else 0))
+        if not calls:  # a node may have gone down or returned since the last count
+            group, count = used.lowest()
+            calls[group] = self._rpc.call(group, CountSyncedRpc(count.index))
         for group, call in calls.items():
             try:
                 used.counts[group] = await call.wait()

@@ -18,7 +18,10 @@ class SyncedReplicas(Struct, frozen=True, array_like=True):
 
 @rpc(422, since=LEVEL_10, read_only=True)
 class CountSyncedRpc(Rpc[SyncedReplicas]):
-    """Count the replicas that have synced a Raft group's log up to `index`, or for 0, all that is committed."""
+    """Count the replicas that have synced a Raft group's log up to `index`, or for 0, all that is committed.
+
+    A follower whose node is down does not count, as in Redis.
+    """
 
     index: int
 
@@ -29,7 +32,7 @@ class CountSyncedRpc(Rpc[SyncedReplicas]):
                 raise no_replica_error()
             index = self.index or applied_index
             followers = raft.followers()
-            synced = sum(follower.index >= index for follower in followers)
+            synced = sum(follower.is_up and follower.index >= index for follower in followers)
             return SyncedReplicas(index, raft.synced_index >= index, synced, len(followers))
 
         replicas.read_index(group).map(count).then(promise.complete_from)

@@ -43,6 +43,22 @@ def test_only_replicas_that_have_the_writes_count(cluster):
         assert client.wait(2, 0) == 2
 
 
+def test_a_replica_that_is_down_does_not_count(cluster):
+    """The counts are those of Redis 8.8 with two replicas, of which one is killed and restarted."""
+    node = cluster.catalogue_leader()
+    with node.client() as earlier, node.client() as unused:
+        earlier.xadd("orders", {"a": 1})
+        assert earlier.wait(2, 0) == unused.wait(2, 0) == 2
+        down = next(each for each in cluster.nodes if each not in (node, cluster.leader("orders")))
+        down.kill()
+        wait_until(lambda: earlier.wait(2, 20) == unused.wait(2, 20) == 1)
+        assert earlier.waitaof(1, 2, 20) == unused.waitaof(1, 2, 20) == [1, 1]
+        with node.client() as later:
+            assert later.wait(2, 20) == later.wait(0, 0) == 1
+        down.start()
+        wait_until(lambda: earlier.wait(1, 0) == unused.wait(1, 0) == 2)
+
+
 def test_a_connection_remembers_that_it_has_used_too_many_streams():
     used = UsedGroups()
     for group in range(GROUPS_REMEMBERED + 1):
