@@ -26,6 +26,12 @@ SUBJECT = re.compile(r"[^\x00-\x1f\x7f]{1,100}")
 ORDERING_ID = re.compile(r"[!-~]{1,128}")
 ARRAY_TYPE = "String.Array"
 NO_SIGNATURE = b64encode(b"unsigned").decode()
+NO_CERTIFICATE_URL = "https://sns.us-east-1.amazonaws.com/SimpleNotificationService-unsigned.pem"
+"""AWS's .NET SDK parses only a URL of this form, and other parsers require the field. No such file exists.
+
+The region is fixed, because a client may name one that the SDK's pattern rejects.
+"""
+SIGNATURE_VERSIONS = ("1", "2")
 
 
 class Content(Params, kw_only=True):
@@ -83,11 +89,13 @@ class Notification:
         return document
 
     def envelope(self, topic_arn: str, subscription_arn: str, endpoint: str, signature_version: str) -> bytes:
+        if signature_version not in SIGNATURE_VERSIONS:  # earlier releases stored any value
+            signature_version = "1"
         # Parsers of AWS's envelope require these fields, except from a FIFO topic. The signature never verifies.
         signature = {
             "SignatureVersion": signature_version,
             "Signature": NO_SIGNATURE,
-            "SigningCertURL": f"{endpoint}/SimpleNotificationService-unsigned.pem",
+            "SigningCertURL": NO_CERTIFICATE_URL,
         }
         quoted_arn = quote(subscription_arn, safe=":")
         is_fifo = self.dedup_id is not None

@@ -14,6 +14,7 @@ from gateways.sqs.queue import FIFO_SUFFIX
 from gateways.sqs.queue_attributes import NO_DENY, NO_ENCRYPTION, has_deny
 from gateways.sqs.queue_policy import allow_statement, split_statements
 from gateways.sqs.request import Handlers, Params, Request, Result
+from gateways.sqs.sns.notification import SIGNATURE_VERSIONS
 from gateways.sqs.sns.resources import (
     SCOPE_CHANGED,
     THROUGHPUT_SCOPE,
@@ -35,7 +36,7 @@ from plait.wire.errors import LimitReached, NotFound
 NAME = re.compile(r"[\w-]{1,256}|[\w-]{1,251}\.fifo", re.ASCII)
 MESSAGE_SIZES = range(1_024, (1 << 20) + 1)
 STORED_ONLY = re.compile(
-    "DisplayName|SignatureVersion|TracingConfig|(HTTP|SQS|Lambda|Firehose|Application)"
+    "DisplayName|TracingConfig|(HTTP|SQS|Lambda|Firehose|Application)"
     "(SuccessFeedbackRoleArn|SuccessFeedbackSampleRate|FailureFeedbackRoleArn)"
 )
 """Attributes that have no effect. Tools such as Terraform set them and expect to read them back."""
@@ -194,6 +195,8 @@ def checked_attribute(topic: str, name: str, value: str) -> str | None:
         return boolean(name, value)
     if name == THROUGHPUT_SCOPE:
         return one_of(name, value, "Topic", "MessageGroup")
+    if name == "SignatureVersion":
+        return one_of(name, value, *SIGNATURE_VERSIONS) if value else None
     if name == "MaximumMessageSize":
         if not (re.fullmatch("[0-9]{1,7}", value) and int(value) in MESSAGE_SIZES):
             raise invalid(f"{name} is {value:.20}, not {MESSAGE_SIZES[0]} to {MESSAGE_SIZES[-1]}")

@@ -6,6 +6,7 @@ from urllib.request import ProxyHandler, build_opener
 
 import pytest
 from botocore.config import Config
+from botocore.exceptions import ClientError
 
 from tests.integration.auth.logins import ADMIN, password_flags
 from tests.integration.sqs.auth_helpers import client_of, new_user
@@ -22,7 +23,7 @@ def text(value):
     return {"DataType": "String", "StringValue": value}
 
 
-def test_envelope_and_raw_delivery(broker, sns, sqs, name):
+def test_envelope_and_raw_delivery(sns, sqs, name):
     send_trace_header(sns, "Root=1")
     topic = sns.create_topic(Name=name)["TopicArn"]
     wrapped, _ = subscribed(sns, sqs, topic, name)
@@ -46,7 +47,7 @@ def test_envelope_and_raw_delivery(broker, sns, sqs, name):
         "Subject": "Hi",
         "SignatureVersion": "1",
         "Signature": "dW5zaWduZWQ=",
-        "SigningCertURL": f"{broker.endpoint}/SimpleNotificationService-unsigned.pem",
+        "SigningCertURL": "https://sns.us-east-1.amazonaws.com/SimpleNotificationService-unsigned.pem",
         "Message": "<hé>\r\n",
         "MessageAttributes": {"a": {"Type": "String", "Value": "é"}, "b": {"Type": "Binary", "Value": "AA=="}},
     }
@@ -55,6 +56,15 @@ def test_envelope_and_raw_delivery(broker, sns, sqs, name):
 
     sns.publish(TopicArn=topic, MessageStructure="json", Message='{"default": "d", "sqs": "s"}')
     assert (bodies(sqs, raw), bodies(sqs, wrapped)) == (["s"], [])
+
+
+def test_an_envelope_has_only_a_signature_version_that_parsers_accept(sns, sqs, name):
+    topic = sns.create_topic(Name=name, Attributes={"SignatureVersion": "2"})["TopicArn"]
+    url, _ = subscribed(sns, sqs, topic, name)
+    with pytest.raises(ClientError, match="Please use either 1 or 2"):
+        sns.set_topic_attributes(TopicArn=topic, AttributeName="SignatureVersion", AttributeValue="3")
+    sns.publish(TopicArn=topic, Message="paid")
+    assert [json.loads(body)["SignatureVersion"] for body in bodies(sqs, url)] == ["2"]
 
 
 def test_filter_policies_and_batches(sns, sqs, name):
