@@ -11,8 +11,8 @@ from functools import cached_property
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Any
 
+from plait.archive.backends.bucket_options import CA_VARIABLE, client_options
 from plait.archive.backends.interface import ConditionRejected
-from plait.archive.location import s3_endpoints
 
 if TYPE_CHECKING:
     from obstore.store import ObjectStore
@@ -28,6 +28,15 @@ Google has no bulk deletion, so for it obstore sends ten single requests at once
 ARCHIVAL_CODES = ("InvalidObjectState", "BlobArchived", "BlobBeingRehydrated")
 BAD_HEADER_CODES = ("InvalidArgument", "InvalidRequest")
 NO_BUCKET_CODES = ("NoSuchBucket", "ContainerNotFound")
+CERTIFICATE_ADVICE = {
+    "UnknownIssuer": f"name its CA's certificate in SSL_CERT_FILE or, for S3, in {CA_VARIABLE}",
+    "NotValidForName": "use a host name that the certificate lists",
+    "Expired": "renew it, or correct this host's clock",
+    "NotValidYet": "check this host's clock",
+}
+"""By the name that obstore's TLS library has for the reason."""
+INSTANCE_ROLE_PATH = "/latest/api/token"
+"""What obstore requests from EC2's metadata service if no variable gives it credentials for S3."""
 
 
 class RequestFailed(Exception):
@@ -151,9 +160,7 @@ def _open(url: str, **settings: Any) -> ObjectStore:
     from obstore.store import from_url
 
     timeout = timedelta(seconds=REQUEST_S)
-    options: Any = {"timeout": timeout}
-    if any(endpoint.startswith("http://") for endpoint in s3_endpoints().values()):
-        options["allow_http"] = True
+    options: Any = client_options(url.partition(":")[0], timeout)
     retries: Any = {"max_retries": RETRIES, "retry_timeout": timeout}
     client: ObjectStore = from_url(url, client_options=options, retry_config=retries, **settings)
     return client
@@ -183,10 +190,14 @@ def _plain_errors() -> Iterator[None]:
 
 def _parse(error: Exception) -> RequestFailed:
     """Extract the HTTP status and the store's error from obstore's message, the only place that has them."""
-    text = str(error).partition("Debug source:")[0]
-    no_response = re.search(r" (?P<endpoint>https?://[^/ ]+)/.* - HTTP error: (?P<reason>.*)", text)
+    text, _, source = str(error).partition("Debug source:")
+    no_response = re.search(r" (?P<endpoint>https?://[^/ ]+)(?P<path>/\S*).* - HTTP error: (?P<reason>.*)", text)
     if no_response:
-        return RequestFailed(f"no answer from {no_response['endpoint']} ({no_response['reason']})")
+        cause = _why_no_response(no_response["endpoint"], no_response["reason"], source)
+        if no_response["path"] == INSTANCE_ROLE_PATH:
+            advice = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, since AWS_PROFILE and ~/.aws are not read"
+            cause = f"found no credentials; {advice}; for an instance role, there was {cause}"
+        return RequestFailed(cause)
 
     status_line = re.search(r"status code: (\d{3})", text)
     status = int(status_line[1]) if status_line else None
@@ -199,3 +210,20 @@ def _parse(error: Exception) -> RequestFailed:
         advice = "move it back to a class with immediate reads, and remove the lifecycle rule that moved it"
         return RequestFailed(f"the object is in an archival storage class ({code}); {advice}", status, code)
     return RequestFailed(f"{html.unescape(body['message'])} ({code})", status, code)
+
+
+def _why_no_response(endpoint: str, reason: str, source: str) -> str:
+    """Find the cause in `source`, obstore's dump of nested errors. Its `reason` is the same for most causes."""
+    certificate = re.search(r"InvalidCertificate\(\s*(?:Other\(\s*OtherError\(\s*)?(\w+)", source)
+    if certificate:
+        problem = certificate[1].removesuffix("Context")
+        advice = CERTIFICATE_ADVICE.get(problem, "give the store a valid server certificate, signed by a CA")
+        return f"the certificate of {endpoint} was rejected ({problem}); {advice}"
+    tls = re.search(r"(?:InvalidMessage|AlertReceived|PeerIncompatible)\(\s*(\w+)", source)
+    if tls:
+        return f"the TLS handshake with {endpoint} failed ({tls[1]}); check that this port serves HTTPS"
+    if "BadScheme" in source:
+        advice = "use https://, or set AWS_ALLOW_HTTP, AZURE_ALLOW_HTTP or GOOGLE_ALLOW_HTTP to true"
+        return f"{endpoint} is not encrypted; {advice}"
+    system = re.search(r'(?:message|error): "([^"]+)"', source)  # such as a refused connection or an unknown host
+    return f"no answer from {endpoint} ({system[1] if system else reason})"

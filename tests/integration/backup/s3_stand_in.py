@@ -1,6 +1,7 @@
 """An S3 server on loopback with the refusals of stores that MinIO cannot imitate."""
 
 import re
+import ssl
 import threading
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -10,8 +11,14 @@ CHECKSUM = "x-amz-checksum-sha256"
 
 
 class StandIn(ThreadingHTTPServer):
-    def __init__(self):
+    def __init__(self, certificate=None):
+        """With a `certificate` from trustme, it serves HTTPS."""
         super().__init__(("127.0.0.1", 0), _Handler)
+        if certificate:
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+            certificate.configure_cert(context)
+            self.socket = context.wrap_socket(self.socket, server_side=True)
+        scheme = "https" if certificate else "http"
         self.objects = {}
         self.requests = []
         self.ignores_conditions = False
@@ -21,7 +28,7 @@ class StandIn(ThreadingHTTPServer):
         self.refusal = lambda method, headers: None
         """Returns (status, code) to refuse a request."""
         self.variables = {
-            "AWS_ENDPOINT_URL": f"http://127.0.0.1:{self.server_port}",
+            "AWS_ENDPOINT_URL": f"{scheme}://127.0.0.1:{self.server_port}",
             "AWS_ACCESS_KEY_ID": "dummy",
             "AWS_SECRET_ACCESS_KEY": "dummy",
             "AWS_EC2_METADATA_DISABLED": "true",
@@ -29,8 +36,8 @@ class StandIn(ThreadingHTTPServer):
 
 
 @contextmanager
-def running_stand_in():
-    with StandIn() as server:
+def running_stand_in(certificate=None):
+    with StandIn(certificate) as server:
         threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
         try:
             yield server
