@@ -5,22 +5,16 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
-import tomllib
 import venv
 
 import pytest
-from packaging.requirements import Requirement
 
+from tests.compat.lowest import PROJECT, lower_bounds
 from tests.compat.processes import ROOT, Broker, Version
 
 
 def minimum_versions() -> list[str]:
-    pins = []
-    for each in map(Requirement, tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]):
-        bounds = [specifier.version for specifier in each.specifier if specifier.operator == ">="]
-        assert len(bounds) == 1, f"{each} needs one lower bound"
-        pins.append(f"{each.name}=={bounds[0]}")
-    return pins
+    return [f"{name}=={version}" for name, version in lower_bounds(PROJECT["dependencies"]).items()]
 
 
 @pytest.mark.verify

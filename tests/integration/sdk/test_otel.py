@@ -9,7 +9,6 @@ import anyio
 import confluent_kafka
 import pytest
 from opentelemetry import baggage, context
-from opentelemetry.instrumentation.confluent_kafka import ConfluentKafkaInstrumentor
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
@@ -55,6 +54,9 @@ def client(plait_broker):
 
 
 def test_one_trace_from_a_kafka_producer_through_a_worker(plait_broker, traces):
+    # It needs a recent OpenTelemetry, so `scripts/verify lowest` runs only the other tests.
+    from opentelemetry.instrumentation.confluent_kafka import ConfluentKafkaInstrumentor
+
     app = plait.Worker()
 
     @app.subscription("orders", "billing")
