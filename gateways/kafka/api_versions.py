@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from typing import NamedTuple
 
 from cluster.model.features import LEVEL_8
 from gateways.kafka.errors import Code
@@ -10,16 +11,27 @@ from gateways.kafka.schemas.api_versions import API_VERSIONS
 from gateways.kafka.session import Handlers, Request, Response
 
 PRODUCE_KEY = 0
-FEATURES = {
-    "group.version": (68, 0, 1),  # ConsumerGroupHeartbeat v0
-    "metadata.version": (3, 12, 30),  # Metadata v12. Consoles take this level for the version, 4.3.
-    "share.version": (76, 1, 1),  # ShareGroupHeartbeat v1
-    "transaction.version": (26, 5, 2),  # EndTxn v5
-}
-"""Maps each of Kafka's features to (API key, API version, feature level).
+LEVEL_0_SINCE = 4
+"""Older clients fail on a minimum level of 0, so Kafka lists such features only from this version on."""
 
-The feature is advertised with that level if the gateway serves that version of the API.
-"""
+
+class Feature(NamedTuple):
+    """One of Kafka's features. It is advertised if the gateway serves `api_version` of the API `api_key`."""
+
+    api_key: int
+    api_version: int
+    level: int
+    min_level: int = 0
+    """The lowest level that Kafka 4.3 supports. Its tools have no name for a lower one."""
+
+
+FEATURES = {
+    "group.version": Feature(68, 0, level=1),  # ConsumerGroupHeartbeat
+    # Metadata. The levels are 4.3-IV0, which consoles take for the version, and 3.3-IV3.
+    "metadata.version": Feature(3, 12, level=30, min_level=7),
+    "share.version": Feature(76, 1, level=1),  # ShareGroupHeartbeat
+    "transaction.version": Feature(26, 5, level=2),  # EndTxn
+}
 _SOFTWARE = re.compile(r"[a-zA-Z0-9]([a-zA-Z0-9.-]*[a-zA-Z0-9])?")
 
 
@@ -31,10 +43,10 @@ def api_versions(request: Request) -> Response:
         for text in (body.client_software_name, body.client_software_version):
             if not _SOFTWARE.fullmatch(text):
                 return {"error_code": Code.INVALID_REQUEST}
-    levels = {
-        name: level
-        for name, (key, version, level) in FEATURES.items()
-        if key in apis and version in apis[key].versions
+    features = {
+        name: feature
+        for name, feature in FEATURES.items()
+        if feature.api_key in apis and feature.api_version in apis[feature.api_key].versions
     }
     # Transaction protocol 2 (KIP-890) is finalized once every node supports it.
     has_protocol_2 = request.session.node.access.catalogue.features >= LEVEL_8
@@ -50,12 +62,14 @@ def api_versions(request: Request) -> Response:
             for key, api in apis.items()
         ],
         "supported_features": [
-            {"name": name, "min_version": 1, "max_version": level} for name, level in levels.items()
+            {"name": name, "min_version": feature.min_level, "max_version": feature.level}
+            for name, feature in features.items()
+            if feature.min_level > 0 or request.version >= LEVEL_0_SINCE
         ],
         "finalized_features_epoch": 1 if has_protocol_2 else 0,  # clients keep the highest epoch's features
         "finalized_features": [
-            {"name": name, "min_version_level": level, "max_version_level": level}
-            for name, level in levels.items()
+            {"name": name, "min_version_level": feature.level, "max_version_level": feature.level}
+            for name, feature in features.items()
             if has_protocol_2 or name != "transaction.version"
         ],
     }

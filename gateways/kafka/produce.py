@@ -17,6 +17,7 @@ from gateways.kafka.topics import Topics
 from gateways.kafka.transactions import ABORTABLE_SINCE, PROTOCOL_2_SINCE
 from node.broker import FlowControl, Published, TransactionKey
 from plait.wire.batch import BatchHeader, checksum, read_header
+from plait.wire.batch.checks import NO_KEY
 from plait.wire.errors import BatchInvalid, NotFound, NotLeader, Overloaded, PlaitError, TransactionAborted
 from replication.runtime.promise import Promise, rejected
 
@@ -24,9 +25,13 @@ _logger = structlog.get_logger("plait.gateways.kafka")
 
 BATCHES_MAX = 10_000
 """Maximum batches in one request, which bounds the time that it blocks the event loop."""
+RECORD_ERRORS_MAX = 10_000
+"""Maximum invalid records that one response lists. Each of a batch's is listed, or none."""
 TOPIC_IDS_SINCE = 13
 _RETRIED = (Code.NOT_ENOUGH_REPLICAS, Code.NOT_LEADER_OR_FOLLOWER, Code.REQUEST_TIMED_OUT)
 """The errors after which clients send the batch again."""
+_NO_KEY = f"the record {NO_KEY}; give every record a key"
+_INVALID_TIMESTAMP = "the record's timestamp is out of range; correct it, or change message.timestamp.*.max.ms"
 
 
 class _Producer:
@@ -66,6 +71,7 @@ class _Produce:
         """The batches without a result, plus one until all batches are submitted."""
         self._throttle_ms = 0
         self._last_error_message = ""
+        self._record_errors_left = RECORD_ERRORS_MAX
         self._adds_partitions = request.body.transactional_id and request.version >= PROTOCOL_2_SINCE[PRODUCE.key]
         """Whether the request itself adds its partitions to the transaction, as in KIP-890."""
 
@@ -202,6 +208,8 @@ class _Produce:
         else:
             result["error_code"] = self._code(promise.error, batch)
             result["error_message"] = self._last_error_message = self._request.message(promise.error)
+            if isinstance(promise.error, BatchInvalid):
+                result["record_errors"] = self._record_errors(promise.error)
             if result["error_code"] in _RETRIED:
                 is_idempotent = read_header(batch).producer_id >= 0
                 if not is_idempotent:
@@ -213,6 +221,18 @@ class _Produce:
                     # cannot overtake those still in flight here.
                     add_hint(self._request, self._response_body, key, result["index"], result)
         self._count_down()
+
+    def _record_errors(self, error: BatchInvalid) -> list[Response]:
+        """List the records that made a batch fail (KIP-467), so that the client can send the others again."""
+        without_key = error.without_key or []
+        with_invalid_timestamp = error.with_invalid_timestamp or []
+        count = len(without_key) + len(with_invalid_timestamp)
+        if count > self._record_errors_left:
+            return []  # the client would take the records that a partial list omits for valid ones
+        self._record_errors_left -= count
+        messages = dict.fromkeys(without_key, _NO_KEY) | dict.fromkeys(with_invalid_timestamp, _INVALID_TIMESTAMP)
+        # librdkafka needs them in order.
+        return [{"batch_index": index, "batch_index_error_message": messages[index]} for index in sorted(messages)]
 
     def _code(self, error: Exception, batch: memoryview | bytes) -> Code:
         if isinstance(error, Overloaded):

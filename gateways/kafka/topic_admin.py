@@ -2,15 +2,18 @@
 
 DeleteTopics never deletes a queue, and deletes by id, so that a retry spares a new topic of the same name. A host
 counts once for replication, however many shards it runs.
+
+A replica assignment must name every host. It takes effect as a reassignment, right after the partition is created.
 """
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Sequence
+from collections.abc import Hashable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
-from gateways.kafka.admin_requests import AdminRequest
+from cluster.model.features import LEVEL_7
+from gateways.kafka.admin_requests import AdminRequest, concurrently
 from gateways.kafka.broker_configs import CLUSTER_SOURCE, topic_defaults
 from gateways.kafka.configs import DEFAULT_SOURCE, TOPIC_SOURCE, values_of
 from gateways.kafka.errors import Code, KafkaError
@@ -20,7 +23,8 @@ from gateways.kafka.session import Handlers, Request, Response
 from gateways.kafka.topic_configs import CONFIGS, INTERNAL_CONFIG, TopicConfigs, new_topic_settings
 from gateways.kafka.topics import Topics, check_new_name, check_not_internal, read_only_error
 from node.broker import PARTITIONS_MAX, REPLICAS_MAX
-from plait.wire.errors import AlreadyExists, NotFound
+from node.broker.auth.rights import Right
+from plait.wire.errors import AlreadyExists, NotFound, PlaitError
 from plait.wire.plural import plural
 
 DEFAULT = -1
@@ -69,6 +73,8 @@ async def create_topics(request: Request) -> Response:
             except AlreadyExists:
                 raise exists from None
             result["topic_id"] = topics.uuid(topics.find(name, "create"))
+            nodes_by_partition = {each.partition_index: each.broker_ids for each in topic.assignments}
+            await _place(request, name, nodes_by_partition, "create")
         return result
 
     return {"topics": await admin.each(body.topics, _identify, create)}
@@ -116,7 +122,7 @@ def _check_partitions(count: int, low: int) -> None:
 
 
 def _check_assignments(request: Request, assignments: Sequence[Any], replicas: int) -> None:
-    """Accept only the assignment that Plait's own placement is sure to produce: a replica on every host."""
+    """Accept only the hosts that Plait's own placement is sure to choose: a replica on every one."""
     host_of = request.broker.topology.active_nodes()
     all_hosts = sorted(set(host_of.values()))
 
@@ -128,6 +134,30 @@ def _check_assignments(request: Request, assignments: Sequence[Any], replicas: i
             Code.INVALID_REPLICA_ASSIGNMENT,
             f"Plait places replicas itself; omit the assignment, or list all of the nodes {all_hosts}",
         )
+    if request.session.node.access.catalogue.features < LEVEL_7:
+        raise KafkaError(
+            Code.INVALID_REPLICA_ASSIGNMENT, "an assignment needs feature level 7; omit it, or upgrade all nodes"
+        )
+
+
+async def _place(request: Request, name: str, nodes_by_partition: Mapping[int, list[int]], right: Right) -> None:
+    """Give new partitions the nodes that the request assigns to them, in that order."""
+    if not nodes_by_partition:
+        return
+    topic = request.session.state(Topics).find(name, right)
+    admin = AdminRequest(request)  # the partitions exist by now, so a short timeout must not leave them unplaced
+
+    async def place(partition: int) -> PlaitError | None:
+        nodes = nodes_by_partition[partition]
+        try:
+            await admin.call(lambda: request.broker.topology.place_new(topic, partition, nodes, right))
+        except PlaitError as error:
+            return error
+        return None
+
+    for error in await concurrently(request, nodes_by_partition, place):
+        if error is not None:
+            raise error
 
 
 async def delete_topics(request: Request) -> Response:
@@ -177,6 +207,8 @@ async def create_partitions(request: Request) -> Response:
             _check_assignments(request, item.assignments, len(broker.topology.replicas(topic, 0)))
         if not body.validate_only:
             await admin.call(lambda: broker.admin.resize(topic.name, item.count, 0))  # 0 keeps the replicas
+            assigned = enumerate(item.assignments or (), start=topic.partitions)
+            await _place(request, item.name, {number: each.broker_ids for number, each in assigned}, "alter")
 
     return {"results": await admin.each(body.topics, _identify, grow)}
 

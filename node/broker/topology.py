@@ -15,6 +15,7 @@ from cluster.catalogue.machine import METADATA_GROUP
 from cluster.catalogue.replica_plans import ReplicaPlans
 from cluster.model.features import LEVEL_9
 from cluster.model.move_commands import RequestMove
+from cluster.placement.assignment import Assignment, Placement
 from cluster.placement.leader_lookup import Leader
 from cluster.placement.leaders import choose_leader
 from node.broker.service import BrokerContext, BrokerService, spawned
@@ -91,15 +92,30 @@ class Topology(BrokerService):
 
         Fails with BadRequest if the nodes cannot take it, or if there is no move to cancel.
         """
-        assignment = self._catalogue.assignment(group)
-        if assignment is None:
-            raise NotFound("the topic was deleted; nothing was changed")
+        assignment = self._assignment(group)
         placements = list(assignment.placements)
         if nodes is not None:
             placements = ReplicaPlans(self._catalogue, self._peers.is_up).requested_placement(assignment, nodes)
+        await self._move(group, assignment, placements, replicas=len(nodes or ()))
+
+    @spawned("place")
+    async def place_new(self, group: int, nodes: Sequence[int]) -> None:
+        """Put a new partition on `nodes`, with the preferred leader first.
+
+        They must be on the hosts that have its replicas already, so unlike `request_move` this accepts dead nodes.
+        """
+        placements = [Placement(node, votes=True) for node in nodes]
+        await self._move(group, self._assignment(group), placements, replicas=len(nodes))
+
+    def _assignment(self, group: int) -> Assignment:
+        assignment = self._catalogue.assignment(group)
+        if assignment is None:
+            raise NotFound("the topic was deleted; nothing was changed")
+        return assignment
+
+    async def _move(self, group: int, assignment: Assignment, placements: list[Placement], replicas: int) -> None:
+        """With `replicas` 0, this cancels the move. The epoch makes it fail if the assignment has changed."""
         encoded_placements = [[node, int(is_voter)] for node, is_voter in placements]
-        # Without `nodes`, `replicas` is 0, which cancels the move. The epoch makes the command fail if the
-        # assignment has changed.
         await self._metadata.submit(
             RequestMove(
                 group,
@@ -107,7 +123,7 @@ class Topology(BrokerService):
                 encoded_placements,
                 renew=[],
                 log_time_ms=self._clock.wall_ms(),
-                replicas=len(nodes or ()),
+                replicas=replicas,
             )
         )
 

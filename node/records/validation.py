@@ -53,6 +53,8 @@ INLINE_HEADERS_MAX = 5_000
 """Maximum headers in a batch validated on the event loop."""
 INLINE_LZ4_BYTES = 1 << 20
 """Maximum decompressed size of an lz4 batch validated on the event loop. Up to it, a thread costs more."""
+LISTED_RECORDS_MAX = 10_000
+"""Maximum invalid records that an error lists. This is the size of librdkafka's largest batch by default."""
 LEVEL_6_DECOMPRESSED_BYTES = 16 << 20
 """Maximum decompressed size of a batch before LEVEL_7, unless the node's `max_batch_bytes` is higher."""
 LEVEL_6_ZSTD_WINDOW_BYTES = 8 << 20
@@ -107,8 +109,8 @@ def check_batch(
     Returns the batch to store: a corrected copy if the header's highest timestamp is wrong, because searches by
     time rely on it. Returns None if the check is too slow for the event loop, and must be repeated in a thread.
     `features` is the cluster's feature level. `needs_keys` does not check the keys: it only skips the timestamps
-    of records without one. `origins` is an ordered set, which gets those that the records claim. Raises
-    BatchInvalid or RecordTooLarge.
+    of records without one, and lists those records in an error about timestamps. `origins` is an ordered set,
+    which gets those that the records claim. Raises BatchInvalid or RecordTooLarge.
     """
     max_bytes = (
         DECODED_BYTES_MAX if features >= LEVEL_7 else _limit_before_level_7(batch, header, limits, features)
@@ -119,6 +121,7 @@ def check_batch(
         max_headers = INLINE_HEADERS_MAX
         max_bytes = INLINE_LZ4_BYTES if header.compression == "lz4" else max_decoded_bytes
     highest_ms = -1
+    violated: range | None = None  # the valid timestamps, once a record is outside them
     first = 0  # the index in the batch of the section's first record
     for body, section in sections(batch, header, max_bytes):
         highest_ms = max(highest_ms, check_records(body, section, limits.max_record_bytes, max_headers, first))
@@ -126,10 +129,13 @@ def check_batch(
         if timestamps is not None and (timestamps.start > 0 or highest_ms not in timestamps):
             if is_on_event_loop and header.count > INLINE_PARSE_RECORDS:
                 return None
-            _check_timestamps(checked_records(body, section), timestamps, first, needs_keys)
+            if _has_invalid_timestamp(checked_records(body, section), timestamps, needs_keys):
+                violated = timestamps
         if origins is not None:
             origins.update(dict.fromkeys(origins_in_batch(body, section.count)))
         first += section.count
+    if violated is not None:
+        raise _timestamp_error(batch_records(batch, header, max_bytes), violated, needs_keys)
     return batch if highest_ms == header.max_timestamp_ms else with_max_timestamp(batch, highest_ms)
 
 
@@ -143,17 +149,37 @@ def _limit_before_level_7(batch: Buffer, header: BatchHeader, limits: BatchLimit
     return max(LEVEL_6_DECOMPRESSED_BYTES, limits.max_batch_bytes if features >= LEVEL_6 else 0)
 
 
-def _check_timestamps(records: Iterable[Record], valid: range, first: int, needs_keys: bool) -> None:
-    for index, record in enumerate(records, first):
+def _has_invalid_timestamp(records: Iterable[Record], valid: range, needs_keys: bool) -> bool:
+    for record in records:
         if needs_keys and record.key is None:
             continue  # the leader refuses it for the missing key, which Kafka reports first
         has_timestamp = record.timestamp_ms >= 0
         if has_timestamp and record.timestamp_ms not in valid:
-            raise BatchInvalid(
-                f"record {index} has the timestamp {record.timestamp_ms}, and the topic accepts {valid.start} to "
-                f"{valid.stop - 1}; nothing was stored: correct it, or change message.timestamp.*.max.ms",
-                timestamp_ms=record.timestamp_ms,
-            )
+            return True
+    return False
+
+
+def _timestamp_error(records: Iterable[Record], valid: range, needs_keys: bool) -> BatchInvalid:
+    """Build the error for a batch in which `_has_invalid_timestamp` has found a record."""
+    without_key: list[int] = []
+    invalid: list[int] = []
+    first_invalid_ms = 0
+    for index, record in enumerate(records):
+        if needs_keys and record.key is None:
+            without_key.append(index)
+        elif _has_invalid_timestamp([record], valid, needs_keys):
+            if not invalid:
+                first_invalid_ms = record.timestamp_ms
+            invalid.append(index)
+    message = (
+        f"record {invalid[0]} has the timestamp {first_invalid_ms}, and the topic accepts {valid.start} to "
+        f"{valid.stop - 1}; nothing was stored: correct it, or change message.timestamp.*.max.ms"
+    )
+    if len(without_key) + len(invalid) > LISTED_RECORDS_MAX:
+        return BatchInvalid(message, timestamp_ms=first_invalid_ms)
+    return BatchInvalid(
+        message, timestamp_ms=first_invalid_ms, without_key=without_key, with_invalid_timestamp=invalid
+    )
 
 
 class _Job(Struct):
@@ -263,8 +289,11 @@ def _fail(promise: Promise[Any], error: Exception) -> None:
 
 def check_keys(batch: Buffer, header: BatchHeader, max_decoded_bytes: int = DECODED_BYTES_MAX) -> None:
     """Check that every record has a key, as compacted topics require. Raises BatchInvalid."""
-    for index, record in enumerate(batch_records(batch, header, max_decoded_bytes)):
-        if record.key is None:
-            raise BatchInvalid(
-                f"record {index} of the batch {NO_KEY}; nothing was stored: give every record a key"
-            )
+    records = batch_records(batch, header, max_decoded_bytes)
+    without_key = [index for index, record in enumerate(records) if record.key is None]
+    if not without_key:
+        return
+    message = f"record {without_key[0]} of the batch {NO_KEY}; nothing was stored: give every record a key"
+    if len(without_key) > LISTED_RECORDS_MAX:
+        raise BatchInvalid(message)
+    raise BatchInvalid(message, without_key=without_key)

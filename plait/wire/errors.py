@@ -209,6 +209,13 @@ class BatchInvalid(PlaitError):
     code = "batch_invalid"
     timestamp_ms: int | None = detail(default=None)
     """The record timestamp that the topic does not allow."""
+    without_key: list[int] | None = detail(default=None)
+    """The indexes in the batch of the records that lack the key that a compacted topic requires."""
+    with_invalid_timestamp: list[int] | None = detail(default=None)
+    """The indexes of the other records whose timestamps the topic does not allow.
+
+    The two lists name every such record. If there are too many, neither is set.
+    """
 
 
 class OffsetOutOfRange(PlaitError):

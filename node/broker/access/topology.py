@@ -320,6 +320,12 @@ class SessionTopology(GuardedService):
                 raise BadRequest(f"{topic.name} is an exclusive queue, which stays on its connection's node")
             return audited.follow(self._broker.topology.request_move(topic.groups[partition], nodes))
 
+    def place_new(self, topic: TopicView, partition: int, nodes: Sequence[int], right: Right) -> Promise[None]:
+        """Order the replicas of a partition that the user has just added with `right`. It stays on its hosts."""
+        key = self._guard.key(right, topic.name)
+        with self._guard.log("place replicas", key, partition=partition, nodes=f"{nodes!r:.100}") as audited:
+            return audited.follow(self._broker.topology.place_new(topic.groups[partition], nodes))
+
     def quorum(self) -> Promise[Quorum]:
         self._require_monitor()
         return self._broker.topology.quorum()

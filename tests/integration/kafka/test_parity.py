@@ -12,12 +12,18 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 from cluster.model.topic_settings import settings_from
 from gateways.kafka.errors import Code
+from gateways.kafka.produce import RECORD_ERRORS_MAX
+from gateways.kafka.schemas.api_versions import API_VERSIONS
 from gateways.kafka.schemas.configs import INCREMENTAL_ALTER_CONFIGS
+from gateways.kafka.schemas.produce import PRODUCE
 from gateways.kafka.schemas.topic_admin import CREATE_TOPICS
+from node.records.validation import LISTED_RECORDS_MAX
+from plait.wire.batch import BatchBuilder
 from tests.integration.amqp.broker import wait_until
 from tests.integration.kafka.admin.topic_admin_helpers import alter, overrides, result, succeeds
 from tests.integration.kafka.fetching.list_offsets_helpers import EARLIEST, delete_records, list_offset
 from tests.integration.kafka.groups.consumer_groups_helpers import settle
+from tests.integration.kafka.producing import produce_helpers
 from tests.integration.kafka.transactions.transactions_helpers import WAIT_S, committed, consumer_of, producer_of
 
 HOUR_MS = 3_600_000
@@ -123,6 +129,48 @@ def test_a_missing_key_is_reported_before_a_bad_timestamp(broker, admin, name):
     create(admin, name, {"cleanup.policy": "compact", "message.timestamp.before.max.ms": str(HOUR_MS)})
     records = [{"key": key, "value": b"", "timestamp": 1} for key in (None, b"k")]
     assert produce(broker, name, records) == [Code.INVALID_RECORD, Code.INVALID_TIMESTAMP]
+
+
+def batch_of(records, compression="none"):
+    builder = BatchBuilder(compression=compression)
+    for key, timestamp_ms in records:
+        builder.append(b"", key, timestamp_ms=timestamp_ms)
+    return builder.build()
+
+
+@pytest.mark.parametrize("compression", ["none", "gzip"])
+@pytest.mark.parametrize("valid_records", [1, 2_000], ids=["inline", "thread"])
+def test_a_refused_batch_lists_its_invalid_records(admin, raw, name, compression, valid_records):
+    create(admin, name, {"cleanup.policy": "compact", "message.timestamp.before.max.ms": str(HOUR_MS)})
+    now_ms = time.time_ns() // 1_000_000
+
+    def refusal(*records):
+        batch = batch_of([*records] + [(b"k", now_ms)] * valid_records, compression)
+        response = produce_helpers.produce(raw, name, batch)
+        assert all(each.batch_index_error_message for each in response.record_errors)
+        return response.error_code, [each.batch_index for each in response.record_errors]
+
+    assert refusal((b"k", now_ms), (None, now_ms), (None, 1)) == (Code.INVALID_RECORD, [1, 2])
+    assert refusal((b"k", now_ms), (b"k", 1), (None, now_ms), (b"k", 2)) == (Code.INVALID_TIMESTAMP, [1, 2, 3])
+
+
+def test_a_batch_lists_all_of_its_invalid_records_or_none(admin, raw, name):
+    create(admin, name, {"cleanup.policy": "compact"})
+    counts = (LISTED_RECORDS_MAX + 1, RECORD_ERRORS_MAX // 2 + 1, RECORD_ERRORS_MAX // 2 + 1)
+    data = [{"index": 0, "records": batch_of([(None, 1)] * count)} for count in counts]
+    response = raw.call(PRODUCE, 9, acks=1, timeout_ms=30_000, topic_data=[{"name": name, "partition_data": data}])
+    results = response.responses[0].partition_responses
+    assert [each.error_code for each in results] == [Code.INVALID_RECORD] * 3
+    assert sorted(len(each.record_errors) for each in results) == [0, 0, counts[1]]
+
+
+def test_supported_features_have_kafkas_minimum_levels(raw):
+    def minimums(version):
+        response = raw.call(API_VERSIONS, version, client_software_name="test", client_software_version="1")
+        return {each.name: each.min_version for each in response.supported_features}
+
+    assert minimums(3) == {"metadata.version": 7}
+    assert minimums(4) == {"metadata.version": 7, "group.version": 0, "share.version": 0, "transaction.version": 0}
 
 
 def test_the_size_limit_applies_after_compression(broker, admin, name):

@@ -8,6 +8,7 @@ from gateways.kafka.schemas.log_dirs import DESCRIBE_LOG_DIRS
 from gateways.kafka.schemas.metadata import METADATA
 from gateways.kafka.schemas.quorum import DESCRIBE_QUORUM
 from gateways.kafka.schemas.reassignments import ALTER_PARTITION_REASSIGNMENTS, LIST_PARTITION_REASSIGNMENTS
+from gateways.kafka.schemas.topic_admin import CREATE_PARTITIONS, CREATE_TOPICS
 from gateways.kafka.schemas.transactions import WRITE_TXN_MARKERS
 from tests.integration.amqp.broker import wait_until
 from tests.integration.kafka.producing.produce_helpers import read
@@ -96,6 +97,30 @@ def test_a_partition_moves_under_load_and_a_stuck_move_is_cancelled(cluster, nam
         assert moving(raw) == [([3, 1], [3], [1])]
         assert move(raw, name, None) == Code.NONE
         wait_for_placement(raw, name, [1])
+
+
+def test_new_partitions_get_their_assigned_order_even_while_a_node_is_down(cluster, name):
+    assigned = [[3, 2, 1], [3, 1, 2], [3, 2, 1], [2, 3, 1], [2, 1, 3]]
+    with cluster.nodes[0].raw() as raw:
+
+        def partitions():
+            return raw.call(METADATA, 12, topics=[{"name": name}]).topics[0].partitions
+
+        def grow(count):
+            added = [{"broker_ids": assigned[count - 1]}]
+            topics = [{"name": name, "count": count, "assignments": added}]
+            return raw.call(CREATE_PARTITIONS, 3, topics=topics, timeout_ms=30_000).results[0].error_code
+
+        first = [{"partition_index": number, "broker_ids": assigned[number]} for number in (2, 0, 1)]
+        topic = {"name": name, "num_partitions": -1, "replication_factor": -1, "assignments": first}
+        assert raw.call(CREATE_TOPICS, 7, topics=[topic], timeout_ms=30_000).topics[0].error_code == Code.NONE
+        assert grow(4) == Code.NONE
+        assert [each.replica_nodes for each in partitions()] == assigned[:4]
+        wait_until(lambda: [each.leader_id for each in partitions()] == [3, 3, 3, 2])
+
+        cluster.nodes[-1].kill()
+        assert grow(5) == Code.NONE
+        assert [each.replica_nodes for each in partitions()] == assigned
 
 
 def test_only_an_abort_marker_that_matches_ends_a_transaction(broker, raw, name):

@@ -166,6 +166,7 @@ def test_cluster(tools, tmp_path):
     works(tools, "metadata-quorum describe --replication", r"Leader(\n.* Follower){2}")
     works(tools, "features describe", "share.version .* FinalizedVersionLevel: 1")
     works(tools, "features describe", "metadata.version .* FinalizedVersionLevel: 4.3-IV0")
+    works(tools, "features describe", r"metadata.version\s+SupportedMinVersion: 3.3-IV3")
     works(tools, "features describe", "transaction.version .* FinalizedVersionLevel: 2")
     (tmp_path / "meta.properties").write_text(f"version=1\ncluster.id=c\nnode.id=4\ndirectory.id={DIRECTORY}")
     (tmp_path / "node.properties").write_text(
