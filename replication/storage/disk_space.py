@@ -2,6 +2,9 @@
 
 The *ballast* is deleted when a running node needs room. The *start reserve* is deleted only by a start, which
 needs room for a new WAL file. The start then creates it again from the unused end of the previous WAL file.
+
+A node may need a snapshot to finish its start. So flushes and WAL rotations borrow from the start reserve, by
+shortening it. They leave a part, which no other program can therefore take.
 """
 
 from __future__ import annotations
@@ -17,6 +20,8 @@ BALLAST = "ballast"
 START_RESERVE = "start-reserve"
 SMALL_FILES_BYTES = 16 * 1024
 """The room that the start reserve leaves for small files, such as the manifest and the ready file."""
+START_RESERVE_KEPT_PERCENT = 25
+"""The share of the start reserve that is never lent."""
 WORKING_WAL_FILES = 3
 """The room that a node needs to rotate and flush its WAL and to compact a segment, in WAL files."""
 Pressure = Literal["none", "busy", "low", "critical"]
@@ -92,18 +97,45 @@ class DiskSpace:
             with suppress(FileNotFoundError):
                 self._disk.unlink(START_RESERVE)
 
+    def lend_start_reserve(self, size_bytes: int) -> None:
+        """Free up to `size_bytes` of the start reserve, until `restore_start_reserve`. Raises OSError."""
+        kept_bytes = self._settings.start_reserve_bytes * START_RESERVE_KEPT_PERCENT // 100
+        left_bytes = max(kept_bytes, self._start_reserve_bytes - size_bytes)
+        if left_bytes < self._start_reserve_bytes:
+            self._start_reserve_bytes = left_bytes
+            with suppress(FileNotFoundError), closing(self._disk.open(START_RESERVE)) as file:
+                file.truncate(left_bytes)
+
     def restore_start_reserve(self) -> None:
         """Give the start reserve its full size, or else nearly all the free space. Raises OSError."""
-        if self._start_reserve_bytes >= self._settings.start_reserve_bytes:
+        missing_bytes = self._settings.start_reserve_bytes - self._start_reserve_bytes
+        if missing_bytes <= 0:
             return
-        size_bytes = min(self._settings.start_reserve_bytes, self._disk.free_bytes() - SMALL_FILES_BYTES)
-        if size_bytes <= self._start_reserve_bytes:
+        size_bytes = min(missing_bytes, self._disk.free_bytes() - SMALL_FILES_BYTES)
+        if size_bytes <= 0:
             return
-        self._start_reserve_bytes = 0
+        if self._start_reserve_bytes:
+            self._extend_start_reserve(size_bytes)
+            return
         with suppress(FileNotFoundError):  # a crash may have left it empty
             self._disk.unlink(START_RESERVE)
         if self._create(START_RESERVE, size_bytes):
             self._start_reserve_bytes = size_bytes
+
+    def _extend_start_reserve(self, size_bytes: int) -> None:
+        """Append zeros. Creating the file anew would let another program take the room that it still has."""
+        try:
+            with closing(self._disk.open(START_RESERVE)) as file:
+                try:
+                    file.pwrite([bytes(size_bytes)], self._start_reserve_bytes)
+                    file.sync()
+                finally:
+                    self._start_reserve_bytes = file.size()
+        except FileNotFoundError:
+            self._start_reserve_bytes = 0
+        except OSError as error:
+            if error.errno not in DISK_FULL:
+                raise
 
     def _create(self, name: str, size_bytes: int) -> bool:
         """Create a reserve file, and return whether there was room for it."""

@@ -18,6 +18,7 @@ skip a group's large snapshot, and leave its row in an older file (snapshot_sche
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Generator, Iterator, Sequence
+from contextlib import AsyncExitStack
 from functools import partial
 from itertools import groupby
 
@@ -30,6 +31,7 @@ from replication.machine.time_slice import TimeSlice
 from replication.runtime.environment import DISK_FULL, Environment
 from replication.storage import segments
 from replication.storage.damage import Damage
+from replication.storage.disk_space import DiskSpace
 from replication.storage.kept_wal import EntryId, find_payloads
 from replication.storage.log import GroupLog
 from replication.storage.ranges import overlaps
@@ -103,7 +105,7 @@ class Flusher:
         snapshot_files: SnapshotFiles,
         installs: InstallCoordinator,
         touched: dict[int, dict[int, GroupLog]],
-        free_space: Callable[[], bool],
+        space: DiskSpace,
         save_manifest: Callable[[], Awaitable[None]],
         throttle: Throttle,
     ) -> None:
@@ -116,8 +118,7 @@ class Flusher:
         self._installs = installs
         self._touched = touched
         """The logs that wrote to each WAL file, by file number and then by group."""
-        self._free_space = free_space
-        """Tries to free some reserved disk space, and returns whether it has."""
+        self._space = space
         self._save_manifest = save_manifest
         self._work = trio.Event()
         self.idle = trio.Event()
@@ -156,13 +157,28 @@ class Flusher:
             self._work = trio.Event()
             while self.full:
                 try:
-                    await self.flush()
+                    await self._flush_with_borrowed_room()
                     self.out_of_space = False
                 except OSError as error:
                     if error.errno not in DISK_FULL:
                         raise self._wal.fail(error)
                     await self._wait_for_space()
             self.idle.set()
+
+    async def _flush_with_borrowed_room(self) -> None:
+        """Flush, on a full disk with the room of the start reserve, and after a failure also of the spare."""
+        space = self._space
+        offload = partial(self._environment.tasks.offload, "wal-files")
+        is_short = self.out_of_space or self._wal.disk_full or space.free_bytes < self._settings.wal_file_bytes
+        if not is_short:
+            await self.flush()
+            return
+        async with AsyncExitStack() as borrowed:
+            if self.out_of_space:
+                await borrowed.enter_async_context(self._wal.lend_spare())
+            await offload(partial(space.lend_start_reserve, self._settings.start_reserve_bytes))
+            borrowed.push_async_callback(offload, space.restore_start_reserve)
+            await self.flush()
 
     async def flush(self) -> None:
         """Flush all queued WAL files. Raises OSError before the flush has committed, or StorageFailed."""
@@ -492,7 +508,7 @@ class Flusher:
 
     async def _wait_for_space(self) -> None:
         self.out_of_space = True
-        if await self._environment.tasks.offload(THREAD_QUEUE, self._free_space):
+        if await self._environment.tasks.offload(THREAD_QUEUE, self._space.release_ballast):
             return
         clock = self._environment.clock
         await clock.sleep_ms(RETRY_MS)

@@ -382,6 +382,7 @@ class InstallCoordinator:
         self._waiting: list[SnapshotInstall] = []
         self._flush_waiters: list[tuple[int, trio.Event]] = []  # (WAL file number, set when it is flushed)
         self._stopped = False
+        self._is_flush_stuck = False  # whether the last flush ran out of space
         wal.on_disk_full = self.on_disk_full
 
     @property
@@ -434,7 +435,7 @@ class InstallCoordinator:
         await self.request_snapshot(log).wait()
         if self._wal.failed is not None:
             raise self._wal.failed
-        if self._wal.disk_full:
+        if self._wal.disk_full and (log.snapshot_requested or self._is_flush_stuck):
             raise _disk_full_error()
 
     def submit(self, log: GroupLog, install: SnapshotInstall) -> None:
@@ -458,7 +459,9 @@ class InstallCoordinator:
             written(number)
             self._wal.rotate(number)
 
-        if self._wal.disk_full or self._stopped:
+        # While no flush fits on the disk, each further rotation would only use up room.
+        is_futile = self._wal.disk_full and self._is_flush_stuck
+        if not self._wal.can_rotate or is_futile or self._stopped:
             reject()
             return
         # A TOUCH record changes nothing, but makes the file's flush include this group.
@@ -466,6 +469,7 @@ class InstallCoordinator:
 
     def on_flushed(self, through: int) -> None:
         """Wake the callers waiting for the flush of WAL files up to `through`."""
+        self._is_flush_stuck = False
         # The flush has completed every install that was due, except those of deleted groups.
         for install in [install for install in self._waiting if install.due(through)]:
             self.remove(install)
@@ -481,6 +485,7 @@ class InstallCoordinator:
 
     def flush_failed(self) -> None:
         """Reject all queued installs after a flush ran out of disk space."""
+        self._is_flush_stuck = True
         self._reject(_disk_full_error(), self._waiting)
 
     def stop(self) -> None:

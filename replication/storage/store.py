@@ -181,6 +181,8 @@ class Store:
             self._space.release_ballast,
             self._manifest.save,
         )
+        self._wal.make_room = self._space.lend_start_reserve
+        self._wal.is_space_critical = lambda: self.pressure == "critical"
         self.watchdog = DiskWatchdog(self._wal, settings)
         self.throttle.wal_bytes = lambda: self._wal.bytes_written
         self._space.wal_bytes = self.throttle.wal_bytes
@@ -195,7 +197,7 @@ class Store:
             self._snapshot_files,
             self._installs,
             self._touched,
-            self._space.release_ballast,
+            self._space,
             self._manifest.save,
             self.throttle,
         )

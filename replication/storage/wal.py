@@ -9,6 +9,9 @@ group ids of the blocks before it, so that recovery knows whom a corrupt block a
 
 A write starts in one of two places. Usually `append` schedules it for the end of the current turn. Otherwise the
 task `run` starts it. That task also rotates the files and writes the seals.
+
+On a disk without room for a spare of the usual size, a *small spare* stands in. Taking or installing a snapshot
+needs a rotation, and a node with a full disk must be able to do both.
 """
 
 from __future__ import annotations
@@ -64,8 +67,8 @@ NO_ZEROS_BYTES = 64 * 1024
 """Distance after a block of large payloads within which no zeros are written. They would double the writes."""
 DEFERRED_BYTES_MAX = 16 * 1024
 """Size of the deferred appends at which they are written without waiting for another append."""
-SMALL_FILE_BYTES = 1 << 20
-"""Fallback WAL file size when the disk is nearly full."""
+SMALL_FILE_BYTES = 512 * 1024
+"""WAL file size on a nearly full disk, unless that is more than a quarter of the usual size."""
 SPARE_RETRY_MS = 1_000
 """Delay before retrying to preallocate the next file on a full disk."""
 
@@ -121,6 +124,14 @@ class FirstBlock(Struct):
     payload_bytes: int = 0
 
 
+class Spare(Struct, frozen=True):
+    """A preallocated file that will become a WAL file."""
+
+    file: File
+    name: str
+    size_bytes: int
+
+
 class Wal:
     """Appends blocks to the WAL, starting at the end that recovery found."""
 
@@ -137,7 +148,6 @@ class Wal:
         "_free_space",
         "_header",
         "_idle",
-        "_is_spare_lent",
         "_large_blocks",
         "_next",
         "_on_full",
@@ -151,6 +161,7 @@ class Wal:
         "_settings",
         "_size_bytes",
         "_spare",
+        "_spare_borrowers",
         "_spare_taken",
         "_spares",
         "_started",
@@ -164,7 +175,9 @@ class Wal:
         "closed",
         "disk_full",
         "failed",
+        "is_space_critical",
         "layouts",
+        "make_room",
         "may_block_loop",
         "on_disk_full",
         "queued_bytes",
@@ -218,19 +231,22 @@ class Wal:
         self._size_bytes = 0  # of the current file
         self._entries = 0  # records in the current file
         self._seq = next_header.previous_seq  # the sequence number of the last block
-        self._spare: tuple[File, str] | None = None
+        self._spare: Spare | None = None
         self._spares = 0  # counts the spare files, to give each a new name
         self._spare_taken = trio.Event()
-        self._is_spare_lent = False
+        self._spare_borrowers = 0
         self._rotate_through = 0  # the highest file number for which `rotate` was called
         self._large_blocks: list[Block] = []  # this file's blocks whose payloads a flush may leave in place
         self.layouts: dict[int, WalLayout] = {}
         """Where each closed file's large payloads are, by file number, until its flush (kept_wal.py)."""
         self.on_disk_full: Callable[[], None] = lambda: None
-        """Called when the disk is too full to preallocate the next file."""
+        """Called when a requested rotation cannot happen, because not even a small spare fits on the disk."""
+        self.make_room: Callable[[int], None] = lambda size_bytes: None
+        """Tries to free this many bytes for a small spare (blocking)."""
+        self.is_space_critical: Callable[[], bool] = lambda: False
         self.failed: StorageFailed | None = None
         self.disk_full = False
-        """True while the disk is too full to preallocate the next file."""
+        """True while the disk is too full for a spare of the usual size."""
         self.allocated_bytes = 0
         """Initial size of the current file."""
         self.synced_seq = 0
@@ -254,6 +270,11 @@ class Wal:
     def has_work(self) -> bool:
         """Whether a write is queued or in flight."""
         return self.failed is None and bool(self._pending or self.sync_began_ns)
+
+    @property
+    def can_rotate(self) -> bool:
+        """Whether a spare file is ready, or the disk has room for one."""
+        return self._spare is not None or not self.disk_full
 
     def has_queued(self, size_bytes: int) -> bool:
         """Return whether at least this many bytes wait to be written."""
@@ -376,10 +397,10 @@ class Wal:
     async def keep_spare(self) -> None:
         """Keep the next WAL file preallocated until cancelled. Raises StorageFailed."""
         while True:
-            if self._spare is None and not self._is_spare_lent:
+            self._spare_taken = trio.Event()
+            if not self.spare_bytes and not self._spare_borrowers:
                 await self._prepare_spare()
                 self._wake.set()
-            self._spare_taken = trio.Event()
             if self.disk_full:
                 with trio.move_on_after(SPARE_RETRY_MS / 1e3):
                     await self._spare_taken.wait()
@@ -388,21 +409,20 @@ class Wal:
 
     @property
     def spare_bytes(self) -> int:
-        """The space that `lend_spare` would free."""
-        return self._settings.wal_file_bytes if self._spare is not None else 0
+        """The space that `lend_spare` would free. It does not lend a small spare."""
+        usual_bytes = self._settings.wal_file_bytes
+        return usual_bytes if self._spare is not None and self._spare.size_bytes == usual_bytes else 0
 
     @asynccontextmanager
     async def lend_spare(self) -> AsyncIterator[None]:
         """Free the space of the next WAL file during the `with` block. Raises OSError."""
-        spare = self._spare
-        self._spare = None
-        self._is_spare_lent = True
+        self._spare_borrowers += 1
         try:
-            if spare is not None:
-                await self._environment.tasks.offload("wal-files", partial(self._delete_spare, *spare))
+            if self.spare_bytes:
+                await self._replace_spare(None)
             yield
         finally:
-            self._is_spare_lent = False
+            self._spare_borrowers -= 1
             self._spare_taken.set()
 
     # ---- the writer
@@ -635,6 +655,7 @@ class Wal:
         """Switch to the next WAL file and return the number of the closed one."""
         closed_number = self._header.number
         old_file = self._file
+        old_end = self._position
         self._next = FileHeader(
             closed_number + 1,
             salt=0,
@@ -650,6 +671,8 @@ class Wal:
         await self._open_next(FIRST_BLOCK + align(size_bytes), first=None)
         await self._save_manifest()  # before anything in the new file is acknowledged
         if old_file is not None:
+            if self.disk_full or self.is_space_critical():  # the file's flush needs the room of its unused end
+                await self._environment.tasks.offload("wal", partial(_trim, old_file, old_end))
             await self._environment.tasks.offload("wal", old_file.close)
         return closed_number
 
@@ -660,7 +683,7 @@ class Wal:
         header = FileHeader(
             unsalted.number, salt, unsalted.previous_number, unsalted.previous_seq, unsalted.previous_end
         )
-        spare = self._spare if min_bytes <= self._settings.wal_file_bytes else None
+        spare = self._spare if self._spare is not None and min_bytes <= self._spare.size_bytes else None
         if spare is not None:
             self._spare = None
             self._spare_taken.set()
@@ -701,12 +724,15 @@ class Wal:
         header: FileHeader,
         min_bytes: int,
         is_small: bool,
-        spare: tuple[File, str] | None,
+        spare: Spare | None,
         parts: list[Buffer],
     ) -> tuple[File, int]:
         """Write and sync a new file's header and first block, then rename the file durably (blocking)."""
         disk = self._environment.disk
-        file, name = spare or self._create(f"{FOLDER}/{header.number:012d}.tmp", min_bytes, is_small)
+        if spare is not None:
+            file, name = spare.file, spare.name
+        else:
+            file, name = self._create(f"{FOLDER}/{header.number:012d}.tmp", min_bytes, is_small)
         file.bypass_cache()  # filling the page cache costs several times the CPU of a large write
         # separate writes, so that one misdirected write cannot lose both copies
         for position in FILE_HEADER_POSITIONS:
@@ -721,7 +747,7 @@ class Wal:
     def _create(self, name: str, min_bytes: int, is_small: bool) -> tuple[File, str]:
         """Preallocate a WAL file. On a full disk, try a small one, delete the ballast, and halve the size."""
         usual_bytes = max(self._settings.wal_file_bytes, min_bytes)
-        size_bytes = min(max(SMALL_FILE_BYTES, min_bytes), usual_bytes)
+        size_bytes = max(self._small_file_bytes(), min_bytes)
         if usual_bytes > size_bytes and not is_small and (file := self._try_create(name, usual_bytes)):
             return file, name
         while True:
@@ -733,6 +759,9 @@ class Wal:
             if size_bytes == min_bytes:
                 return self._environment.disk.create(name, min_bytes), name
 
+    def _small_file_bytes(self) -> int:
+        return min(SMALL_FILE_BYTES, align(self._settings.wal_file_bytes // 4))
+
     def _try_create(self, name: str, size_bytes: int) -> File | None:
         """Preallocate a file, or return None if the disk has no room for it."""
         try:
@@ -743,25 +772,65 @@ class Wal:
             return None
 
     async def _prepare_spare(self) -> None:
+        """Get a spare of the usual size, or else a small one. Raises StorageFailed."""
+        offload = partial(self._environment.tasks.offload, "wal-files")
         self._spares += 1
         name = f"{FOLDER}/spare-{self._spares:012d}.tmp"
         try:
-            self._spare = await self._environment.tasks.offload("wal-files", partial(self._make_spare, name))
-            self.disk_full = False
+            spare = await offload(partial(self._make_spare, name, self._settings.wal_file_bytes))
+            is_full = spare is None
+            if is_full and self._spare is None:
+                spare = await offload(partial(self._make_small_spare, name))
+            self.disk_full = is_full  # admission rejects new work; the writer tries again when it needs the file
+            if spare is not None:
+                await self._replace_spare(spare)
         except OSError as error:
-            if error.errno not in DISK_FULL:
-                raise self.fail(error)
-            self.disk_full = True  # admission rejects new work; the writer tries again when it needs the file
+            raise self.fail(error)
+        is_rotation_waiting = self._rotate_through >= self._next.number
+        if is_rotation_waiting and not self.can_rotate:
             self.on_disk_full()
 
-    def _make_spare(self, name: str) -> tuple[File, str]:
-        file = self._environment.disk.create(name, self._settings.wal_file_bytes)
-        file.sync()
-        return file, name
+    async def _replace_spare(self, spare: Spare | None) -> None:
+        old = self._spare
+        self._spare = spare
+        if old is not None:
+            await self._environment.tasks.offload("wal-files", partial(self._delete_spare, old))
 
-    def _delete_spare(self, file: File, name: str) -> None:
-        file.close()
-        self._environment.disk.unlink(name)
+    def _make_small_spare(self, name: str) -> Spare | None:
+        size_bytes = self._small_file_bytes()
+        if size_bytes <= FIRST_BLOCK:
+            return None  # it could hold no block
+        if spare := self._make_spare(name, size_bytes):
+            return spare
+        self.make_room(size_bytes)
+        return self._make_spare(name, size_bytes)
+
+    def _make_spare(self, name: str, size_bytes: int) -> Spare | None:
+        """Preallocate and sync a file, or return None if the disk has no room for it."""
+        file = self._try_create(name, size_bytes)
+        if file is None:
+            return None
+        spare = Spare(file, name, size_bytes)
+        try:
+            file.sync()
+        except OSError as error:
+            if error.errno not in DISK_FULL:
+                raise
+            self._delete_spare(spare)
+            return None
+        return spare
+
+    def _delete_spare(self, spare: Spare) -> None:
+        spare.file.close()
+        self._environment.disk.unlink(spare.name)
+
+
+def _trim(file: File, end: int) -> None:
+    try:
+        file.truncate(end)
+    except OSError as error:
+        if error.errno not in DISK_FULL:
+            raise
 
 
 def file_name(number: int) -> str:

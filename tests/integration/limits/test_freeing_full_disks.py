@@ -106,6 +106,56 @@ def test_files_shared_with_needed_messages_are_rewritten_without_a_free_byte(rem
     simulate(scenario)
 
 
+def test_follower_that_needs_a_snapshot_frees_space_and_catches_up() -> None:
+    async def scenario(world: World) -> None:
+        small = world.disks[3]
+        async with world.client(1) as client:
+            jobs = await client.queue("jobs")
+            for _ in range(MESSAGES):
+                await jobs.publish(BODY)
+            await trio.sleep(2)
+            leave_free(small, 0)
+            await until(lambda: world.nodes[3].pressure.storage == "critical")
+            for _ in range(MESSAGES):
+                await jobs.publish(BODY)
+            await trio.sleep(20)  # the leader gives up the log that it has kept for the follower
+            await jobs.purge()
+            await until(lambda: world.nodes[3].pressure.storage == "none")
+            await trio.sleep(10)
+            assert (await client.cluster_status())["under_replicated"] == 0
+
+    simulate(scenario)
+
+
+def test_store_installs_and_takes_snapshots_after_each_start_without_a_free_byte() -> None:
+    async def scenario(_: Random) -> None:
+        disk = SimDisk(Random(1))
+        async with opened(disk, SMALL) as store:
+            await append(store.create(1), batches(1, 10, 10_000))
+            await append(store.create(2), batches(1, 1))
+            await trio.sleep(2)
+        disk = killed(disk)
+        for name in [name for name in disk.names() if name == "ballast" or name.endswith(".tmp")]:
+            disk.unlink(name)
+        index = 1
+        for _start in range(5):
+            leave_free(disk, 0)
+            async with opened(disk, SMALL) as store:
+                log = store.log(2)
+                assert log.last_index == index
+                for _install in range(3):
+                    await trio.sleep(2)
+                    assert store.is_full
+                    index += 10
+                    await log.begin_install(index, 1, 0).commit(BODY[:5_000], live=None, last_offset=0)
+                await trio.sleep(2)
+                await store.log(1).snapshot_now()
+                assert await replayed(store.log(1)) == plain(batches(1, 10, 10_000))
+            disk = killed(disk)
+
+    run_sim(1, scenario)
+
+
 def test_store_starts_again_and_again_although_another_program_takes_every_free_byte() -> None:
     async def scenario(_: Random) -> None:
         disk = SimDisk(Random(1))
