@@ -34,6 +34,7 @@ REGRESSIONS = {
     "fleets-7916": "a node that had missed its cluster's bootstrap waited for a permanently lost node",
     "fleets-9049": "clients got damaged-storage errors while a node with a failed disk was about to restart",
     "groups-136": "a replica yielded while catching up, and applied entries that were uncommitted when read",
+    "groups-219": "the harness compared replicas while one of them was still being repaired",
     "groups-2598": "the harness did not mark incarnations, so a restored disk was not recognised",
     "queues-634": "a pause was reported as done although it had not reached the partition's leader",
     "queues-2358": "the harness mistook a delivery buffered in a client for one made after dead-lettering",

@@ -26,6 +26,8 @@ LIVE_S = 10.0
 """Extra recovery time for restarts, replacements and work delayed by a full disk."""
 REST_S = 6.0
 """Time within which idle groups must quiesce."""
+SETTLE_ROUNDS = 5
+"""Most times that the groups may have to recover, because further damage was found."""
 
 
 class Ending:
@@ -37,15 +39,26 @@ class Ending:
 
     async def run(self) -> None:
         """Heal the faults, wait for recovery and check the result."""
+        self._world.heal()
+        # A read or the scrubber may find old damage only while the groups come to rest. Its repair is awaited too.
+        for _ in range(SETTLE_ROUNDS):
+            if not await self._settle():
+                return
+            if self._is_all_whole():
+                self._judge()
+                return
+        self._world.events.violation(f"the groups do not stay whole: {self._why()}")
+
+    async def _settle(self) -> bool:
+        """Wait until the groups have recovered and come to rest. Return False after reporting a violation."""
         world = self._world
-        world.heal()
         live_s = LIVE_S + LIVE_ELECTIONS * world.plan.shape.election_ms / 1_000
         with trio.move_on_after(live_s) as limit:
             await self._answered.wait()
-            await self._until(lambda: all(self._is_whole(group) for group in world.checkers))
+            await self._until(self._is_all_whole)
         if limit.cancelled_caught:
             world.events.violation(f"not alive {live_s:.0f} s after everything was healed: {self._why()}")
-            return
+            return False
         world.events.note("alive")
         if world.plan.shape.sleeps:
             with trio.move_on_after(REST_S) as limit:
@@ -53,10 +66,10 @@ class Ending:
             if limit.cancelled_caught:
                 awake = [f"{box} {member.group.name}" for box, member in self._places() if not _rests(member)]
                 world.events.violation(f"idle groups do not quiesce: {awake}")
-                return
+                return False
         else:
             await trio.sleep(0.5)
-        self._judge()
+        return True
 
     async def _until(self, true: Callable[[], bool]) -> None:
         while not true():  # noqa: ASYNC110 - several conditions must hold at once, and none has an event
@@ -70,6 +83,9 @@ class Ending:
     def _all(self) -> list[Member]:
         return [member for _, member in self._places()]
 
+    def _is_all_whole(self) -> bool:
+        return all(self._is_whole(group) for group in self._world.checkers)
+
     def _is_whole(self, group: int) -> bool:
         world = self._world
         if any(box.life is None or not box.life.started or box.must_go for box in world.boxes):
@@ -78,6 +94,8 @@ class Ending:
             return False
         members = [box.member_of[group] for box in world.boxes if group in box.member_of]
         if len(members) != len(world.members.wanted[group]):
+            return False
+        if any(member.log.damage is not None for member in members):
             return False
         applied = {(member.group.applied_index, member.machine.chain) for member in members}
         return len(applied) == 1 and all(not member.group.failure for member in members)
