@@ -11,6 +11,7 @@ from hashlib import sha1
 from gateways.redis.errors import RedisError
 from gateways.redis.pubsub import CHANNEL, PATTERN, Subscriber
 from gateways.redis.replies import NULL_ARRAY, Reply
+from gateways.redis.server_mode import HANDSHAKE_MS, ServerMode
 from gateways.redis.session import OUT_OF_TOUCH, Context, Request, Session
 from gateways.redis.table import Command, Handlers
 from node.broker import SubscriptionKind
@@ -45,6 +46,8 @@ class Sentinel:
         """The machines on which a client has asked any node for the master."""
         self._shared_hosts: set[str] = set()
         """Those that this node has told the others about since the master changed."""
+        self._undecided: set[Session] = set()
+        """The connections that have just sent SENTINEL MASTERS, and may yet turn out to be probing."""
 
     def start(self) -> None:
         self._context.node.pubsub.subscribe(
@@ -60,10 +63,38 @@ class Sentinel:
             self._context.node.tasks.spawn("redis sentinel", self._keep_updating)
 
     async def master_for(self, session: Session) -> Endpoint | None:
+        """Return the master, and treat the connections from the session's machine as Sentinel's clients."""
+        master = await self._wait_for_master()
+        if master is not None:
+            self._share_client_host(session.peer_host)
+        return master
+
+    async def listed_master(self, session: Session) -> Endpoint | None:
+        """Like `master_for`, unless the client only probes for the server's type (`server_mode.py`)."""
+        mode = session.state(ServerMode)
+        if mode.is_ordinary() or mode.is_decided:
+            return self._current_master()
+        if not mode.is_anonymous():
+            return await self.master_for(session)
+        master = await self._wait_for_master()
+        mode.may_be_probing = True
+        if master is not None and session.peer_host not in self._shared_hosts and session not in self._undecided:
+            self._undecided.add(session)
+            self._context.node.tasks.spawn("redis sentinel client", self._share_unless_probing, session)
+        return master
+
+    async def _share_unless_probing(self, session: Session) -> None:
+        """Before version 5, redis-py gives no name and finds the master with nothing but SENTINEL MASTERS."""
+        mode = session.state(ServerMode)
+        await self._context.env.clock.sleep_ms(HANDSHAKE_MS)
+        self._undecided.remove(session)
+        if not mode.is_decided:
+            self._share_client_host(session.peer_host)
+
+    async def _wait_for_master(self) -> Endpoint | None:
         self._follow()
         for _ in range(ELECTION_MS // POLL_MS):
             if master := self._update():
-                self._share_client_host(session.peer_host)
                 return master
             await self._context.env.clock.sleep_ms(POLL_MS)
         return None
@@ -107,10 +138,13 @@ class Sentinel:
             if self.is_left_behind(session):
                 session.finish(Unavailable("this node is being removed, and no longer the master"))
 
-    def _update(self) -> Endpoint | None:
+    def _current_master(self) -> Endpoint | None:
         node_id = self._topology.controller(LISTENER)
+        return next((each for each in self._topology.endpoints(LISTENER) if each.node_id == node_id), None)
+
+    def _update(self) -> Endpoint | None:
         previous = self._master
-        master = next((each for each in self._topology.endpoints(LISTENER) if each.node_id == node_id), None)
+        master = self._current_master()
         if master is None:
             return None
         self._master = master
@@ -187,26 +221,30 @@ async def master_address(request: Request) -> Reply:
 
 
 async def masters(request: Request) -> Reply:
-    return list(await _describe_masters(request, request.session.context.sentinel_names))
+    context = request.session.context
+    master = await context.shared(Sentinel).listed_master(request.session)
+    if master is None:
+        return []
+    return [_describe_master(request, master, name) for name in context.sentinel_names]
 
 
 async def master(request: Request) -> Reply:
-    described = await _describe_masters(request, (_known_name(request),))
-    if not described:
-        raise RedisError("this node reaches no majority of the cluster; ask another", "MASTERDOWN")
-    return described[0]
-
-
-async def _describe_masters(request: Request, names: tuple[str, ...]) -> list[dict[str, str]]:
-    sentinel = request.session.context.shared(Sentinel)
-    master = await sentinel.master_for(request.session)
+    name = _known_name(request)
+    master = await request.session.context.shared(Sentinel).master_for(request.session)
     if master is None:
-        return []
-    others = len(sentinel.others())
-    counts = {"num-slaves": "0", "num-other-sentinels": str(others), "quorum": str((others + 1) // 2 + 1)}
-    return [
-        _describe(request, master, "master") | {"name": name, "role-reported": "master"} | counts for name in names
-    ]
+        raise RedisError("this node reaches no majority of the cluster; ask another", "MASTERDOWN")
+    return _describe_master(request, master, name)
+
+
+def _describe_master(request: Request, master: Endpoint, name: str) -> dict[str, str]:
+    sentinels = len(request.session.context.shared(Sentinel).others()) + 1
+    return _describe(request, master, "master") | {
+        "name": name,
+        "role-reported": "master",
+        "num-slaves": "0",
+        "num-other-sentinels": str(sentinels - 1),
+        "quorum": str(sentinels // 2 + 1),
+    }
 
 
 def sentinels(request: Request) -> Reply:
@@ -215,7 +253,7 @@ def sentinels(request: Request) -> Reply:
 
 
 def replicas(request: Request) -> Reply:
-    """List none, so that clients read from the master."""
+    """List none. Clients check that a listed replica calls itself one, and would then refuse to write to it."""
     _known_name(request)
     return []
 

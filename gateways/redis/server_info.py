@@ -1,4 +1,4 @@
-"""What the host says about itself: INFO, CONFIG, COMMAND and TIME. Every host is a standalone master."""
+"""What the host says about itself: INFO, CONFIG, COMMAND and TIME. Every host is a master."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from gateways.redis.errors import RedisError, text
 from gateways.redis.handshake import REDIS_VERSION
 from gateways.redis.key_statistics import keyspace
 from gateways.redis.replies import Reply, Status, Verbatim
+from gateways.redis.server_mode import ServerMode
 from gateways.redis.session import Context, Request
 from gateways.redis.shards import on_each_shard, on_every_shard, shard_operation
 from gateways.redis.table import Command, CommandTable, Handlers
@@ -26,7 +27,15 @@ def info(request: Request) -> Reply:
     wanted = {text(each).lower() for each in request.args[1:]} or {"default"}
     if wanted & {"all", "everything", "keyspace"}:
         return _info_with_keyspace(request, wanted)
+    mode = request.session.state(ServerMode)
+    if wanted == {"server"} and mode.may_be_probing and not mode.is_decided:
+        return _info_for_probe(request, wanted)
     return on_every_shard(request, _count, then=lambda counts: _format(_local_sections(request, wanted, counts)))
+
+
+async def _info_for_probe(request: Request, wanted: set[str]) -> Reply:
+    await request.session.state(ServerMode).decide()
+    return _format(_local_sections(request, wanted, counts=[]))  # the section has no counts
 
 
 async def _info_with_keyspace(request: Request, wanted: set[str]) -> Reply:
@@ -36,7 +45,8 @@ async def _info_with_keyspace(request: Request, wanted: set[str]) -> Reply:
 
 
 def _local_sections(request: Request, wanted: set[str], counts: list[dict[str, int]]) -> Sections:
-    sections = _sections(request.session.context, sum(map(Counter, counts), Counter()))
+    mode = request.session.state(ServerMode).name
+    sections = _sections(request.session.context, mode, sum(map(Counter, counts), Counter()))
     if wanted & {"all", "default", "everything"}:
         return sections
     return {title: fields for title, fields in sections.items() if title.lower() in wanted}
@@ -65,14 +75,14 @@ def _count(context: Context) -> dict[str, int]:
     }
 
 
-def _sections(context: Context, totals: Counter[str]) -> Sections:
+def _sections(context: Context, mode: str, totals: Counter[str]) -> Sections:
     return {
         "Server": {
             "redis_version": REDIS_VERSION,
             "plait_version": f"v{__version__}",
             "plait_node_id": context.node.node_id,
             "plait_cluster_id": context.node.cluster_id,
-            "redis_mode": "standalone",
+            "redis_mode": mode,
             "arch_bits": 64,
             "tcp_port": context.port,
             "uptime_in_seconds": (context.env.clock.monotonic_ns() - context.started_ns) // 10**9,
@@ -92,6 +102,7 @@ def _sections(context: Context, totals: Counter[str]) -> Sections:
 def config_get(request: Request) -> Reply:
     """Return the Redis settings that describe how Plait behaves."""
     context, patterns = request.session.context, _requested_names(request)
+    request.session.state(ServerMode).has_read_config = True
     values = {
         b"appendonly": "yes",
         b"appendfsync": "always",

@@ -12,6 +12,7 @@ OTHER_PINS = (
     "integration/backup/java_clients/pom.xml",
     "integration/redis/sentinel_clients/go_writer/go.mod",
     "integration/redis/sentinel_clients/package.json",
+    "integration/redis/sentinel_clients/pom.xml",
     "integration/sqs/sdks/package.json",
     "integration/sqs/test_sdks.py",
 )

@@ -43,8 +43,21 @@ SENTINEL_CHANNELS = frozenset(
     | {b"+sdown", b"-sdown", b"+odown", b"-odown"}
 )
 """Sentinel's clients subscribe to these, and follow the addresses in them. So all may listen, and none publish."""
-SENTINEL_PATTERNS = SENTINEL_CHANNELS | {b"switch-master", b"[-+]sdown", b"[-+]odown"}
-"""Those of node-redis."""
+_OTHER_SENTINEL_EVENTS = b"""
+    +config-update-from +convert-to-slave +elected-leader +failover-end +failover-end-for-timeout
+    +failover-state-reconf-slaves +failover-state-select-slave +failover-state-send-slaveof-noone
+    +failover-state-wait-promotion +fix-slave-config +monitor +new-epoch +promoted-slave +reset-master +role-change
+    +script-child +selected-slave +sentinel-address-switch +sentinel-address-update +sentinel-invalid-addr +set
+    +slave-reconf-inprog +slave-reconf-sent +slave-reconf-sent-be +tilt +try-failover +vote-for-leader
+    -cmd-link-reconnection -failover-abort-no-good-slave -failover-abort-not-elected -failover-abort-slave-timeout
+    -monitor -pubsub-link-reconnection -role-change -script-child -script-error -script-timeout
+    -slave-reconf-sent-timeout -tilt
+"""
+_LETTUCE_SPELLINGS = b"failover-end failover-end-for-timeout fix-slave-config"
+SENTINEL_EVENTS = SENTINEL_CHANNELS.union(_OTHER_SENTINEL_EVENTS.split(), _LETTUCE_SPELLINGS.split())
+"""All may subscribe to these. As on any channel, a user's message reaches only those who may read it."""
+SENTINEL_PATTERNS = SENTINEL_EVENTS | {b"*", b"switch-master", b"[-+]sdown", b"[-+]odown"}
+"""Lettuce before 7.8 subscribes to `*`, and node-redis to the others."""
 
 
 class SubscriptionKind(IntEnum):

@@ -1,5 +1,6 @@
 """Sentinel's discovery, and its clients through failures."""
 
+import re
 import shutil
 import signal
 import socket
@@ -10,6 +11,7 @@ from contextlib import closing, contextmanager, suppress
 import pytest
 import redis
 
+from gateways.redis.server_mode import HANDSHAKE_MS
 from tests.compare.processes import Processes
 from tests.integration.amqp.broker import wait_until
 from tests.integration.redis import sentinel_clients
@@ -18,6 +20,22 @@ from tests.integration.secured import Authority, tls_flags
 
 ADMIN = {"user": "admin", "password": "admin-password"}
 RUEIDIS_CHANNELS = ("+sentinel", "+slave", "-sdown", "+sdown", "+switch-master", "+reboot")
+LETTUCE_CHANNELS = (
+    *("+elected-leader", "+reset-master", "+switch-master", "+slave", "+sdown", "-sdown", "fix-slave-config"),
+    *("+convert-to-slave", "+role-change", "failover-end", "failover-end-for-timeout", "+sentinel", "-odown"),
+)
+
+# What StackExchange.Redis 2.13 sends to Redis and to Sentinel when it connects. Version 3 begins with HELLO.
+DOTNET_NAME = ("CLIENT SETNAME host", "CLIENT SETINFO lib-name SE.Redis", "CLIENT ID")
+DOTNET_CONFIG = ("CONFIG GET replica-read-only", "CONFIG GET databases")
+DOTNET_PROBE = ("SENTINEL MASTERS", "INFO replication", "INFO server")
+DOTNET_END = ("CLUSTER NODES", "GET __Booksleeve_TieBreak", "ECHO tracer")
+DOTNET_ORDINARY = {
+    "default": (*DOTNET_NAME, *DOTNET_CONFIG, *DOTNET_PROBE, *DOTNET_END),
+    "without CLIENT": (*DOTNET_CONFIG, *DOTNET_PROBE, *DOTNET_END),
+    "without CONFIG": (*DOTNET_NAME, *DOTNET_PROBE, *DOTNET_END),
+    "without both": (*DOTNET_PROBE, *DOTNET_END),
+}
 
 
 def master_port(node, **options):
@@ -38,6 +56,82 @@ def listening(client, *channels, pattern=None):
         for _ in channels or [pattern]:
             assert events.get_message(timeout=30)["type"].endswith("subscribe")
         yield events
+
+
+@contextmanager
+def unnamed_connection(node):
+    """Yield a function that sends commands as one pipeline, and returns their replies as text."""
+    with socket.create_connection(("127.0.0.1", node.redis_port), timeout=30) as raw, raw.makefile("rb") as lines:
+
+        def send(*commands):
+            raw.sendall("".join(f"{command}\r\n" for command in commands).encode())
+            return [read_reply(lines) for _ in commands]
+
+        yield send
+
+
+def read_reply(lines):
+    line = lines.readline().decode()
+    if line[0] in "$=" and int(line[1:]) >= 0:
+        return lines.read(int(line[1:]) + 2).decode()
+    if line[0] in "*%":
+        items = int(line[1:]) * (2 if line[0] == "%" else 1)
+        return "".join(read_reply(lines) for _ in range(items))
+    return line
+
+
+def mode_in(replies):
+    [mode] = re.findall(r"redis_mode:(\w+)", "".join(replies))
+    return mode
+
+
+@pytest.mark.parametrize("hello", [(), ("HELLO 3",)])
+def test_dotnet_finds_a_sentinel_on_its_connection_for_sentinel(broker, hello):
+    """It refuses `serviceName` otherwise, as it did with Valkey: "is not a Sentinel connection"."""
+    with unnamed_connection(broker) as send:
+        assert mode_in(send(*hello, *DOTNET_PROBE, "PING")) == "sentinel"
+        assert str(broker.redis_port) in send("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster")[0]
+        assert mode_in(send(*DOTNET_PROBE, "INFO replication")) == "sentinel"  # it reconfigures at any time
+        assert send("SENTINEL REPLICAS mymaster", "SENTINEL SLAVES mymaster") == ["", ""]
+
+
+@pytest.mark.parametrize("handshake", DOTNET_ORDINARY)
+def test_dotnet_finds_a_standalone_server_on_an_ordinary_connection(broker, handshake):
+    with unnamed_connection(broker) as send:
+        assert mode_in(send(*DOTNET_ORDINARY[handshake])) == "standalone"
+        assert mode_in(send(*DOTNET_PROBE, "PING")) == "standalone"
+
+
+def write_during_hang(node):
+    """Return whether an XADD that arrives while the node hangs is stored, or its connection is closed."""
+    time.sleep(3 * HANDSHAKE_MS / 1_000)  # the hang must come after the time that a handshake may take
+    with socket.create_connection(("127.0.0.1", node.redis_port), timeout=30) as raw, raw.makefile("rb") as lines:
+        raw.sendall(b"XADD orders * when before\r\n")
+        assert re.match(r"\d+-\d+", read_reply(lines))
+        node.process.send_signal(signal.SIGSTOP)
+        try:
+            raw.sendall(b"XADD orders * when during\r\n")
+            time.sleep(2)  # the length of the hang
+        finally:
+            node.process.send_signal(signal.SIGCONT)
+        with suppress(ConnectionResetError):
+            if lines.peek(1):
+                assert re.match(r"\d+-\d+", read_reply(lines))
+                return "stored"
+        return "closed"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", [(), ("CLIENT SETINFO lib-name redis-py",)], ids=["unnamed", "named"])
+def test_only_a_client_that_looks_for_the_master_turns_on_the_fence(cluster, name):
+    node = cluster.nodes[0]
+    for handshake in DOTNET_ORDINARY.values():
+        with unnamed_connection(node) as send:
+            send(*handshake)
+    assert write_during_hang(node) == "stored"
+    with unnamed_connection(node) as send:
+        wait_until(lambda: "mymaster" in send(*name, "SENTINEL MASTERS")[-1])
+    assert write_during_hang(node) == "closed"
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
@@ -85,6 +179,8 @@ def test_any_user_hears_of_a_switch_and_none_can_fake_one(tmp_path):
             listening(client, pattern="[-+]odown"),
         ):
             assert client.ping()
+        with node.client(**ann) as client, listening(client, *LETTUCE_CHANNELS), listening(client, pattern="*"):
+            assert client.ping()
         with pytest.raises(redis.AuthenticationError):
             master_port(node)
         with (
@@ -92,6 +188,23 @@ def test_any_user_hears_of_a_switch_and_none_can_fake_one(tmp_path):
             pytest.raises(redis.ResponseError, match="reserved for Sentinel"),
         ):
             client.publish("+switch-master", "mymaster a 1 elsewhere 1")
+
+
+def test_a_subscription_to_events_gives_no_right_to_messages(tmp_path):
+    (tmp_path / "password").write_text(ADMIN["password"])
+    with running_broker(tmp_path, "--admin-password-file", str(tmp_path / "password")) as node:
+        with node.native(**ADMIN) as admin:
+            admin.create_user("ann", "ann-password")
+            admin.grant("ann", write="orders")
+        with (
+            node.client(username="ann", password="ann-password") as ann,
+            node.client(username="admin", password=ADMIN["password"]) as admin,
+            listening(ann, "failover-end"),
+            listening(ann, pattern="*"),
+        ):
+            assert [admin.publish(channel, "secret") for channel in ("failover-end", "orders")] == [0, 0]
+            with pytest.raises(redis.exceptions.NoPermissionError), listening(ann, "+switch-master", "orders"):
+                pass
 
 
 def test_the_nodes_agree_and_announce_each_change_once(cluster):
@@ -195,11 +308,18 @@ def test_redis_py_leaves_a_slow_master(cluster):
 @pytest.mark.verify
 @pytest.mark.timeout(900)
 @pytest.mark.skipif(not all(map(shutil.which, sentinel_clients.PROGRAMS)), reason="needs Go, Java and Node.js")
-def test_four_libraries_go_on_through_kills_and_restarts(tmp_path):
+def test_libraries_go_on_through_kills_and_restarts(tmp_path):
     commands = sentinel_clients.build_writers()
     ca = Authority(tmp_path, "ca")
     (tmp_path / "password").write_text(ADMIN["password"])
-    flags = *tls_flags(ca.issue("node")), "--admin-password-file", str(tmp_path / "password")
+    (tmp_path / "secret").write_text("a secret that only this test's nodes share")
+    secrets = (
+        "--admin-password-file",
+        str(tmp_path / "password"),
+        "--cluster-secret-file",
+        str(tmp_path / "secret"),
+    )
+    flags = *tls_flags(ca.issue("node")), *secrets
     login = {"username": "writer", "password": "writer-password", "ssl_ca_certs": ca.file}
     variables = {"REDIS_USER": "writer", "REDIS_PASSWORD": login["password"], "REDIS_CA": ca.file}
     with running_cluster(tmp_path, *flags) as cluster, Processes(tmp_path / "clients") as processes:

@@ -12,7 +12,14 @@ from node.broker.access.guard import Guard
 from node.broker.access.meter import Meter, MeteredService
 from node.broker.facade import Broker
 from node.broker.redis.glob import compile_glob
-from node.broker.redis.pubsub import SENTINEL_CHANNELS, SENTINEL_PATTERNS, Deliver, SubscriptionKind, check_name
+from node.broker.redis.pubsub import (
+    SENTINEL_CHANNELS,
+    SENTINEL_EVENTS,
+    SENTINEL_PATTERNS,
+    Deliver,
+    SubscriptionKind,
+    check_name,
+)
 from plait.wire.errors import BadRequest, LimitReached
 from replication.runtime.promise import Promise
 
@@ -36,7 +43,7 @@ class SessionPubSub(MeteredService):
         """
         for name in names:
             check_name(name)
-            if name in (SENTINEL_PATTERNS if kind is SubscriptionKind.PATTERN else SENTINEL_CHANNELS):
+            if name in (SENTINEL_PATTERNS if kind is SubscriptionKind.PATTERN else SENTINEL_EVENTS):
                 self._guard.require_login()
             elif kind is SubscriptionKind.PATTERN:
                 # For a pattern, it is enough that the user may read something in the namespace. This call raises

@@ -28,12 +28,15 @@ def build_writers():
         inside = ("env", "-C", folder)
         install.run(*inside, "npm", "install", "--ignore-scripts")
         install.run(*inside, "mvn", "-q", "-B", "dependency:copy-dependencies", "-DoutputDirectory=libs")
-        install.run(*inside, "javac", "-proc:none", "-cp", "libs/*", "Writer.java")
+        install.run(*inside, "javac", "-proc:none", "-cp", "libs/*", "Writer.java", "LettuceWriter.java")
         install.run("go", "-C", folder / "go_writer", "build", "-buildvcs=false", "-o", "writer")
         (folder / "complete").touch()
+    java = ["java", "-XX:TieredStopAtLevel=1", "-cp", f"{folder}:{folder}/libs/*"]
     return {
         "redis-py": [sys.executable, HERE / "writer.py"],
-        "Jedis": ["java", "-XX:TieredStopAtLevel=1", "-cp", f"{folder}:{folder}/libs/*", "Writer"],
+        "Jedis": [*java, "Writer"],
+        "Lettuce": [*java, "LettuceWriter", "plain"],
+        "Lettuce-MasterReplica": [*java, "LettuceWriter", "master-replica"],
         "go-redis": [folder / "go_writer/writer"],
         "ioredis": ["node", folder / "writer.mjs"],
     }

@@ -5,5 +5,6 @@
   <version>1</version>
   <dependencies>
     <dependency><groupId>redis.clients</groupId><artifactId>jedis</artifactId><version>6.0.0</version></dependency>
+    <dependency><groupId>io.lettuce</groupId><artifactId>lettuce-core</artifactId><version>7.9.0.RELEASE</version></dependency>
   </dependencies>
 </project>
