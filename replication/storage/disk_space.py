@@ -20,8 +20,8 @@ BALLAST = "ballast"
 START_RESERVE = "start-reserve"
 SMALL_FILES_BYTES = 16 * 1024
 """The room that the start reserve leaves for small files, such as the manifest and the ready file."""
-START_RESERVE_KEPT_PERCENT = 25
-"""The share of the start reserve that is never lent."""
+START_RESERVE_KEPT_PERCENT = 6
+"""The share of a whole start reserve that is never lent."""
 WORKING_WAL_FILES = 3
 """The room that a node needs to rotate and flush its WAL and to compact a segment, in WAL files."""
 Pressure = Literal["none", "busy", "low", "critical"]
@@ -98,9 +98,9 @@ class DiskSpace:
                 self._disk.unlink(START_RESERVE)
 
     def lend_start_reserve(self, size_bytes: int) -> None:
-        """Free up to `size_bytes` of the start reserve, until `restore_start_reserve`. Raises OSError."""
+        """Free `size_bytes` of the start reserve, but at most half, until it is restored. Raises OSError."""
         kept_bytes = self._settings.start_reserve_bytes * START_RESERVE_KEPT_PERCENT // 100
-        left_bytes = max(kept_bytes, self._start_reserve_bytes - size_bytes)
+        left_bytes = max(kept_bytes, self._start_reserve_bytes // 2, self._start_reserve_bytes - size_bytes)
         if left_bytes < self._start_reserve_bytes:
             self._start_reserve_bytes = left_bytes
             with suppress(FileNotFoundError), closing(self._disk.open(START_RESERVE)) as file:

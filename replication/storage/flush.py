@@ -133,6 +133,11 @@ class Flusher:
         self.flushes = 0
         self.out_of_space = False
 
+    @property
+    def lacks_room(self) -> bool:
+        """Whether the flush of a whole WAL file may not fit on the disk."""
+        return self.out_of_space or self._wal.disk_full or self._space.free_bytes < self._settings.wal_file_bytes
+
     def add(self, number: int) -> None:
         self.full.append(number)
         self.trigger()
@@ -169,8 +174,7 @@ class Flusher:
         """Flush, on a full disk with the room of the start reserve, and after a failure also of the spare."""
         space = self._space
         offload = partial(self._environment.tasks.offload, "wal-files")
-        is_short = self.out_of_space or self._wal.disk_full or space.free_bytes < self._settings.wal_file_bytes
-        if not is_short:
+        if not self.lacks_room:
             await self.flush()
             return
         async with AsyncExitStack() as borrowed:
@@ -508,6 +512,8 @@ class Flusher:
 
     async def _wait_for_space(self) -> None:
         self.out_of_space = True
+        if self._wal.has_unused_room:
+            self._wal.rotate(self._wal.number)
         if await self._environment.tasks.offload(THREAD_QUEUE, self._space.release_ballast):
             return
         clock = self._environment.clock

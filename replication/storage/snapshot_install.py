@@ -460,7 +460,7 @@ class InstallCoordinator:
             self._wal.rotate(number)
 
         # While no flush fits on the disk, each further rotation would only use up room.
-        is_futile = self._wal.disk_full and self._is_flush_stuck
+        is_futile = self._wal.disk_full and self._is_flush_stuck and not self._wal.has_unused_room
         if not self._wal.can_rotate or is_futile or self._stopped:
             reject()
             return

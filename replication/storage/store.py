@@ -182,7 +182,7 @@ class Store:
             self._manifest.save,
         )
         self._wal.make_room = self._space.lend_start_reserve
-        self._wal.is_space_critical = lambda: self.pressure == "critical"
+        self._wal.lacks_room = lambda: self._flusher.lacks_room
         self.watchdog = DiskWatchdog(self._wal, settings)
         self.throttle.wal_bytes = lambda: self._wal.bytes_written
         self._space.wal_bytes = self.throttle.wal_bytes

@@ -175,7 +175,7 @@ class Wal:
         "closed",
         "disk_full",
         "failed",
-        "is_space_critical",
+        "lacks_room",
         "layouts",
         "make_room",
         "may_block_loop",
@@ -243,7 +243,8 @@ class Wal:
         """Called when a requested rotation cannot happen, because not even a small spare fits on the disk."""
         self.make_room: Callable[[int], None] = lambda size_bytes: None
         """Tries to free this many bytes for a small spare (blocking)."""
-        self.is_space_critical: Callable[[], bool] = lambda: False
+        self.lacks_room: Callable[[], bool] = lambda: False
+        """Returns whether a flush may not fit on the disk. A rotation then frees all the room that it can."""
         self.failed: StorageFailed | None = None
         self.disk_full = False
         """True while the disk is too full for a spare of the usual size."""
@@ -275,6 +276,11 @@ class Wal:
     def can_rotate(self) -> bool:
         """Whether a spare file is ready, or the disk has room for one."""
         return self._spare is not None or not self.disk_full
+
+    @property
+    def has_unused_room(self) -> bool:
+        """Whether a rotation to a small file would free disk space."""
+        return self.allocated_bytes - self._position > self._small_file_bytes()
 
     def has_queued(self, size_bytes: int) -> bool:
         """Return whether at least this many bytes wait to be written."""
@@ -668,10 +674,11 @@ class Wal:
         size_bytes = BLOCK_HEADER_BYTES
         if not self._rotation_due():  # the file is full, so the next one must fit the first pending append
             size_bytes += self._echo_bytes() + self._pending[0].size_bytes
-        await self._open_next(FIRST_BLOCK + align(size_bytes), first=None)
+        lacks_room = self.lacks_room()
+        await self._open_next(FIRST_BLOCK + align(size_bytes), first=None, is_small=lacks_room)
         await self._save_manifest()  # before anything in the new file is acknowledged
         if old_file is not None:
-            if self.disk_full or self.is_space_critical():  # the file's flush needs the room of its unused end
+            if lacks_room:
                 await self._environment.tasks.offload("wal", partial(_trim, old_file, old_end))
             await self._environment.tasks.offload("wal", old_file.close)
         return closed_number
@@ -731,6 +738,9 @@ class Wal:
         disk = self._environment.disk
         if spare is not None:
             file, name = spare.file, spare.name
+            small_bytes = max(self._small_file_bytes(), min_bytes)
+            if is_small and spare.size_bytes > small_bytes:
+                _trim(file, small_bytes)
         else:
             file, name = self._create(f"{FOLDER}/{header.number:012d}.tmp", min_bytes, is_small)
         file.bypass_cache()  # filling the page cache costs several times the CPU of a large write

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from dataclasses import replace
 from random import Random
 
@@ -11,6 +12,7 @@ import trio
 
 import plait
 from node.node import NodeSettings
+from plait.wire.errors import StorageFull
 from replication.storage.settings import MEBIBYTE, StorageSettings
 from tests.integration.clusters import until
 from tests.integration.simulated_cluster import World
@@ -152,6 +154,30 @@ def test_store_installs_and_takes_snapshots_after_each_start_without_a_free_byte
                 await store.log(1).snapshot_now()
                 assert await replayed(store.log(1)) == plain(batches(1, 10, 10_000))
             disk = killed(disk)
+
+    run_sim(1, scenario)
+
+
+@pytest.mark.parametrize("free_bytes", [0, WAL_BYTES // 4])
+def test_store_installs_a_snapshot_although_a_full_wal_file_must_be_flushed_first(free_bytes: int) -> None:
+    settings = replace(SMALL, start_reserve_bytes=WAL_BYTES // 8)  # the default ratio
+
+    async def scenario(_: Random) -> None:
+        disk = SimDisk(Random(1))
+        async with opened(disk, settings) as store:
+            await append(store.create(1), batches(1, 48, 10_000))
+            await append(store.create(2), batches(1, 1))
+            await trio.sleep(2)
+        disk = killed(disk)
+        leave_free(disk, free_bytes)
+        async with opened(disk, settings) as store:
+            log = store.log(2)
+            with trio.fail_after(10):
+                while log.snapshot_index < 10:
+                    await trio.sleep(0.5)  # the leader repeats its offer
+                    with suppress(StorageFull):
+                        await log.begin_install(10, 1, 0).commit(b"state", live=None, last_offset=0)
+            assert await replayed(store.log(1)) == plain(batches(1, 48, 10_000))
 
     run_sim(1, scenario)
 
