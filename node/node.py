@@ -816,6 +816,7 @@ class Node:
             self._exclusives,
             ClusterAdmin(context, self.status, self._comparer),
             topology,
+            self._announcements.listener_hosts,
             Siblings(metadata.catalogue, peers, self._settings.shard),
             self.limits_reached,
         )

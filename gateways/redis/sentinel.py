@@ -99,12 +99,19 @@ class Sentinel:
             await self._context.env.clock.sleep_ms(POLL_MS)
         return None
 
+    def count(self) -> int:
+        """Count the Sentinels, including this one and those that are down."""
+        return max(1, len(self._context.node.listener_hosts(LISTENER)))  # a removed node is not listed
+
     def others(self) -> list[Endpoint]:
-        """List the other hosts that are up. A host's shards share its address."""
-        live = [each for each in self._topology.endpoints(LISTENER) if self._topology.is_up(each.node_id)]
-        by_address = {_address(each): each for each in reversed(live)}
+        """List the other Sentinels, up or down, whose address is known and fit for clients."""
+        by_address = {
+            address: Endpoint(node_id, *address, rack="")
+            for node_id, address in self._context.node.listener_hosts(LISTENER).items()
+            if address is not None
+        }
         by_address.pop(self._context.advertised, None)
-        return sorted(by_address.values(), key=lambda each: each.node_id)
+        return list(by_address.values())
 
     def is_left_behind(self, session: Session) -> bool:
         """Return whether a connection may have been made to this node as the master, which it no longer is."""
@@ -237,7 +244,7 @@ async def master(request: Request) -> Reply:
 
 
 def _describe_master(request: Request, master: Endpoint, name: str) -> dict[str, str]:
-    sentinels = len(request.session.context.shared(Sentinel).others()) + 1
+    sentinels = request.session.context.shared(Sentinel).count()
     return _describe(request, master, "master") | {
         "name": name,
         "role-reported": "master",
@@ -249,7 +256,11 @@ def _describe_master(request: Request, master: Endpoint, name: str) -> dict[str,
 
 def sentinels(request: Request) -> Reply:
     _known_name(request)
-    return [_describe(request, each, "sentinel") for each in request.session.context.shared(Sentinel).others()]
+    is_up = request.session.node.topology.is_up
+    return [
+        _describe(request, each, "sentinel" if is_up(each.node_id) else "s_down,sentinel,disconnected")
+        for each in request.session.context.shared(Sentinel).others()
+    ]
 
 
 def replicas(request: Request) -> Reply:

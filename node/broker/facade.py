@@ -82,6 +82,7 @@ class Broker:
         exclusives: ExclusiveQueues,
         cluster: ClusterAdmin,
         topology: Topology,
+        listener_hosts: Callable[[str], dict[int, tuple[str, int] | None]],
         siblings: Siblings,
         limits_reached: LimitLog,
     ) -> None:
@@ -102,6 +103,7 @@ class Broker:
         self.exclusives = exclusives
         self.replies = DirectReplies(context.peers, metadata.node_id, limits_reached)
         self.topology = topology
+        self.listener_hosts = listener_hosts
         self.siblings = siblings
         self.subscriptions = TopicSubscriptions(context)
         self.overview = ClusterOverview(context, self.access.audit)
@@ -131,9 +133,7 @@ class Broker:
         self.temporary = TemporaryQueues(context)
         self.exchange_publisher = ExchangePublisher(context, forwarder, self.temporary)
         self.policies = PolicyAdmin(context, visibility)
-        self.reader = Reader(context)
-        self.pending_starts = PendingStarts(context)
-        self.logs = TopicLogs(context)
+        self._add_log_services(context)
         self.transfers = PartitionTransfers(context)
         cuts = Cuts(context, LocalCuts(context, self.strings.key_of))
         self.archive = BackupOperations(context, cuts, self.backup, self.transfers, self.queues, visibility)
@@ -142,6 +142,11 @@ class Broker:
         self.receiver = Receiver(context, self.consumers, forwarder.scheduler)
         self._add_redis_services(context, forwarder)
         self._add_coordinated_services(context)
+
+    def _add_log_services(self, context: BrokerContext) -> None:
+        self.reader = Reader(context)
+        self.pending_starts = PendingStarts(context)
+        self.logs = TopicLogs(context)
 
     def _add_redis_services(self, context: BrokerContext, forwarder: PublishForwarder) -> None:
         self.pubsub = PubSub(context)

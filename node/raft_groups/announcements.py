@@ -158,6 +158,14 @@ class Announcements(Actor):
             return None
         return self._addresses.get(node, {}).get(listener)
 
+    def listener_hosts(self, listener: str) -> dict[int, Address | None]:
+        """Return the `last_address` of each host, up or down, unless it is known to lack the listener."""
+        return {
+            host.node_id: self.last_address(host.node_id, listener)
+            for host in self._catalogue.hosts()
+            if self._starting.get(host.node_id, True) or listener in self._addresses[host.node_id]
+        }
+
     def _is_discouraged(self, node: int, listener: str) -> bool:
         return node in self._tls_outliers or listener in self._discouraged.get(node, ())
 

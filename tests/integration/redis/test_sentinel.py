@@ -221,10 +221,42 @@ def test_the_nodes_agree_and_announce_each_change_once(cluster):
             switch = f"mymaster 127.0.0.1 {first.redis_port} 127.0.0.1 {second.redis_port}".encode()
             assert events.get_message(timeout=30)["data"] == all_events.get_message(timeout=30)["data"] == switch
             assert node_redis.get_message(timeout=30)["data"].endswith(b"127.0.0.1 %d" % second.redis_port)
-        assert [each["port"] for each in client.sentinel_sentinels("mymaster")] == [others[1].redis_port]
+        is_down = {each["port"]: each["is_sdown"] for each in client.sentinel_sentinels("mymaster")}
+        assert is_down == {first.redis_port: True, others[1].redis_port: False}
         first.start()
         assert master_port(first) == second.redis_port
         assert events.get_message(timeout=0.1) is None
+
+
+def test_a_sentinel_that_is_down_is_still_counted(cluster):
+    """The figures and flags are those of Redis 8.8. redis-py's `min_other_sentinels` relies on the count."""
+    master = master_of(cluster)
+    down, other = (node for node in cluster.nodes if node is not master)
+
+    def flags():
+        return {each["port"]: each["flags"] for each in client.sentinel_sentinels("mymaster")}
+
+    def counts():
+        described = client.sentinel_master("mymaster"), client.sentinel_masters()["mymaster"]
+        return {(each["num-other-sentinels"], each["quorum"]) for each in described}
+
+    with master.client() as client:
+        all_up = {down.redis_port: "sentinel", other.redis_port: "sentinel"}
+        wait_until(lambda: flags() == all_up)
+        assert counts() == {(2, 2)}
+        down.kill()
+        wait_until(lambda: flags() == all_up | {down.redis_port: "s_down,sentinel,disconnected"})
+        assert counts() == {(2, 2)}
+        sentinel = redis.Sentinel([("127.0.0.1", master.redis_port)], min_other_sentinels=2)
+        with closing(sentinel.sentinels[0]):
+            assert sentinel.discover_master("mymaster") == ("127.0.0.1", master.redis_port)
+    other.kill()
+    other.start()  # it has never heard from the node that is down
+    wait_until(lambda: master_port(other))
+    with other.client() as client:
+        assert counts() == {(2, 2)}
+        down.start()
+        wait_until(lambda: flags() == {down.redis_port: "sentinel", master.redis_port: "sentinel"})
 
 
 @pytest.mark.verify
