@@ -248,13 +248,14 @@ class Channels:
         self._partial_requests.clear()
         self._serving.clear()
         self._served_bytes = 0
+        self._deadlines.clear()  # before the callbacks, which may make new requests
         handling = self._handling
         self._handling = {}
         for response in handling.values():
             response.abandon()
         for request_id in list(self._pending):
-            self._fail(request_id, "the connection was lost")
-        self._deadlines.clear()
+            if request_id in self._pending:  # the callback of an earlier failure may have abandoned it
+                self._fail(request_id, "the connection was lost")
 
     def _cancel(self, request_id: int) -> None:
         """Cancel a request that its caller abandoned."""

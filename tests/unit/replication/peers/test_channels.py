@@ -213,6 +213,23 @@ def test_disconnect_ends_all_calls() -> None:
     assert again.result()[0] == ["fine"]
 
 
+def test_reset_lets_the_caller_of_a_failed_request_abandon_another_and_make_a_new_one() -> None:
+    channels = Side().channels
+    first = channels.call("c", [1], [], 100)
+    second = channels.call("c", [2], [], 100)
+    third = channels.call("c", [3], [], 100)
+
+    def retry(_: object) -> None:
+        second.abandon()
+        channels.call("c", [4], [], 200)
+
+    first.then(retry)
+    channels.reset()
+    assert isinstance(third.error, Unavailable)
+    assert channels.outstanding == 1
+    assert channels.next_deadline_ns() == 200
+
+
 def test_outstanding_requests_are_limited_on_both_sides() -> None:
     a, b = Side(), Side()
     assert [type(a.channels.call("c", [], [], 1).error) for _ in range(6)] == [type(None)] * 5 + [Overloaded]
