@@ -311,6 +311,10 @@ class PartitionAdmission:
                 return "storage_full"
         return "memory" if node.memory_percent >= 100 else None
 
+    def storage_refusal(self, backlog: Backlog) -> Refuse | None:
+        reason = self._scarce_resource(backlog)
+        return Refuse(reason, STORAGE_FULL_RETRY_MS) if reason in STORAGE_REASONS else None
+
     def lacks_disk_space(self, backlog: Backlog) -> bool:
         """Return whether publishes are refused because no majority of the replicas has space."""
         node = self._node

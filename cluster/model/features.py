@@ -71,6 +71,7 @@ FEATURES = 11
     - Deduplication in topics and across partitions: the entry flag DEDUPLICATES_ANYWHERE, the partition commands
       360 to 363 (placement.py), and a topic's `dedup_window_ms`. Adding partitions to a queue.
     - Asking a topic's leader for a lag (CountUnreadRpc), and the coordinators for unread records (FindUnreadRpc).
+    - Redis: a run of commands as one log entry, which is the partition command 380 or a stamp with a program.
 """
 FIRST_FEATURE = 0
 """The level of a cluster that has activated none yet, and of the commands that need none."""

@@ -10,7 +10,7 @@ A command has a handler in a module that `handlers.py` lists:
 
     HANDLERS: Handlers = {
         "XLEN": Command(xlen, 2),  # the arity counts the name; -5 means at least 5
-        "XADD": Command(xadd, -5, overlap=OverlapKind.APPEND),
+        "XADD": Command(xadd, -5, Sharing.ALWAYS),
         "XREAD": Command(xread, -4, blocking=True),
         "XGROUP CREATE": Command(create, -5),  # a subcommand; XGROUP and XGROUP HELP are derived
     }
@@ -21,11 +21,9 @@ parses arguments with Redis's error texts. A handler may raise RedisError or Pla
 
 A handler is an async function, or a plain one that returns a reply or a Promise of one, which costs no task.
 
-Replies leave in order, and a connection runs one command at a time, except commands with `overlap` (`overlap.py`):
-
-- One with `targets` starts once the earlier commands have ended, but lets later ones go ahead.
-- One without starts at once. To keep the order, its handler must queue its work before it returns a Promise. If it
-  cannot, it returns a coroutine, which runs alone.
+Replies leave in order, and a connection runs one command at a time, except commands with `sharing`. In a pipeline
+(`pipeline.py`) or transaction (`transactions.py`), those start together, and their requests form a batch
+(`parts.py`). Such a handler must make its only request before it returns, or else return a coroutine.
 
 A disconnect cancels the task, or abandons the promise, of a `blocking` command. Other commands run to their end.
 A blocking command must not wait if `request.may_block` is false, as it is inside MULTI.

@@ -7,19 +7,20 @@ from functools import partial
 from gateways.redis.arguments import integer
 from gateways.redis.errors import RedisError, text
 from gateways.redis.keys import Keys, type_of
+from gateways.redis.parts import run_alone
 from gateways.redis.replies import Reply
 from gateways.redis.session import Request
-from gateways.redis.stream_commands import trail_on
-from gateways.redis.string_queue import run_now, submit
-from gateways.redis.table import Command, Handlers, OverlapKind, Role, Trail
+from gateways.redis.string_calls import run_now, submit
+from gateways.redis.table import Command, Handlers, Sharing
 from node.broker import ChangeKeys, Condition, Deadline
+from node.broker.redis.batch import Destination
 from node.broker.redis.strings import Operation, Outcome
 from plait.wire.errors import NotFound
 
 CONDITIONS: dict[bytes, Condition] = {b"NX": "persistent", b"XX": "volatile", b"GT": "later", b"LT": "earlier"}
 MISSING, PERSISTENT = -2, -1
-TRAILING_MS_MIN = 1_000
-"""A nearer deadline may delete the key before the next command, which must therefore wait."""
+DISTANT_MS = 1_000
+"""A stream's deadline that is this far away has the same effect before and after the commands around it."""
 
 
 def expire_time_ms(
@@ -44,8 +45,15 @@ def expire(deadline: Deadline, unit_ms: int, request: Request) -> Reply:
         raise RedisError("GT and LT options at the same time are not compatible")
     time_ms = expire_time_ms(request, request.args[2], deadline, unit_ms)
     conditions = sorted(CONDITIONS[option] for option in options)
-    if _trail(deadline, unit_ms, request):
-        return _change_stream(request, deadline, time_ms, conditions)
+    keys = Keys(request.session)
+    key = request.args[1]
+    left_ms = time_ms - (request.session.env.clock.wall_ms() if deadline == "at" else 0)
+    if left_ms >= DISTANT_MS and not conditions and keys.has_stream(key):
+        batch = request.broker.stream_calls.batch
+        if batch is None:
+            return _change_stream(request, deadline, time_ms, conditions)
+        request.broker.keys.require("configure", keys.name(key))
+        return batch.add_action(Destination.EXPIRY, partial(run_alone, request), keys.name(key))
     return _change(request, deadline, time_ms, conditions)
 
 
@@ -96,19 +104,8 @@ async def _change_stream(request: Request, deadline: Deadline, time_ms: int, con
         return 0
 
 
-def _trail(deadline: Deadline, unit_ms: int, request: Request) -> Trail | None:
-    """Let an unconditional EXPIRE of a stream trail. It has the same effect before and after an XADD."""
-    _, key, argument, *options = request.args
-    time_ms = expire_time_ms(request, argument, deadline, unit_ms)
-    if deadline == "at":
-        time_ms -= request.session.env.clock.wall_ms()
-    if time_ms < TRAILING_MS_MIN or options:
-        return None
-    return trail_on(request, key, Role.INDEPENDENT)
-
-
 def _expire_command(deadline: Deadline, unit_ms: int) -> Command:
-    return Command(partial(expire, deadline, unit_ms), -3, OverlapKind.EXPIRE, partial(_trail, deadline, unit_ms))
+    return Command(partial(expire, deadline, unit_ms), -3, Sharing.STRINGS)
 
 
 HANDLERS: Handlers = {
@@ -116,9 +113,9 @@ HANDLERS: Handlers = {
     "PEXPIRE": _expire_command("after", 1),
     "EXPIREAT": _expire_command("at", 1_000),
     "PEXPIREAT": _expire_command("at", 1),
-    "PERSIST": Command(persist, 2, OverlapKind.STRINGS),
-    "TTL": Command(partial(ttl, "after", 1_000), 2, OverlapKind.STRINGS),
-    "PTTL": Command(partial(ttl, "after", 1), 2, OverlapKind.STRINGS),
-    "EXPIRETIME": Command(partial(ttl, "at", 1_000), 2, OverlapKind.STRINGS),
-    "PEXPIRETIME": Command(partial(ttl, "at", 1), 2, OverlapKind.STRINGS),
+    "PERSIST": Command(persist, 2, Sharing.STRINGS),
+    "TTL": Command(partial(ttl, "after", 1_000), 2, Sharing.STRINGS),
+    "PTTL": Command(partial(ttl, "after", 1), 2, Sharing.STRINGS),
+    "EXPIRETIME": Command(partial(ttl, "at", 1_000), 2, Sharing.STRINGS),
+    "PEXPIRETIME": Command(partial(ttl, "at", 1), 2, Sharing.STRINGS),
 }

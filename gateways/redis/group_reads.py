@@ -18,10 +18,10 @@ from gateways.redis.entry import entry_reply
 from gateways.redis.errors import SYNTAX, RedisError, text
 from gateways.redis.group_access import GroupAccess, missing_text
 from gateways.redis.replies import NULL_ARRAY, Pairs, Reply
-from gateways.redis.session import Context, Request, in_turn
-from gateways.redis.stream_commands import trail_on
+from gateways.redis.session import Context, Request
+from gateways.redis.stream_commands import stream_command
 from gateways.redis.stream_ids import format_id, parse_id
-from gateways.redis.table import Command, Handlers, OverlapKind, Role, Trail
+from gateways.redis.table import Handlers
 from node.broker.redis.stream_groups import Delivery, GroupRead, StreamGroupHandle, Wakeup
 from node.broker.redis.streams import ID_MAX
 from plait.wire.errors import PlaitError
@@ -209,15 +209,9 @@ def _parse_position(position: bytes) -> int | None:
     return None if after_id == ID_MAX else after_id  # Redis represents > as the highest ID
 
 
-def _trail(request: Request) -> Trail | None:
-    """A read runs alone if it takes several steps: with CLAIM, or on several streams."""
-    _, read, block_ms, streams = _parse(request.args)
-    if read.min_idle_ms is not None or len(streams) != 2:
-        return None
-    key, position = streams
-    if _parse_position(position) is not None:
-        return trail_on(request, key, Role.CLAIM)
-    return trail_on(request, key, Role.READ, may_block=block_ms is not None and request.may_block)
+def _only_key(args: list[bytes]) -> bytes | None:
+    _, _, _, streams = _parse(args)
+    return streams[0] if len(streams) == 2 else None
 
 
-HANDLERS: Handlers = {"XREADGROUP": Command(in_turn(read_group), -7, OverlapKind.STREAM, _trail, blocking=True)}
+HANDLERS: Handlers = {"XREADGROUP": stream_command(read_group, -7, key_of=_only_key, blocking=True)}

@@ -13,7 +13,7 @@ from gateways.redis.replies import OK, Reply
 from gateways.redis.session import Request
 from gateways.redis.stream_commands import stream_command
 from gateways.redis.stream_ids import parse_id, parse_range_start
-from gateways.redis.table import Handlers, Role
+from gateways.redis.table import Handlers
 from node.broker import TopicView
 from node.broker.redis.stream_groups import StreamGroupHandle
 
@@ -29,8 +29,7 @@ async def create(request: Request) -> Reply:
     args = request.args
     make_stream, entries_read = _options(args, allows_make_stream=True)
     try:
-        _check_length(args, 5, 6, 7, 8)
-        last_id = None if args[4] == b"$" else parse_id(args[4])  # None is the end of the stream
+        last_id = _first_position(args)
     except RedisError:  # Redis reports a missing key before invalid arguments
         if await Keys(request.session).find(args[2]) is None and not make_stream:
             raise RedisError(NO_KEY) from None
@@ -40,6 +39,22 @@ async def create(request: Request) -> Reply:
         raise RedisError("Consumer Group name already exists", "BUSYGROUP")
     _warn_of_retention(Keys(request.session).cached(args[2]), args[3])
     return OK
+
+
+def _first_position(args: list[bytes]) -> int | None:
+    """Return the ID that CREATE gives its group. None is the end of the stream."""
+    _check_length(args, 5, 6, 7, 8)
+    return None if args[4] == b"$" else parse_id(args[4])
+
+
+def _key(args: list[bytes]) -> bytes:
+    return args[2]
+
+
+def _created_key(args: list[bytes]) -> bytes | None:
+    make_stream, _ = _options(args, allows_make_stream=True)
+    _first_position(args)  # raises for an invalid one
+    return _key(args) if make_stream else None
 
 
 def _warn_of_retention(stream: TopicView | None, group: bytes) -> None:
@@ -140,9 +155,9 @@ def _syntax_error(args: list[bytes]) -> RedisError:
 
 # The numbers are Redis arities, which count the command's words too. -5 means at least five.
 HANDLERS: Handlers = {
-    "XGROUP CREATE": stream_command(create, -5, Role.OTHER, key_at=2),
-    "XGROUP SETID": stream_command(set_id, -5, Role.OTHER, key_at=2),
-    "XGROUP DESTROY": stream_command(destroy, 4, Role.OTHER, key_at=2),
-    "XGROUP CREATECONSUMER": stream_command(create_consumer, 5, Role.OTHER, key_at=2),
-    "XGROUP DELCONSUMER": stream_command(delete_consumer, 5, Role.OTHER, key_at=2),
+    "XGROUP CREATE": stream_command(create, -5, key_of=_key, creates=_created_key),
+    "XGROUP SETID": stream_command(set_id, -5, key_of=_key),
+    "XGROUP DESTROY": stream_command(destroy, 4, key_of=_key),
+    "XGROUP CREATECONSUMER": stream_command(create_consumer, 5, key_of=_key),
+    "XGROUP DELCONSUMER": stream_command(delete_consumer, 5, key_of=_key),
 }

@@ -8,7 +8,7 @@ from gateways.redis.errors import SYNTAX, RedisError, text, wrong_arity
 from gateways.redis.limits import DATABASES
 from gateways.redis.replies import OK, Reply, Status
 from gateways.redis.session import Request, Session
-from gateways.redis.table import Command, Handlers
+from gateways.redis.table import Command, Handlers, Sharing
 from plait.wire.errors import AuthenticationFailed
 
 REDIS_VERSION = "8.8.0"
@@ -127,7 +127,7 @@ HANDLERS: Handlers = {
     "ACL WHOAMI": Command(who_am_i, 2),
     "RESET": Command(reset, 1),
     "SELECT": Command(select, 2),
-    "PING": Command(ping, -1),
-    "ECHO": Command(lambda request: request.args[1], 2),
+    "PING": Command(ping, -1, Sharing.IN_TRANSACTION),
+    "ECHO": Command(lambda request: request.args[1], 2, Sharing.IN_TRANSACTION),
     "QUIT": Command(quit_, -1),
 }

@@ -11,7 +11,7 @@ from gateways.redis.keys import Keys, type_of
 from gateways.redis.limits import DATABASES
 from gateways.redis.replies import Reply
 from gateways.redis.session import Request
-from gateways.redis.string_queue import run_now
+from gateways.redis.string_calls import run_now
 from gateways.redis.table import Command, Handlers
 from node.broker.redis.strings import Operation
 from plait.mapping.redis_keys import key_of

@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from cluster.model.rules import CREATED_BY_REDIS
 from gateways.redis.errors import WRONG_TYPE, RedisError
-from gateways.redis.session import Session
 from node.broker import KeyState, TopicView
 from node.broker.redis.strings import Operation
 from plait.mapping.redis_keys import name_of
 from plait.wire.errors import NotFound
 from replication.runtime.coroutines import move_to_task
+
+if TYPE_CHECKING:
+    from gateways.redis.session import Session
 
 T = TypeVar("T")
 STREAM_SETTINGS = {"partitions": 1, "retention_ms": None, "attributes": {CREATED_BY_REDIS: True}}

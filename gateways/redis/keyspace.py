@@ -24,8 +24,8 @@ from gateways.redis.keys import Keys, is_created_by_redis, type_of
 from gateways.redis.limits import DATABASES
 from gateways.redis.replies import OK, Reply, Status
 from gateways.redis.session import Context, Request
-from gateways.redis.string_queue import run_now, submit
-from gateways.redis.table import Command, Handlers, OverlapKind
+from gateways.redis.string_calls import run_now, submit
+from gateways.redis.table import Command, Handlers, Sharing
 from node.broker import KeyState, compile_glob
 from node.broker.redis.strings import Operation
 from plait.mapping.redis_keys import key_of
@@ -53,7 +53,7 @@ class _Key(NamedTuple):
 def delete(request: Request) -> Reply:
     names = Keys(request.session).names(request.args[1:])
 
-    async def alone() -> Reply:
+    def deletable() -> list[_Key]:
         # `peek` finds only topics and queues, so a name without a state may be a string. Delete those and the
         # streams, and ignore queues and other topics.
         states = {name: request.broker.keys.peek(name) for name in names}
@@ -61,8 +61,13 @@ def delete(request: Request) -> Reply:
             _Key(b"", name, state) for name, state in states.items() if not state or type_of(state) == "stream"
         ]
         _require_delete(request, keys)
-        return await _delete(request, keys)
+        return keys
 
+    async def alone() -> Reply:
+        return await _delete(request, deletable())
+
+    if not request.may_block:  # a refusal must come before any command of the transaction runs
+        deletable()
     return submit(request, Operation("delete", names), lambda outcome, _: outcome.matched, alone)
 
 
@@ -226,10 +231,10 @@ async def _delete(request: Request, entries: list[_Key]) -> int:
 
 # The numbers are Redis arities, which count the command's name. -2 means at least two.
 HANDLERS: Handlers = {
-    "DEL": Command(delete, -2, OverlapKind.STRINGS),
-    "UNLINK": Command(delete, -2, OverlapKind.STRINGS),
-    "EXISTS": Command(exists, -2, OverlapKind.STRINGS),
-    "TYPE": Command(type_, 2, OverlapKind.STRINGS),
+    "DEL": Command(delete, -2, Sharing.STRINGS),
+    "UNLINK": Command(delete, -2, Sharing.STRINGS),
+    "EXISTS": Command(exists, -2, Sharing.STRINGS),
+    "TYPE": Command(type_, 2, Sharing.STRINGS),
     "KEYS": Command(keys, 2),
     "SCAN": Command(scan, -2),
     "DBSIZE": Command(dbsize, 1),

@@ -9,12 +9,11 @@ from gateways.redis.errors import SYNTAX, RedisError, text
 from gateways.redis.group_access import GroupAccess, NoGroup
 from gateways.redis.group_reads import delivery_reply
 from gateways.redis.replies import NULL_ARRAY, Reply
-from gateways.redis.session import Request, in_turn
+from gateways.redis.session import Request
 from gateways.redis.stream_commands import stream_command
 from gateways.redis.stream_ids import format_id, parse_id, parse_range_end, parse_range_start
-from gateways.redis.table import Command, Handlers, Role
+from gateways.redis.table import Handlers, Sharing
 from node.broker.redis.stream_groups import (
-    COMMAND_ENTRIES_MAX,
     DELIVERIES_MAX,
     Claim,
     Delivery,
@@ -162,9 +161,9 @@ def _parse_nack(args: list[bytes]) -> tuple[list[int], int | None, bool]:
 
 
 HANDLERS: Handlers = {
-    "XACK": stream_command(ack, -4, Role.INDEPENDENT, arguments_max=COMMAND_ENTRIES_MAX),
-    "XPENDING": Command(in_turn(pending), -3),
-    "XCLAIM": stream_command(claim, -6, Role.CLAIM, alone_with=frozenset({b"FORCE", b"LASTID"})),
-    "XAUTOCLAIM": stream_command(auto_claim, -6, Role.CLAIM),
-    "XNACK": stream_command(nack, -7, Role.INDEPENDENT, alone_with=frozenset({b"FORCE"})),
+    "XACK": stream_command(ack, -4),
+    "XPENDING": stream_command(pending, -3, Sharing.IN_TRANSACTION),
+    "XCLAIM": stream_command(claim, -6),
+    "XAUTOCLAIM": stream_command(auto_claim, -6),
+    "XNACK": stream_command(nack, -7),
 }

@@ -5,10 +5,12 @@ from __future__ import annotations
 from functools import partial
 
 from gateways.redis.errors import RedisError, text
+from gateways.redis.parts import run_alone
 from gateways.redis.replies import Push, Reply, Several
 from gateways.redis.session import Request, Session
-from gateways.redis.table import Command, Handlers, OverlapKind, Role, Trail
+from gateways.redis.table import Command, Handlers, Sharing
 from node.broker import SubscriptionKind
+from node.broker.redis.batch import Destination
 from node.broker.redis.pubsub import ORDERED_BYTES_MAX, SWITCH_MASTER
 
 CHANNEL, PATTERN, SHARD = SubscriptionKind
@@ -93,13 +95,19 @@ def publish(kind: SubscriptionKind, request: Request) -> Reply:
         raise RedisError(
             f"a message of {len(message)} bytes is over the limit of {UNSENT_BYTES_MAX}; publish it in parts"
         )
-    return request.broker.pubsub.publish(kind, channel, message)
+    batch = request.broker.stream_calls.batch
+    if batch is None:
+        return request.broker.pubsub.publish(kind, channel, message)
+    request.broker.pubsub.check_publish(channel)
+    # Only messages up to ORDERED_BYTES_MAX keep their order when several are in flight.
+    if len(message) > ORDERED_BYTES_MAX:
+        return _publish_alone(kind, request)
+    return batch.add_action(Destination.CHANNELS, partial(run_alone, request))
 
 
-def _trail(request: Request) -> Trail | None:
-    """Only messages up to ORDERED_BYTES_MAX keep their order when several are in flight."""
+async def _publish_alone(kind: SubscriptionKind, request: Request) -> Reply:
     _, channel, message = request.args
-    return Trail(channel, Role.INDEPENDENT) if len(message) <= ORDERED_BYTES_MAX else None
+    return await request.broker.pubsub.publish(kind, channel, message).wait()
 
 
 def channels(kind: SubscriptionKind, request: Request) -> Reply:
@@ -129,8 +137,8 @@ HANDLERS: Handlers = {
     "UNSUBSCRIBE": Command(partial(unsubscribe, CHANNEL), -1),
     "PUNSUBSCRIBE": Command(partial(unsubscribe, PATTERN), -1),
     "SUNSUBSCRIBE": Command(partial(unsubscribe, SHARD), -1),
-    "PUBLISH": Command(partial(publish, CHANNEL), 3, OverlapKind.PUBLISH, _trail),
-    "SPUBLISH": Command(partial(publish, SHARD), 3, OverlapKind.PUBLISH, _trail),
+    "PUBLISH": Command(partial(publish, CHANNEL), 3, Sharing.ALWAYS),
+    "SPUBLISH": Command(partial(publish, SHARD), 3, Sharing.ALWAYS),
     "PUBSUB CHANNELS": Command(partial(channels, CHANNEL), -2),
     "PUBSUB SHARDCHANNELS": Command(partial(channels, SHARD), -2),
     "PUBSUB NUMSUB": Command(partial(count_subscribers, CHANNEL), -2),

@@ -11,8 +11,8 @@ from gateways.redis.errors import RedisError
 from gateways.redis.keys import Keys
 from gateways.redis.replies import OK, Reply
 from gateways.redis.session import Request
-from gateways.redis.string_queue import submit
-from gateways.redis.table import Command, Handlers, OverlapKind
+from gateways.redis.string_calls import submit
+from gateways.redis.table import Command, Handlers, Sharing
 from node.broker import Condition, Deadline
 from node.broker.redis.strings import Operation
 
@@ -88,8 +88,8 @@ def _run(request: Request, digest: bytes) -> Reply:
 
 
 HANDLERS: Handlers = {
-    "EVAL": Command(eval_, -3, OverlapKind.STRINGS),
-    "EVALSHA": Command(evalsha, -3, OverlapKind.STRINGS),
+    "EVAL": Command(eval_, -3, Sharing.STRINGS),
+    "EVALSHA": Command(evalsha, -3, Sharing.STRINGS),
     "SCRIPT LOAD": Command(lambda request: load(request.args[2]), 3),
     "SCRIPT EXISTS": Command(lambda request: [int(each.lower() in SCRIPTS) for each in request.args[2:]], -3),
     "SCRIPT FLUSH": Command(partial(flush, "SCRIPT FLUSH only support SYNC|ASYNC option"), -2),

@@ -12,7 +12,7 @@ from gateways.redis.replies import Reply, Status, Verbatim
 from gateways.redis.server_mode import ServerMode
 from gateways.redis.session import Context, Request
 from gateways.redis.shards import on_each_shard, on_every_shard, shard_operation
-from gateways.redis.table import Command, CommandTable, Handlers
+from gateways.redis.table import Command, CommandTable, Handlers, Sharing
 from node.broker import compile_glob
 from plait.version import __version__
 
@@ -165,7 +165,7 @@ def time(request: Request) -> Reply:
 
 HANDLERS: Handlers = {
     "INFO": Command(info, -1),
-    "TIME": Command(time, 1),
+    "TIME": Command(time, 1, Sharing.IN_TRANSACTION),
     "CONFIG GET": Command(config_get, -3),
     "CONFIG SET": Command(config_set, -4),
     "COMMAND": Command(command_info, 1),

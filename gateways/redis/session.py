@@ -1,7 +1,7 @@
 """Redis state of one connection, without I/O: dispatch and reply order.
 
 Input moves through three queues: `_unparsed` (bytes that were read ahead), `_waiting` (parsed commands) and
-`_running` (started commands, whose replies are sent in order). `Overlap` decides whether a command may start
+`_running` (started commands, whose replies are sent in order). `Pipeline` decides whether a command may start
 while others run. A client that sends similar XADDs one at a time takes a faster path; see `Session.repeat`.
 
 While authentication is on, only the commands in BEFORE_LOGIN run before a login.
@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Callable, Coroutine, Iterator, Sequence
+from collections.abc import Callable, Coroutine, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, TypeVar, cast
@@ -28,8 +28,8 @@ from gateways.common.session import Driver
 from gateways.redis import limits
 from gateways.redis.errors import RedisError, translate
 from gateways.redis.metrics import Counters
-from gateways.redis.overlap import Overlap
 from gateways.redis.parser import Parsed, Parser, ProtocolError
+from gateways.redis.pipeline import Pipeline
 from gateways.redis.replies import Push, Reply, Several, encode
 from gateways.redis.table import Command, CommandTable
 from node.broker import Broker, BrokerSession
@@ -81,8 +81,6 @@ class Context(Struct):
     states: dict[object, Any] = msgspec.field(default_factory=dict)
     unread_bytes: int = 0
     """The output that waits in full write buffers."""
-    trailing_commands: int = 0
-    """How many commands, such as XACK, run in the background of their pipelines. `Overlap` limits them."""
     large_transactions: WeakKeyDictionary[Transaction, int] = msgspec.field(default_factory=WeakKeyDictionary)
     """The size in bytes of each open MULTI that has reached LARGE_TRANSACTION_BYTES."""
 
@@ -103,7 +101,6 @@ class Request:
         "command",
         "may_block",
         "output",
-        "overtaken_by",
         "pushed",
         "session",
         "size_bytes",
@@ -123,11 +120,6 @@ class Request:
         self.output: bytes | None = None
         self.pushed = False
         """Whether the reply is a pub/sub event, which CLIENT REPLY does not suppress."""
-        self.overtaken_by: Callable[[], Sequence[int]] = tuple
-        """Returns the IDs that later XADDs of the pipeline have already added, which a delete must spare.
-
-        It raises PlaitError if the outcome of one is unknown.
-        """
 
     @property
     def broker(self) -> BrokerSession:
@@ -196,9 +188,9 @@ class Session(PipelinedSession[Parsed, Request]):
         "_is_pipelining",
         "_is_undisturbed",
         "_on_proceed",
-        "_overlap",
         "_parsed_at_bytes",
         "_parser",
+        "_pipeline",
         "_protocol_error",
         "_unparsed",
         "_unparsed_bytes",
@@ -210,7 +202,6 @@ class Session(PipelinedSession[Parsed, Request]):
         "created_ns",
         "database",
         "deferred",
-        "executing",
         "last_command",
         "logged_in",
         "number",
@@ -257,9 +248,7 @@ class Session(PipelinedSession[Parsed, Request]):
         """
         self._waits_for_running = False
         """Whether to start no further command until `_running` is empty."""
-        self._overlap = Overlap(context, self.error_reply)
-        self.executing: deque[Request] = deque()
-        """The commands that EXEC has yet to start."""
+        self._pipeline = Pipeline(self)
         self.queued_unsent = 0
         """How many +QUEUED replies of a pipelined MULTI are held back.
 
@@ -421,9 +410,7 @@ class Session(PipelinedSession[Parsed, Request]):
         return bool(self._running) and self._running[0].waits
 
     def upcoming(self) -> Iterator[list[bytes]]:
-        """Iterate over the commands that follow the running ones in the transaction or pipeline."""
-        if self.executing:
-            return (request.args for request in self.executing)
+        """Iterate over the commands that follow the running ones in the pipeline."""
         return (args for args, _ in self._waiting)
 
     async def wait_for_reader(self) -> None:
@@ -630,7 +617,7 @@ class Session(PipelinedSession[Parsed, Request]):
     def _start_repeat(self, repeat: Callable[[list[bytes]], bool]) -> bool:
         """Offer the only waiting command to `repeat`, and return whether that started it.
 
-        The command bypasses `Overlap`, so later commands must wait until it has finished.
+        The command bypasses `Pipeline`, so later commands must wait until it has finished.
         """
         if self._is_pipelining:
             return False
@@ -670,7 +657,7 @@ class Session(PipelinedSession[Parsed, Request]):
                 self._awaited_pause = pause
                 self._waits_for_running = False  # try again after the pause, even if commands still run
                 return False
-            if running_count and not self._overlap.admits(request, running_count, len(self._waiting) - 1):
+            if running_count and not self._pipeline.admits(request):
                 return False  # waits
             self._admit(command, request)
         except RedisError as error:
@@ -686,7 +673,7 @@ class Session(PipelinedSession[Parsed, Request]):
         if self.transaction is not None and command.name not in NEVER_QUEUED:
             request.output = QUEUED
         else:
-            result = self._overlap.start(request, is_alone=running_count == 0, after=len(self._waiting))
+            result = self._pipeline.start(request, is_alone=running_count == 0, is_last=not self._waiting)
             self._reply_when_done(request, result, command.blocking)
         return True
 

@@ -1,4 +1,4 @@
-"""Declares the commands that change a stream and can share a commit in a pipeline; see overlap.py."""
+"""Declares the commands on one stream that can be part of a batch; see parts.py."""
 
 from __future__ import annotations
 
@@ -8,42 +8,35 @@ from typing import Any
 from gateways.redis.keys import Keys
 from gateways.redis.replies import Reply
 from gateways.redis.session import Request, in_turn
-from gateways.redis.table import Command, OverlapKind, Role, Trail
-from gateways.redis.trailing import COMMAND_ARGUMENTS
-from node.broker.redis.streams import ID_MAX
+from gateways.redis.table import Command, Sharing
+from node.broker.redis.stream_groups import COMMAND_ENTRIES_MAX
+from replication.runtime.promise import Promise
+
+
+def first_argument(args: list[bytes]) -> bytes | None:
+    return args[1]
 
 
 def stream_command(
     handler: Callable[[Request], Coroutine[Any, Any, Reply]],
     arity: int,
-    role: Role,
-    key_at: int = 1,
-    alone_with: frozenset[bytes] = frozenset(),
-    arguments_max: int = COMMAND_ARGUMENTS,
+    sharing: Sharing = Sharing.ALWAYS,
+    key_of: Callable[[list[bytes]], bytes | None] = first_argument,
+    **fields: Any,
 ) -> Command:
-    """Declare a command whose key is at the position `key_at`.
+    """Declare a command whose first wait is for its only request. `key_of` returns None for several keys."""
+    start_alone = in_turn(handler)
 
-    It runs alone if it has one of the options `alone_with`, or more than `arguments_max` arguments, which may not
-    fit into one request to the leader.
-    """
+    def start(request: Request) -> Reply:
+        if request.broker.stream_calls.batch is None:
+            return start_alone(request)
+        streams = request.session.node.streams
+        key = key_of(request.args)
+        can_be_step = streams.has_runs and len(request.args) <= COMMAND_ENTRIES_MAX
+        if key is None or not can_be_step or not Keys(request.session).has_stream(key):
+            return handler(request)
+        reply: Promise[Reply] = Promise()
+        streams.coroutines.start_now(reply, handler, request)
+        return reply
 
-    def trail(request: Request) -> Trail | None:
-        args = request.args
-        if len(args) > arguments_max or (alone_with and not alone_with.isdisjoint(map(bytes.upper, args))):
-            return None
-        return trail_on(request, args[key_at], role)
-
-    return Command(in_turn(handler), arity, OverlapKind.STREAM, trail)
-
-
-def trail_on(request: Request, key: bytes, role: Role, may_block: bool = False) -> Trail | None:
-    """Return None unless this node knows the stream, since the command would first have to look it up."""
-    return Trail(key, role, may_block) if Keys(request.session).has_stream(key) else None
-
-
-def without_later_entries(request: Request, ids: list[int]) -> list[int]:
-    """Replace the IDs that would not exist yet if no XADD had overtaken the request, by one that does not."""
-    later_ids = request.overtaken_by()
-    if not later_ids:
-        return ids
-    return [entry_id if entry_id < later_ids[0] else ID_MAX for entry_id in ids]
+    return Command(start, arity, sharing, **fields)

@@ -8,7 +8,7 @@ from gateways.redis.keys import Keys
 from gateways.redis.replies import OK, Reply
 from gateways.redis.session import Request
 from gateways.redis.stream_commands import stream_command
-from gateways.redis.table import Handlers, Role
+from gateways.redis.table import Handlers
 from node.broker import TopicView
 from node.broker.access.redis.streams import DURATION_S_MAX, SIZE_MAX
 
@@ -41,4 +41,4 @@ def _parse(options: list[bytes]) -> dict[str, int]:
     return values
 
 
-HANDLERS: Handlers = {"XCFGSET": stream_command(configure, -2, Role.OTHER)}
+HANDLERS: Handlers = {"XCFGSET": stream_command(configure, -2)}

@@ -12,7 +12,7 @@ from gateways.redis.keys import Keys
 from gateways.redis.replies import Reply
 from gateways.redis.session import Request
 from gateways.redis.stream_ids import format_id
-from gateways.redis.table import Command, Handlers
+from gateways.redis.table import Command, Handlers, Sharing
 from node.broker.redis.stream_groups import GroupInfo, GroupMissing, PendingQuery
 from node.broker.redis.streams import ID_MAX
 
@@ -133,7 +133,7 @@ async def _full_group(request: Request, name: str, group: GroupInfo, count: int)
 
 
 HANDLERS: Handlers = {
-    "XINFO STREAM": Command(partial(on_stream, stream), -3),
-    "XINFO GROUPS": Command(partial(on_stream, groups), 3),
+    "XINFO STREAM": Command(partial(on_stream, stream), -3, Sharing.IN_TRANSACTION),
+    "XINFO GROUPS": Command(partial(on_stream, groups), 3, Sharing.IN_TRANSACTION),
     "XINFO CONSUMERS": Command(partial(on_stream, consumers), 4),
 }

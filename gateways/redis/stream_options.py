@@ -7,7 +7,7 @@ from msgspec import Struct
 from gateways.redis.arguments import integer
 from gateways.redis.errors import SYNTAX, RedisError
 from gateways.redis.stream_ids import parse_id
-from node.broker.redis.streams import Trim, may_exhaust_ids
+from node.broker.redis.streams import Trim
 
 REFERENCE_POLICIES = (b"KEEPREF", b"DELREF", b"ACKED")
 APPROXIMATE_LIMIT = 10_000
@@ -62,18 +62,6 @@ def parse_options(args: list[bytes], is_add: bool) -> WriteOptions:
         limit = APPROXIMATE_LIMIT if limit is None and trim.approximate else limit
         options.trim = Trim(trim.max_length, trim.min_id, trim.approximate, limit or 0, ref or 0)
     return options
-
-
-def only_adds(args: list[bytes]) -> bool:
-    """Return whether an XADD's own step adds a new entry with an ordinary ID, and removes none."""
-    try:
-        options = parse_options(args, is_add=True)
-        requested = args[options.end].removesuffix(b"-*") if options.end < len(args) else b"*"
-        is_ordinary = requested == b"*" or not may_exhaust_ids(parse_id(requested))
-    except RedisError:
-        return False
-    trims_at_once = options.trim is not None and options.trim.is_atomic
-    return is_ordinary and not trims_at_once and not options.producer
 
 
 def _threshold(word: bytes, argument: bytes, approximate: bool) -> Trim:

@@ -13,9 +13,10 @@ from gateways.redis.entry import encode_entries
 from gateways.redis.errors import SYNTAX, RedisError
 from gateways.redis.keys import Keys
 from gateways.redis.replies import NULL_ARRAY, Encoded, Pairs, Reply
-from gateways.redis.session import Request, Session, in_turn
+from gateways.redis.session import Request, Session
+from gateways.redis.stream_commands import stream_command
 from gateways.redis.stream_ids import parse_id, parse_range_end, parse_range_start
-from gateways.redis.table import Command, Handlers
+from gateways.redis.table import Handlers, Sharing
 from node.broker import TopicView
 from node.broker.redis.streams import ID_MAX, StreamInfo, StreamPage
 from plait.wire.errors import PlaitError
@@ -52,7 +53,10 @@ class _Reader:
 
         async def read(stream: TopicView) -> StreamPage:
             streams = self._request.broker.streams
-            return await streams.read(stream.name, first_id, last_id, count, reverse, wait_ms).wait()
+            while True:  # a transaction's reply may have had no room for the page
+                page = await streams.read(stream.name, first_id, last_id, count, reverse, wait_ms).wait()
+                if page.entries or not page.more:
+                    return page
 
         return await self.keys.run(key, read)
 
@@ -139,6 +143,9 @@ async def xread(request: Request) -> Reply:
     next_ids = last_read.next_ids()
     cursors = [await _open_cursor(reader, key, after, count) for key, after in zip(keys, ids, strict=True)]
     if block_ms is None or not request.may_block:
+        for cursor, after in zip(cursors, ids, strict=True):
+            if after in (b"$", b"+") and cursor.page is None:  # only a later entry could be returned
+                cursor.page = StreamPage([], more=False)
         return await _read_all(reader, cursors) or NULL_ARRAY
     for cursor, after in zip(cursors, ids, strict=True):
         if after == b"$":
@@ -229,9 +236,14 @@ def _parse_read(request: Request) -> tuple[int, int | None, list[bytes], list[by
     raise RedisError(SYNTAX)
 
 
+def _only_key(args: list[bytes]) -> bytes | None:
+    words = list(map(bytes.upper, args))
+    return args[-2] if words[-3] == b"STREAMS" and words.count(b"STREAMS") == 1 else None
+
+
 HANDLERS: Handlers = {
-    "XRANGE": Command(in_turn(partial(xrange, reverse=False)), -4),
-    "XREVRANGE": Command(in_turn(partial(xrange, reverse=True)), -4),
-    "XLEN": Command(in_turn(xlen), 2),
-    "XREAD": Command(in_turn(xread), -4, blocking=True),
+    "XRANGE": stream_command(partial(xrange, reverse=False), -4, Sharing.IN_TRANSACTION),
+    "XREVRANGE": stream_command(partial(xrange, reverse=True), -4, Sharing.IN_TRANSACTION),
+    "XLEN": stream_command(xlen, 2),
+    "XREAD": stream_command(xread, -4, Sharing.IN_TRANSACTION, _only_key, blocking=True),
 }

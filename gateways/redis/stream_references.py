@@ -11,9 +11,9 @@ from gateways.redis.errors import SYNTAX, RedisError
 from gateways.redis.keys import Keys
 from gateways.redis.replies import Reply
 from gateways.redis.session import Request
-from gateways.redis.stream_commands import stream_command, without_later_entries
+from gateways.redis.stream_commands import stream_command
 from gateways.redis.stream_ids import parse_id
-from gateways.redis.table import Handlers, Role
+from gateways.redis.table import Handlers
 from node.broker import TopicView
 from node.broker.access.redis.streams import Outcome, References
 from node.broker.redis.stream_groups import GroupMissing
@@ -37,7 +37,7 @@ async def _delete(request: Request, group: bytes | None, options: list[bytes]) -
 
     async def run(stream: TopicView) -> list[int]:
         try:
-            parsed = without_later_entries(request, list(map(parse_id, ids)))
+            parsed = list(map(parse_id, ids))
         except RedisError:
             # Redis looks for the group before it reads the IDs. So an invalid ID is no error for a missing group.
             if group is None or await _has_group(request, stream, group):
@@ -85,6 +85,6 @@ def _parse(options: list[bytes]) -> tuple[References, list[bytes]]:
 
 # The numbers are arities, as in Redis: -5 means at least five arguments, including the command's name.
 HANDLERS: Handlers = {
-    "XDELEX": stream_command(delete, -5, Role.DELETE),
-    "XACKDEL": stream_command(ack_and_delete, -6, Role.DELETE),
+    "XDELEX": stream_command(delete, -5),
+    "XACKDEL": stream_command(ack_and_delete, -6),
 }

@@ -13,39 +13,32 @@ The *outcome* of an append is the new ID if it is positive, and otherwise a code
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Sequence
+from collections.abc import Awaitable
 from contextlib import suppress
 from functools import partial
 from hashlib import blake2b
-from itertools import islice
 
-import trio
 from msgspec import msgpack
 
 from gateways.redis.arguments import integer
 from gateways.redis.errors import SYNTAX, RedisError, wrong_arity
 from gateways.redis.keys import Keys, type_of
-from gateways.redis.overlap import AppendThenTrim
+from gateways.redis.parts import complete
 from gateways.redis.replies import OK, Reply
-from gateways.redis.session import Request, Session, in_turn
-from gateways.redis.stream_commands import stream_command, without_later_entries
+from gateways.redis.session import Request, Session
+from gateways.redis.stream_commands import stream_command
 from gateways.redis.stream_ids import INVALID_ID, format_id, parse_id
 from gateways.redis.stream_options import parse_options
-from gateways.redis.table import Command, Handlers, OverlapKind, Role
-from gateways.redis.trailing import complete
+from gateways.redis.table import Command, Handlers, Sharing
 from node.broker import BrokerSession, TopicView
-from node.broker.redis.stream_groups import COMMAND_ENTRIES_MAX
-from node.broker.redis.streams import EXHAUSTED, Append, Trim
+from node.broker.redis.streams import EXHAUSTED, Append
 from plait.mapping.redis import to_record
 from plait.wire.errors import NotFound, PlaitError
 from replication.runtime.promise import Promise
 
 _DIGEST_BYTES = 16
-_LOOK_AHEAD_COMMANDS = 256
 _PLAN_ARGUMENTS_MAX = 10
 """Maximum arguments in a plan that is kept. This bounds its memory, since an XADD may repeat its options."""
-_SINGLE_KEY_COMMANDS = frozenset({b"XADD", b"XTRIM", b"XACK", b"XDEL", b"EXPIRE", b"PEXPIRE", b"PUBLISH"})
-"""Commands that `_create_upcoming` may look past, because creating another key early cannot affect them."""
 _SET_ID_ERRORS = {
     "deleted": "The ID specified in XSETID is smaller than current max_deleted_entry_id",
     "top": "The ID specified in XSETID is smaller than the target stream top item",
@@ -99,9 +92,10 @@ class Adder:
         """The broker session (which stands for the logged-in user) and the database that the plan was made for."""
 
     def add(self, request: Request) -> Reply:
-        """Return a Promise if later commands may start at once, and otherwise a coroutine."""
+        """Return a Promise if the entry is queued or in the open batch, and otherwise a coroutine."""
         args = request.args
         session = self._session
+        batch = session.broker.stream_calls.batch
         plan = self._plan
         is_retrying = self._last_retry is not None and not self._last_retry.done
         may_reuse_plan = self._planned_for == (session.broker, session.database) and not is_retrying
@@ -112,32 +106,33 @@ class Adder:
             if is_retrying:  # later commands must wait for this one
                 return self._resolve_and_add(args[1], append, create, previous=None)
             if state is None or state.is_expired or type_of(state) != "stream":  # not known here as a stream
+                if batch is not None and (state is None or type_of(state) == "stream"):
+                    session.broker.keys.require("write", self._keys.name(args[1]))
                 return self._resolve_and_add(args[1], append, create, previous=None)
             plan = _Plan(
                 session, args[:fields_at], append, create, self._keys.name(args[1]), state.topic.groups[0]
             )
-            if append.trim is not None and not append.trim.is_atomic:
-                appended = self._start(plan, append._replace(trim=None))
-                trim = in_turn(partial(_trim_after, appended, append.trim))
-                return AppendThenTrim(appended, partial(trim, request))
             # A plan is not kept for a stream that expires, or for an idempotent XADD (one with a `producer`),
             # whose token differs each time.
             is_reusable = state.deadline_ms is None and not append.producer and fields_at <= _PLAN_ARGUMENTS_MAX
             self._plan = plan if is_reusable else None
             self._planned_for = session.broker, session.database
-        reply = self._start(plan, append)
-        is_plan_kept = plan is self._plan
-        # Do not enable `_repeat` inside EXEC, where `may_block` is False: a later command of the transaction
-        # could outdate the plan unnoticed.
-        if is_plan_kept and request.may_block:
+        needs_run = append.trim is not None and not append.trim.is_atomic
+        if needs_run and (batch is None or not session.node.streams.has_runs):
+            return self._resolve_and_add(args[1], append, plan.create, previous=None)
+        session.used_groups.add(plan.group)
+        reply: Promise[Reply] = Promise()
+        if batch is not None:
+            plan.writer.admit(append)
+            batch.add_append(plan.writer.topic.name, append).then(partial(self._on_run, plan, append, reply))
+            return reply
+        plan.writer.add(append, partial(self._on_added, plan, append, reply))
+        if plan is self._plan:
             session.repeat = self._repeat
         return reply
 
-    def _start(self, plan: _Plan, append: Append) -> Promise[Reply]:
-        self._session.used_groups.add(plan.group)
-        reply: Promise[Reply] = Promise()
-        plan.writer.add(append, partial(self._on_added, plan, append, reply))
-        return reply
+    def _on_run(self, plan: _Plan, append: Append, reply: Promise[Reply], done: Promise[int]) -> None:
+        self._on_added(plan, append, reply, done.error or done.result())
 
     def _repeat(self, args: list[bytes]) -> bool:
         """Start a command if the kept plan applies to it, and return whether it was started."""
@@ -184,51 +179,16 @@ class Adder:
             with suppress(Exception):  # that command's reply has its error
                 await previous.wait()
         streams = self._session.broker.streams
-        if create and self._keys.cached(key) is None:
-            await self._create_upcoming(key)
         outcome = await self._keys.run(key, lambda stream: streams.append(stream.name, append).wait(), create)
         reply = None if outcome is None else _reply(outcome)
         if isinstance(reply, RedisError):
             raise reply
         return reply
 
-    async def _create_upcoming(self, key: bytes) -> None:
-        """Create the stream `key`, and with it the streams of the XADDs that wait behind it in the pipeline.
 
-        Their Raft groups then elect their leaders at the same time, instead of one after another.
-        """
-        creates = {key: True}  # for each key, whether the first command on it would create its stream
-        for args in islice(self._session.upcoming(), _LOOK_AHEAD_COMMANDS):
-            if args[0].upper() not in _SINGLE_KEY_COMMANDS or len(args) < 3:
-                break
-            creates.setdefault(args[1], _would_create(args))
-
-        async def create(stream_key: bytes) -> None:
-            with suppress(RedisError, PlaitError):  # its XADD tries again
-                await self._keys.create(stream_key)
-
-        async with trio.open_nursery() as nursery:
-            for stream_key, would_create in creates.items():
-                if would_create:
-                    nursery.start_soon(create, stream_key)
-
-
-async def _trim_after(appended: Promise[Reply], trim: Trim, request: Request) -> Reply:
-    entry_id = appended.result()
-    if entry_id is not None:
-        with suppress(RedisError, PlaitError):  # an error would make the client add the stored entry again
-            await _trim(request, trim)
-    return entry_id
-
-
-def _would_create(args: list[bytes]) -> bool:
-    if args[0].upper() != b"XADD" or len(args) < 5:  # the shortest is XADD key id field value
-        return False
-    try:
-        _, create, _ = _parse_add(args)
-    except (RedisError, PlaitError):
-        return False
-    return create
+def _created_key(args: list[bytes]) -> bytes | None:
+    _, create, _ = _parse_add(args)
+    return args[1] if create else None
 
 
 def _reply(outcome: int) -> bytes | RedisError:
@@ -280,7 +240,7 @@ def _digest(value: bytes) -> bytes:
 
 async def xdel(request: Request) -> Reply:
     def delete(stream: TopicView) -> Awaitable[int]:
-        ids = without_later_entries(request, list(map(parse_id, request.args[2:])))
+        ids = list(map(parse_id, request.args[2:]))
         return request.broker.streams.delete(stream.name, ids).wait()
 
     return await Keys(request.session).run(request.args[1], delete) or 0  # None if the stream is missing
@@ -289,25 +249,11 @@ async def xdel(request: Request) -> Reply:
 async def xtrim(request: Request) -> Reply:
     trim = parse_options(request.args, is_add=False).trim
     assert trim is not None, "the parser requires a threshold"
-    return await _trim(request, trim)
-
-
-async def _trim(request: Request, trim: Trim) -> int:
-    sparing = _sparing(trim, request.overtaken_by())
     streams = request.broker.streams
-    keys = Keys(request.session)
-    removed = await keys.run(request.args[1], lambda stream: streams.trim(stream.name, sparing).wait())
+    removed = await Keys(request.session).run(
+        request.args[1], lambda stream: streams.trim(stream.name, trim).wait()
+    )
     return removed or 0  # None if the stream is missing
-
-
-def _sparing(trim: Trim, later_ids: Sequence[int]) -> Trim:
-    """Return a trim that removes what `trim` would have removed before these entries were added."""
-    if not later_ids:
-        return trim
-    if trim.min_id is not None:
-        return trim._replace(min_id=min(trim.min_id, later_ids[0]))
-    assert trim.max_length is not None, "a trim has a length or an ID"
-    return trim._replace(max_length=trim.max_length + len(later_ids))
 
 
 async def xsetid(request: Request) -> Reply:
@@ -343,8 +289,8 @@ async def xsetid(request: Request) -> Reply:
 
 # As in Redis, an arity of -5 means at least five arguments, including the name.
 HANDLERS: Handlers = {
-    "XADD": Command(xadd, -5, OverlapKind.APPEND),
-    "XDEL": stream_command(xdel, -3, Role.DELETE, arguments_max=COMMAND_ENTRIES_MAX),
-    "XTRIM": stream_command(xtrim, -4, Role.TRIM),
-    "XSETID": stream_command(xsetid, -3, Role.OTHER),
+    "XADD": Command(xadd, -5, Sharing.ALWAYS, _created_key),
+    "XDEL": stream_command(xdel, -3),
+    "XTRIM": stream_command(xtrim, -4),
+    "XSETID": stream_command(xsetid, -3),
 }

@@ -13,8 +13,8 @@ from gateways.redis.expiry import expire_time_ms
 from gateways.redis.keys import Keys, is_created_by_redis, type_of, wrong_type
 from gateways.redis.replies import OK, Reply
 from gateways.redis.session import Request
-from gateways.redis.string_queue import ToReply, run_now, submit
-from gateways.redis.table import Command, Handlers, OverlapKind
+from gateways.redis.string_calls import ToReply, run_now, submit
+from gateways.redis.table import Command, Handlers, Sharing
 from node.broker import Condition, Deadline
 from node.broker.redis.strings import NAMES_MAX, Operation, Outcome, Value
 
@@ -183,5 +183,5 @@ _COMMANDS: dict[str, tuple[Callable[[Request], Reply], int]] = {
     "INCRBYFLOAT": (increment_float, 3),
 }
 HANDLERS: Handlers = {
-    name: Command(handler, arity, OverlapKind.STRINGS) for name, (handler, arity) in _COMMANDS.items()
+    name: Command(handler, arity, Sharing.STRINGS) for name, (handler, arity) in _COMMANDS.items()
 }

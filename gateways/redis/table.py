@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from enum import Enum, IntEnum, auto
-from typing import Any, NamedTuple
+from enum import Enum, auto
+from typing import Any
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -16,36 +16,15 @@ QUOTED_BYTES_MAX = 128
 """How much of an unknown command its error repeats."""
 
 
-class OverlapKind(IntEnum):
-    """The kinds of command that may overlap, in the order in which they run; see `overlap.py`."""
+class Sharing(Enum):
+    """Whether a command can share its rounds with those around it; see `parts.py`."""
 
-    NONE = 0
-    APPEND = 1
-    STRINGS = 2
-    EXPIRE = 3
-    STREAM = 4
-    PUBLISH = 5
-
-
-class Role(Enum):
-    """What a trailing command does, which decides with which others on its key it can run."""
-
-    INDEPENDENT = auto()
-    """Neither reads nor removes entries, like XACK."""
-    READ = auto()
-    """Delivers new entries."""
-    CLAIM = auto()
-    """Delivers pending entries again."""
-    DELETE = auto()
-    TRIM = auto()
-    OTHER = auto()
-    """Runs only with commands of the same name."""
-
-
-class Trail(NamedTuple):
-    key: bytes
-    role: Role
-    may_block: bool = False
+    NEVER = auto()
+    ALWAYS = auto()
+    STRINGS = auto()
+    """Always, once the node knows which keys are streams."""
+    IN_TRANSACTION = auto()
+    """Only inside MULTI. A pipeline runs it alone, which bounds the memory for its reply."""
 
 
 class Command(Struct, frozen=True):
@@ -53,12 +32,9 @@ class Command(Struct, frozen=True):
     """Takes a `Request`, and returns a reply, a Promise of one or a coroutine."""
     arity: int
     """The number of arguments including the name, or its minimum, negated."""
-    overlap: OverlapKind = OverlapKind.NONE
-    trail: Callable[[Any], Trail | None] | None = None
-    """Makes the command trail. Returns what it changes, or None if this request must run alone.
-
-    The first thing that a STREAM command waits for must be its only request that changes the stream.
-    """
+    sharing: Sharing = Sharing.NEVER
+    creates: Callable[[list[bytes]], bytes | None] | None = None
+    """Returns the key of the stream that these arguments create if it is missing. It may raise RedisError."""
     blocking: bool = False
     """Whether a disconnect cancels the command."""
     name: str = ""

@@ -1,30 +1,39 @@
 """MULTI, EXEC and DISCARD.
 
-EXEC runs the queued commands in order, even if the client disconnects. It does not isolate them from other
-clients, because their keys may have different leaders.
+EXEC runs the queued commands as one `Part`, unless they are very many, or one must run alone. Each stream's
+commands, and those on strings, are then one log entry. After a refusal, no further command runs. EXEC continues
+even if the client disconnects.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from types import CoroutineType
+from contextlib import suppress
+from functools import partial
 
 import trio
 
-from gateways.redis.errors import RedisError
+from gateways.redis.errors import RedisError, text
+from gateways.redis.keys import Keys
 from gateways.redis.limits import EXEC_REPLY_BYTES_MAX, HELD_BYTES_MAX
-from gateways.redis.overlap import Overlap
+from gateways.redis.parts import Part, check_rights
 from gateways.redis.replies import OK, Encoded, Reply, encode
 from gateways.redis.session import Request, Session, Transaction
 from gateways.redis.table import Command, Handlers
-from replication.runtime.promise import Promise
+from node.broker.redis.batch import NotRun, is_refusal
+from plait.wire.errors import NotFound, PlaitError
+from replication.runtime.promise import Promise, all_of
 
-COMMANDS_PER_STEP = 512
-"""Commands that EXEC starts before it lets other tasks run."""
-SEND_NS = 100_000_000
+PART_COMMANDS = 10_000
+"""Maximum commands that are atomic together. It bounds the time to apply their log entry."""
+DELETIONS_MAX = 3
+"""How often a part starts again because another client has just deleted one of its streams."""
+SEND_MS = 250
 SEND_BYTES = 1 << 20
 """EXEC sends the replies that it has after this time, or at this size."""
 TOO_LARGE = b"-ERR the command ran, but the reply to EXEC is too large to include its reply\r\n"
+NOT_RUN = b"-ERR the command did not run, because another command of the transaction was refused\r\n"
+PREVIOUS_ERRORS = "Transaction discarded because of previous errors."
 
 
 def multi(request: Request) -> Reply:
@@ -40,65 +49,151 @@ def discard(request: Request) -> Reply:
 
 
 def watch(request: Request) -> Reply:
-    raise RedisError("WATCH is not supported, because Plait does not isolate transactions; use a lock")
+    raise RedisError("WATCH is not supported, because the keys may have different leaders; use a lock")
 
 
 def exec_(request: Request) -> Reply:
     transaction = _take(request.session, "EXEC")
     if transaction.failed:
-        raise RedisError("Transaction discarded because of previous errors.", "EXECABORT")
-    return _run(request.session, transaction)
+        raise RedisError(PREVIOUS_ERRORS, "EXECABORT")
+    _check_no_read_is_deleted(transaction.requests)
+    for queued in transaction.requests:
+        assert queued.command is not None
+        request.session.context.counters.commands[queued.command.name] += 1
+    return _run(request.session, transaction.requests)
 
 
-async def _run(session: Session, transaction: Transaction) -> Reply:
-    requests = session.executing = transaction.requests
+def _check_no_read_is_deleted(requests: deque[Request]) -> None:
+    """Refuse to read a stream and then delete it, which would lose the entries that are added in between."""
+    read: set[bytes] = set()
+    for request in requests:
+        assert request.command is not None
+        if request.command.name in ("XRANGE", "XREVRANGE", "XREAD"):
+            read.update(request.args[1:] if request.command.name == "XREAD" else request.args[1:2])
+        elif read and request.command.name in ("DEL", "UNLINK"):
+            for key in filter(Keys(request.session).has_stream, sorted(read.intersection(request.args[1:]))):
+                raise RedisError(
+                    f"Transaction discarded because it reads the stream '{text(key)}' and then deletes it, which "
+                    "Plait cannot do in one step; empty it with XTRIM key MAXLEN 0 instead",
+                    "EXECABORT",
+                )
+
+
+async def _run(session: Session, requests: deque[Request]) -> Reply:
     replies = _Replies(session, len(requests))
-    overlap = Overlap(session.context, session.error_reply)
-    for number in range(1, len(requests) + 1):
-        request = requests.popleft()
-        if replies.running and not overlap.admits(request, len(replies.running), len(requests)):
-            await replies.collect()
-        result = overlap.start(request, is_alone=not replies.running, after=len(requests))
-        replies.running.append(result)
-        if isinstance(result, CoroutineType):
-            await replies.collect()
-        if number % COMMANDS_PER_STEP == 0:
-            await replies.collect()
-            await trio.lowlevel.checkpoint()
-    await replies.collect()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(replies.show_progress)
+        reply = await _run_parts(session, requests, replies)
+        nursery.cancel_scope.cancel()
+    return reply
+
+
+async def _run_parts(session: Session, requests: deque[Request], replies: _Replies) -> Reply:
+    count = len(requests)
+    deletions = 0
+    while requests:
+        is_first = len(requests) == count
+        part = Part(session, is_transaction=True)
+        await part.gather(requests, PART_COMMANDS)
+        results = part.take_results()
+        refusal = next((result.error for result in results if is_refusal(result.error)), None)
+        finished = replies.expect(results)
+        try:
+            if refusal is not None:
+                raise refusal
+            if is_first and requests:
+                check_rights(session, requests)
+            await part.batch.send_transaction()
+        except PlaitError as error:
+            part.batch.discard()
+            await finished.wait()
+            if isinstance(error, NotFound) and not part.batch.has_effect and deletions < DELETIONS_MAX:
+                deletions += 1
+                requests.extendleft(reversed(part.requests))
+                with suppress(PlaitError):
+                    await Keys(session).refresh()
+                continue
+            if is_first and not part.batch.has_effect and not replies.has_begun:
+                return _abort(session, error, count, replies.first_refused)
+            replies.add_expected()
+            return Encoded(bytes(replies.unsent) + NOT_RUN * len(requests))
+        await finished.wait()
+        replies.add_expected()
     return Encoded(bytes(replies.unsent))
 
 
+def _abort(session: Session, error: PlaitError, count: int, position: int | None) -> RedisError:
+    """Answer as Redis does: it refuses the command in place of QUEUED, unless it is too late for that."""
+    refusal = session.error_reply(error)
+    if position is None or session.queued_unsent < count - position:
+        return RedisError(f"Transaction discarded because of: {refusal}", "EXECABORT")
+    later = count - position - 1
+    session.queued_unsent -= later + 1
+    session.send_part(encode(refusal, session.protocol))
+    session.queued_unsent = later
+    return RedisError(PREVIOUS_ERRORS, "EXECABORT")
+
+
 class _Replies:
-    """The replies of a transaction. Something is sent every SEND_NS, or a client would time out and repeat it all.
+    """The replies of a transaction. Something is sent every SEND_MS, or a client would time out and repeat it all.
 
     The QUEUED replies that the session held back go first, because some clients time EXEC's reply as a whole.
     """
 
     def __init__(self, session: Session, count: int) -> None:
-        self.running: deque[Reply] = deque()
         self.unsent = bytearray(b"*%d\r\n" % count)
+        self.has_begun = False
+        """Whether the start of the reply is sent, so that it can no longer be EXECABORT."""
+        self.first_refused: int | None = None
+        """The position in the current part of the first command that Plait has refused."""
         self._session = session
+        self._expected: list[bytes] = []
+        self._expected_bytes = 0
         self._is_wanted = not session.replies_to_drop
-        self._sent_ns = session.env.clock.monotonic_ns()
 
-    async def collect(self) -> None:
-        """Wait for the running commands."""
+    def expect(self, results: list[Promise[Reply]]) -> Promise[None]:
+        """Take over a part's results, and return a promise of their end. Each is encoded once it is there."""
+        self._expected = [b""] * len(results)
+        self._expected_bytes = 0
+        self.first_refused = None
+        for position, result in enumerate(results):
+            result.then(partial(self._store, position))
+        finished = all_of(results)
+        results.clear()
+        return finished
+
+    def _store(self, position: int, result: Promise[Reply]) -> None:
         session = self._session
-        while self.running:
-            data = encode(await _outcome(session, self.running.popleft()), session.protocol)
-            too_large = session.write_buffer.size_bytes + len(data) > EXEC_REPLY_BYTES_MAX
-            self.unsent += TOO_LARGE if too_large and len(data) > len(TOO_LARGE) else data
-            now_ns = session.env.clock.monotonic_ns()
-            is_due = now_ns - self._sent_ns >= SEND_NS
-            if session.queued_unsent and len(self.unsent) < HELD_BYTES_MAX:
-                if is_due:
-                    session.send_queued(1)
-                    self._sent_ns = now_ns
-            elif is_due or len(self.unsent) >= SEND_BYTES:
-                if self._is_wanted:
-                    session.send_part(bytes(self.unsent))
-                self.unsent, self._sent_ns = bytearray(), now_ns
+        if is_refusal(result.error) and (self.first_refused is None or position < self.first_refused):
+            self.first_refused = position
+        if isinstance(result.error, NotRun):
+            data = NOT_RUN
+        else:
+            data = encode(
+                result.value if result.error is None else session.error_reply(result.error), session.protocol
+            )
+        self._expected_bytes += len(data)
+        is_too_large = session.write_buffer.size_bytes + self._expected_bytes > EXEC_REPLY_BYTES_MAX
+        self._expected[position] = TOO_LARGE if is_too_large and len(data) > len(TOO_LARGE) else data
+
+    def add_expected(self) -> None:
+        self.unsent += b"".join(self._expected)
+        if len(self.unsent) >= (HELD_BYTES_MAX if self._session.queued_unsent else SEND_BYTES):
+            self._send()
+
+    async def show_progress(self) -> None:
+        while True:
+            await self._session.env.clock.sleep_ms(SEND_MS)
+            if self._session.queued_unsent:
+                self._session.send_queued(1)
+            elif self.unsent:
+                self._send()
+
+    def _send(self) -> None:
+        if self._is_wanted:
+            self._session.send_part(bytes(self.unsent))
+        self.unsent = bytearray()
+        self.has_begun = True
 
 
 def _take(session: Session, name: str) -> Transaction:
@@ -106,15 +201,6 @@ def _take(session: Session, name: str) -> Transaction:
     if transaction is None:
         raise RedisError(f"{name} without MULTI")
     return transaction
-
-
-async def _outcome(session: Session, result: Reply) -> Reply:
-    try:
-        if isinstance(result, Promise):
-            return await result.wait()
-        return await result if isinstance(result, CoroutineType) else result
-    except Exception as error:  # `error_reply` logs a bug
-        return session.error_reply(error)
 
 
 HANDLERS: Handlers = {

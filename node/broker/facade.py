@@ -152,7 +152,7 @@ class Broker:
         self.pubsub = PubSub(context)
         self.copies = CopyCounter(context)
         self.streams = Streams(context, forwarder)
-        self.stream_groups = StreamGroupService(self.streams, forwarder.incarnation)
+        self.stream_groups = StreamGroupService(self.streams)
 
     def _add_coordinated_services(self, context: BrokerContext) -> None:
         """Add the services for offsets, consumer groups and transactions."""

@@ -42,13 +42,14 @@ from node.partition.handover import PartitionNote
 from node.partition.leader import PROPOSING_MESSAGES, PartitionLeader
 from node.partition.length_limit import admission_limits, length_limit_of
 from node.partition.log_clock import LogClock
-from node.partition.mailbox import Alarm, DeadLettered, Poll, SettingsChanged, Submit, reject_all
+from node.partition.mailbox import Alarm, DeadLettered, Exclusive, Poll, SettingsChanged, Submit, reject_all
 from node.partition.mirror import MirroredPartition
-from node.partition.publish import PublishHandler
+from node.partition.publish import Publish, PublishHandler
 from node.partition.reading.fetch import Fetch, FetchHandler, FollowerReadGate, Locate
 from node.partition.reading.follower_lag import LagCheck, readable_followers
 from node.partition.redis.stream_group_reads import StreamGroupReads
 from node.partition.redis.stream_reader import StreamReader
+from node.partition.redis.stream_runs import StreamRuns
 from node.partition.retention.compaction import LogCleaner
 from node.partition.retention.topic_retention import Retention
 from node.partition.settings_barrier import SettingsBarrier
@@ -57,7 +58,7 @@ from node.raft_groups.disk_alarms import quorum_disk_pressure
 from node.records.cache import RecordCache
 from node.records.delivery_options import is_fifo_queue
 from node.records.entries import KIND_COMMANDS
-from node.records.tiered_log import TieredLog
+from node.records.tiered_log import FixedTier, TieredLog
 from node.state.machine import PartitionState
 from node.structures.incremental_free import free_all, free_chunk
 from node.structures.shared_event import set_and_share
@@ -133,6 +134,7 @@ class Partition(Actor):
         self.publishes.stamps_append_time = stamps_append_time(topic.settings)
         self.retention = Retention(self.state, log)
         self._exporter: Exporter | None = None
+        self._stream_runs: StreamRuns | None = None
         self.tasks = context.tasks
         self.publishes.length.credit = self._amqp_credit
         self.publishes.may_drop_from = context.dead_letters_may_be_dropped
@@ -149,6 +151,15 @@ class Partition(Actor):
         return StreamGroupReads(
             self.state, self.stream, self.post_or_reject, self._log_now_ms, self._context, self.limits
         )
+
+    @property
+    def stream_runs(self) -> StreamRuns:
+        if self._stream_runs is None:
+            self._stream_runs = StreamRuns(self, self._log_with_current_tier)
+        return self._stream_runs
+
+    def _log_with_current_tier(self) -> TieredLog:
+        return TieredLog(self.log, FixedTier(self.state.tier), self._context.archive)
 
     @cached_property
     def browser(self) -> Browser:
@@ -410,7 +421,7 @@ class Partition(Actor):
         stable_before = self.state.last_stable_offset
         next_before = self.state.next_offset
         leader = self.leader
-        start_before = self.state.start_offset
+        removed_before = self.state.start_offset + self.state.compaction.removed_records
         completed: list[tuple[Waiter, Any]] = []
         is_log_time_corrected = False
         for entry in entries:
@@ -423,7 +434,8 @@ class Partition(Actor):
                 completed.extend(leader.proposals.pop_applied(entry, results))
             elif entry.index == self._correction_index:
                 is_log_time_corrected = True
-        if self.state.start_offset != start_before and not self.state.is_queue:  # a Redis XADD can trim
+        removed = self.state.start_offset + self.state.compaction.removed_records
+        if removed != removed_before and not self.state.is_queue:  # a Redis batch can trim and delete
             self.retention.release_pending = True
         if self.state.imported.is_active:
             self.importer.decode_ahead()
@@ -472,8 +484,10 @@ class Partition(Actor):
         self.schedule_turn()
 
     def live_entries(self) -> Sequence[Range]:
-        """Return the offsets that storage must keep: those that the state or a running export needs."""
+        """Return the offsets that storage must keep: those that the state, a reply or a running export needs."""
         live = self.state.live_entries()
+        if self._stream_runs is not None:
+            live = self._stream_runs.with_pinned(live)
         return live if self._exporter is None else self._exporter.with_pinned(live)
 
     def role_changed(self, change: RoleChange) -> None:
@@ -578,7 +592,7 @@ class Partition(Actor):
         release_ns = self.retention.next_release_ns if self.retention.release_pending else None
         self.advance_alarm((release_ns, self.fetches.next_deadline_ns))
 
-    def post_or_reject(self, message: Submit | Locate) -> None:
+    def post_or_reject(self, message: Submit | Locate | Publish | Exclusive) -> None:
         self.post(message, always=True)
         if self.stopped:
             message.promise.reject(self.failure or NotLeader(f"{self.name} is closed on this node; try again"))

@@ -44,6 +44,7 @@ _STAMP = tuple_row(
     skipped=PLAIN,
     trims=Record(tuple[int, Trim]),
     tokens=PLAIN,
+    program=11,
 )
 BATCH_FLAGS = Kinds(
     {

@@ -12,7 +12,7 @@ from typing import Any
 
 from msgspec import DecodeError, Struct, field, msgpack
 
-from node.partition.mailbox import Alarm, Attach, ConsumersGone, Detach, Poll
+from node.partition.mailbox import Alarm, Attach, ConsumersGone, Detach, Exclusive, Poll
 from node.partition.reading.fetch import Fetch, Locate
 from node.state.machine import PartitionState
 from replication.runtime.environment import NS_PER_MS
@@ -100,6 +100,14 @@ class HeldRequests:
 
     def _passes(self, message: object) -> bool:
         return isinstance(message, _NEVER_HELD)
+
+
+class HeldForOne(HeldRequests):
+    """The requests that wait while one other has the partition to itself; see `Exclusive`."""
+
+    def __init__(self, request: Exclusive) -> None:
+        super().__init__()
+        self.request = request
 
 
 class AwaitedConsumers(HeldRequests):

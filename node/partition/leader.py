@@ -38,7 +38,7 @@ from node.partition.consuming.subscription_sync import SubscriptionSync
 from node.partition.consuming.tenant_scan import TenantScans
 from node.partition.context import PartitionContext
 from node.partition.dead_letters.movers import Movers
-from node.partition.handover import AwaitedConsumers, HeldRequests, PartitionNote
+from node.partition.handover import AwaitedConsumers, HeldForOne, HeldRequests, PartitionNote
 from node.partition.log_clock import LogClock
 from node.partition.mailbox import (
     Alarm,
@@ -48,6 +48,7 @@ from node.partition.mailbox import (
     ConsumersGone,
     DeadLettered,
     Detach,
+    Exclusive,
     NodesChanged,
     PeerDown,
     Poll,
@@ -169,7 +170,7 @@ class PartitionLeader:
         self._receives: ReceiveHandler | None = None  # created by the first pull receive
         self._ack_delay = AckDelay()
         self.tenant_scans: TenantScans | None = None  # created for the first fair subscription
-        self._held: HeldRequests | None = None  # set during a handover, on both leaders
+        self._held: HeldRequests | None = None  # set during a handover, on both leaders, and for an `Exclusive`
         self._has_offered_all = False  # whether a predecessor has offered its last records to its consumers
 
     def _partition_count(self) -> int:
@@ -214,6 +215,8 @@ class PartitionLeader:
         self.proposals.fail(error)
         if self._held is not None:
             reject_all(self._held.messages, error)
+        if isinstance(self._held, HeldForOne):
+            self._held.request.promise.reject(error)
         self._fetches.fail(error)
         self._dispatcher.fail(error)
         self._lifecycle.set_term(term=0, log_time_ms=0, alone=True)  # here and below, term 0 means "stop"
@@ -281,7 +284,7 @@ class PartitionLeader:
         self._publishes.log_time_ms = log_time_ms
         self._publishes.is_in_grace_period = now_ns < self._context.clock_status.grace_until_ns
         if self._held is not None:
-            self._handle_during_handover(self._held, messages, now_ns)
+            self._handle_while_held(self._held, messages, now_ns)
             return
         only_proposing = True
         ack_delay = self._ack_delay
@@ -387,6 +390,8 @@ class PartitionLeader:
                 self._publishes.release_clients(message.prefix)
             case Alarm():
                 self._on_alarm(now_ns)
+            case Exclusive():
+                self._hold_for(message)
             case DeadLettered():
                 command = dead_letters.dead_lettered(QUEUE_SUBSCRIPTION, *message.moved)
                 self.proposals.add(command, message.promise.complete)
@@ -457,6 +462,37 @@ class PartitionLeader:
     def _evict(self, outcome: Evict) -> None:
         self.proposals.add(eviction_command(self._state, outcome, self._publishes))
 
+    # Exclusive requests
+
+    def _hold_for(self, request: Exclusive) -> None:
+        if self._held is None:
+            self._held = HeldForOne(request)
+            self._replica.schedule_turn()
+        else:
+            self._held.messages.append(request)
+
+    def is_held_for(self, request: Exclusive) -> bool:
+        """Return False once the request has ended, or a handover has taken its place."""
+        return not self._stopped and isinstance(self._held, HeldForOne) and self._held.request is request
+
+    @property
+    def is_held(self) -> bool:
+        return self._held is not None
+
+    def propose_at_once(self, message: Publish | Submit) -> None:
+        """Propose an entry directly after those that the leader has accepted, ahead of its mailbox."""
+        now_ns = self._context.clock.monotonic_ns()
+        self._publishes.log_time_ms = self._replica.log_time_ms(now_ns)
+        if isinstance(message, Publish):
+            self._publishes.offer(message, now_ns)
+        else:
+            self._submit(message, now_ns)
+        self.proposals.flush(self._replica.group)
+
+    def end_exclusive(self, request: Exclusive) -> None:
+        if self.is_held_for(request):
+            self.resume_requests()
+
     # Handovers (handover.py)
 
     def hold_requests(self) -> None:
@@ -465,6 +501,8 @@ class PartitionLeader:
         if self._held is not None:
             held.messages = self._held.messages
             held.missing = self._held.missing
+        if isinstance(self._held, HeldForOne) and not self._held.request.promise.done:
+            held.messages.insert(0, self._held.request)
         self._held = held
         has_no_work = self._state.next_offset == self._publishes.proposed_next and not self._dispatcher
         self._has_offered_all = has_no_work or bool(held.missing)  # the wrong consumer could get the records
@@ -508,9 +546,14 @@ class PartitionLeader:
         if reachable:
             self._held = AwaitedConsumers(reachable, now_ns)
 
-    def _handle_during_handover(self, held: HeldRequests, messages: list[Any], now_ns: int) -> None:
+    def _handle_while_held(self, held: HeldRequests, messages: list[Any], now_ns: int) -> None:
         for message in held.hold(messages):
             self._handle_message(message, now_ns)
+        if isinstance(held, HeldForOne):
+            self.proposals.flush(self._replica.group)
+            if not self.proposals:
+                held.request.promise.resolve(None)
+            return
         is_successor = isinstance(held, AwaitedConsumers)
         # A record with a short TTL must reach a waiting consumer now, because it would not outlast the pause.
         if not is_successor and not self._has_offered_all:

@@ -54,6 +54,12 @@ class Submit(Struct):
     promise: Promise[Any] = field(default_factory=Promise)
 
 
+class Exclusive(Struct):
+    """Hold all later requests until `PartitionLeader.end_exclusive`. Resolves once the earlier ones are applied."""
+
+    promise: Promise[None] = field(default_factory=Promise)
+
+
 class ClientGone(Struct):
     """A client disconnected: drop its publishes that are waiting under backpressure."""
 

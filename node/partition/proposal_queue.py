@@ -228,5 +228,7 @@ class ProposalQueue:
         if isinstance(result, PlaitError):
             self._publishes.on_failed(publish, result, now_ns)
         else:
-            base_offset, log_time_ms = result
+            base_offset, log_time_ms, *run_result = result
+            if publish.appends is not None and run_result:
+                (publish.appends.result,) = run_result
             self._publishes.on_committed(publish, base_offset, log_time_ms, now_ns)

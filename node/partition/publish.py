@@ -372,6 +372,13 @@ class PublishHandler:
             return None
         return partial(_inspect_for_topic, publish.batch, publish.header, self.needs_keys)
 
+    def lasting_refusal(self) -> PlaitError | None:
+        """Return the error that any publish would get now, and that waiting would not avoid."""
+        if self._state.mirror.is_locked:
+            return mirrored_error(self._name)
+        refused = self._admission.storage_refusal(self.backlog())
+        return None if refused is None else refused.error(self._name, self._partition)
+
     def is_held_for_resize(self) -> bool:
         return self._state.resize_hold.holds(self.settings.partitions, self.log_time_ms)
 

@@ -42,6 +42,10 @@ class HasTier(Protocol):
     tier: Tier
 
 
+class FixedTier(Struct):
+    tier: Tier
+
+
 class _Place(Struct, frozen=True):
     """An extent among the others of its span."""
 

@@ -88,6 +88,13 @@ class StringReplica(CommandReplica):
             return rejected(refusal)
         return self._with_large_values(self.submit(parts))
 
+    def write_refusal(self) -> PlaitError | None:
+        """Return the error that a write which adds data would get now, and that waiting would not avoid."""
+        if not self.ready:
+            return self._refusal(self.name, self.group)
+        error = self._shortage_error()
+        return error if isinstance(error, StorageFull) else None
+
     def read(self, operations: Sequence[Operation]) -> Promise[Outcomes]:
         return self._with_large_values(self.when_current(lambda: self.state.read(operations, self.now_ms)))
 

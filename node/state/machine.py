@@ -45,6 +45,7 @@ from node.records.entries import (
     read_stamp,
 )
 from node.records.redis.stream_ids import Stamp
+from node.state.commands.redis.runs import RunResult, apply_run
 from node.state.commands.table import apply_command
 from node.state.compaction import CompactionState
 from node.state.dead_letter_outbox import NO_TARGET, DeadLetterTarget, Outbox
@@ -399,7 +400,8 @@ class PartitionState:
             shared.history.now_ms = self.log_time_ms
         return self.log_time_ms
 
-    def _apply_batch(self, entry: Entry) -> tuple[int, int]:
+    def _apply_batch(self, entry: Entry) -> tuple[int, int] | tuple[int, int, RunResult | None]:
+        """Return the base offset and the log time. A batch that is a Redis run also returns that run's result."""
         if self.imported.is_active:
             # A restore sends its batches first, and then a snapshot that covers them. So only note their end.
             self.imported.end = entry.base_offset + entry.record_count
@@ -410,6 +412,13 @@ class PartitionState:
         header = read_header(batch)
         if header.base_offset != entry.base_offset or entry.base_offset != self.next_offset:
             raise AssertionError(f"the batch does not start at the next offset, {self.next_offset}")
+        stamp = Stamp.decode(read_stamp(entry.payload)) if envelope.flags & HAS_STAMP else None
+        if stamp is not None and stamp.program:
+            self.stream_marks.last_id = self.stream.last_id  # an implicit ID depends on the time index
+            self.time_index.add(header.base_offset, header.count, len(batch), log_time_ms, header.max_timestamp_ms)
+            result = apply_run(self, log_time_ms, stamp)
+            self.discards.collect(self.shared, replicated=True)
+            return header.base_offset, log_time_ms, result
         # The tables `producers` and `forward_dedup` recognize retries, and evict old rows as they record new ones.
         # Two flags of the entry limit that. `keeps_senders` spares the producers and forwarding nodes that may
         # still retry, and `keeps_idle` spares the producers that only look idle because the clock has jumped.
@@ -443,8 +452,7 @@ class PartitionState:
             self._trim_settled()
         elif envelope.flags & HAS_ATTRIBUTES:
             self._apply_attributes(log_time_ms, _with_offsets(header.base_offset, read_attributes(entry.payload)))
-        if envelope.flags & HAS_STAMP:  # Redis stream IDs
-            stamp = Stamp.decode(read_stamp(entry.payload))
+        if stamp is not None:
             self.stream.add(stamp, header.base_offset)
             if stamp.trims:  # they may have discarded records that a subscription has not settled
                 self.discards.collect(self.shared, replicated=True)

@@ -61,6 +61,18 @@ class Coroutines(Actor):
         self.post(call, always=True)  # even if the mailbox is full
         result.when_abandoned(call.cancel)
 
+    def next_round(self) -> Promise[None]:
+        """Return a promise that resolves once the actors that are ready now have run."""
+        result: Promise[None] = Promise()
+        self.start(result, _nothing)
+        return result
+
+    def start_now(self, result: Promise[T], run: Callable[..., Coroutine[Any, Any, T]], *args: Any) -> None:
+        """Like `start`, but run the coroutine up to its first wait before returning. Call it from a trio task."""
+        call = _Call(self, result, run, args)
+        result.when_abandoned(call.cancel)
+        self.handle([call])
+
     def handle(self, messages: list[_Call]) -> None:
         THREAD.is_in_turn = True
         task = _TRIO_STATE.__dict__.pop("task", None)  # hides the current task from trio
@@ -71,6 +83,10 @@ class Coroutines(Actor):
             THREAD.is_in_turn = False
             if task is not None:
                 _TRIO_STATE.task = task
+
+
+async def _nothing() -> None:
+    pass
 
 
 class _Call:

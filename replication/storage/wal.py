@@ -213,8 +213,7 @@ class Wal:
         self._wake = trio.Event()
         self._ended = trio.Event()
         self._closing = False
-        self.closed = False
-        """Whether `run` has finished cleanly."""
+        self.closed = False  # whether `run` has finished cleanly
         self.may_block_loop = False
         """Whether a small block may be synced on the event loop, although a hung disk would then block it."""
         self._started = False
@@ -248,16 +247,13 @@ class Wal:
         self.failed: StorageFailed | None = None
         self.disk_full = False
         """True while the disk is too full for a spare of the usual size."""
-        self.allocated_bytes = 0
-        """Initial size of the current file."""
+        self.allocated_bytes = 0  # the initial size of the current file
         self.synced_seq = 0
         """Sequence number of the last non-empty block that this process has synced."""
-        self.queued_bytes = 0
-        """Payload bytes that wait to be synced."""
+        self.queued_bytes = 0  # payloads that wait to be synced
         self.bytes_written = 0
         self.blocks_written = 0
-        self.sync_ns = 0
-        """Total time spent writing and syncing blocks."""
+        self.sync_ns = 0  # the total time spent writing and syncing blocks
         self.sync_began_ns = 0
         """Start time of the sync in flight, or 0 if there is none."""
         self.slow_syncs = 0  # those that took at least SLOW_SYNC_MS

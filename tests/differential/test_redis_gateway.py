@@ -18,6 +18,8 @@ from tests.compare.processes import Processes
 from tests.conformance import redis as servers
 from tests.differential.histories import HISTORIES
 from tests.differential.stream_commands import IDLE_MS, Command, history
+from tests.integration.redis.histories.commands import COUNTERS, SET_UP, STREAMS, Commands
+from tests.integration.redis.histories.model import Counters, Stream
 from tests.integration.redis.pipelines import overlapping_commands
 from tests.unit.gateways.redis.scripted import pack
 
@@ -160,3 +162,26 @@ def test_pipelines_match_redis(connections, seed, generate):
         assert actual[:-1] == expected[:-1]
         expected, actual = expected[-1][1:], actual[-1][1:]
     assert list(zip(commands, actual, strict=True)) == list(zip(commands, expected, strict=True))
+
+
+def plain(reply):
+    """Drop the type bytes of a RESP2 reply."""
+    if isinstance(reply, list):
+        return list(map(plain, reply[1:]))
+    if reply[:1] == b":":
+        return int(reply[1:])
+    return None if reply == b"*-1" else reply[1:]
+
+
+def test_the_model_of_concurrent_histories_matches_redis(connections):
+    redis, _ = connections
+    redis.pipeline([("HELLO", "2"), ("FLUSHALL",), *SET_UP])
+    rng = random.Random(0)
+    commands = Commands(rng)
+    states = {COUNTERS: Counters(), **dict.fromkeys(STREAMS, Stream())}
+    for _ in range(3_000):
+        key = rng.choice(list(states))
+        command = commands.draw(key)
+        words = [word.decode() if isinstance(word, bytes) else str(word) for word in commands.words(key, command)]
+        states[key], expected = states[key].run(*command)
+        assert commands.reply(key, command, plain(redis.call(*words))) == expected, words

@@ -4,8 +4,6 @@ Before each, the stream `jobs` has 40 entries, and the group `g` has the first 2
 counts from 1 to 20, and `{pending}`, `{unread}` and `{new}` are the n-th such ID.
 """
 
-import pytest
-
 from gateways.redis.handlers import HANDLERS
 from gateways.redis.scripts import SCRIPTS
 from tests.integration.zones.cluster import in_zones
@@ -116,11 +114,8 @@ async def test_a_workers_ack_and_next_read_take_one_round(zones):
     assert meter.rounds["both"] == 1
 
 
-@pytest.mark.parametrize("is_below_level_10", [False, True])
 @in_zones(round_trip_s=0, sync_s=0)
-async def test_long_acks_and_deletes_share_their_rounds(zones, monkeypatch, is_below_level_10):
-    if is_below_level_10:
-        monkeypatch.setattr("node.broker.redis.streams.Streams.can_send_sequences", False)
+async def test_long_acks_and_deletes_share_their_rounds(zones):
     redis = await _connect_to_leader(zones)
     ids = await redis.pipeline([["XADD", "jobs", "*", "n", n] for n in range(LONG_COMMANDS * LONG_IDS)])
     await redis.call("XGROUP", "CREATE", "jobs", "g", 0)

@@ -7,6 +7,7 @@ and those that move messages share one `Meter`, which applies quotas.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any, cast
 
 from cluster.auth.principal import Principal
@@ -41,6 +42,7 @@ from node.broker.access.virtual_hosts import SessionVhosts
 from node.broker.facade import Broker
 from node.broker.namespace import Namespace
 from node.broker.overview.declarations import Declared
+from node.broker.redis.batch import Batch
 from node.broker.redis.stream_calls import StreamCalls
 from plait.wire.errors import LimitReached
 from replication.runtime.promise import Promise
@@ -105,6 +107,7 @@ class BrokerSession:
         self.logs = SessionLogs(broker, guard, meter)
         self.transfers = SessionTransfers(broker, guard)
         self.stream_calls = StreamCalls(broker.streams)
+        self.new_batch = partial(Batch, broker.streams, broker.strings, self.keys.run)
         self.stream_groups = SessionStreamGroups(broker, guard, meter, self.stream_calls)
         self.streams = SessionStreams(broker, guard, meter, self.stream_calls)
         self.stream_admin = SessionStreamAdmin(broker, guard, meter, self.stream_calls)

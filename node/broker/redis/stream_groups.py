@@ -12,8 +12,7 @@ from typing import Any, NamedTuple
 
 from node.broker.redis.stream_calls import StreamCalls
 from node.broker.redis.streams import Streams
-from node.partition.redis.stream_group_reads import GroupRead, limit_error
-from node.partition.redis.turn import Wakeup
+from node.partition.redis.stream_group_reads import GroupRead, Wakeup, limit_error
 from node.records.redis.entry_cache import content_bytes
 from node.records.redis.stream_ids import StreamEntry
 from node.rpc.base import Rpc
@@ -134,14 +133,8 @@ OnRead = Callable[[Iterable[StreamEntry]], None]
 class StreamGroupService:
     """Opens and describes the consumer groups of Redis streams (`Broker.stream_groups`)."""
 
-    def __init__(self, streams: Streams, incarnation: int) -> None:
+    def __init__(self, streams: Streams) -> None:
         self._streams = streams
-        self._incarnation = incarnation
-        self._numbers = count(1)
-
-    def next_request(self) -> ForwardId:
-        """Return a request id that is unique in the cluster. The *incarnation* identifies this run of the node."""
-        return self._incarnation, next(self._numbers)
 
     def open(
         self,
@@ -157,9 +150,10 @@ class StreamGroupService:
         sender = calls or self._streams
         return StreamGroupHandle(
             lambda request: sender.call(stream(request), request),
-            self.next_request,
+            self._streams.next_request,
             group,
             on_read,
+            is_in_run=calls is not None and calls.batch is not None,
         )
 
     async def describe(self, name: str) -> GroupsInfo:
@@ -183,7 +177,9 @@ class StreamGroupHandle:
         next_request: Callable[[], ForwardId],
         name: bytes,
         on_read: OnRead,
+        is_in_run: bool,
     ) -> None:
+        self._is_in_run = is_in_run
         self._send = send
         self._next_request = next_request
         self._name = name
@@ -228,8 +224,8 @@ class StreamGroupHandle:
 
     async def read_history(self, consumer: bytes, after_id: int, limit: int) -> list[Delivery]:
         limit = min(limit, COMMAND_ENTRIES_MAX)
-        rows = await self._apply(Operation.READ_HISTORY, _checked_name(consumer), limit, after_id)
-        return await self._load(rows)
+        rows, known = await self._deliver(Operation.READ_HISTORY, _checked_name(consumer), limit, after_id)
+        return await self._load(rows, known)
 
     async def ack(self, ids: Sequence[int]) -> int:
         total = 0
@@ -240,16 +236,16 @@ class StreamGroupHandle:
     async def claim(self, ids: list[int], claim: Claim, force: bool) -> list[Delivery]:
         _checked_name(claim.consumer)  # raises if the name is too long
         forced = await self._entries_to_force(ids, force)
-        rows = await self._apply(Operation.CLAIM, ids, *claim, forced)
-        return await self._claimed_deliveries(rows, claim)
+        rows, known = await self._deliver(Operation.CLAIM, ids, *claim, forced)
+        return await self._claimed_deliveries(rows, known, claim)
 
     async def auto_claim(self, first_id: int, limit: int, claim: Claim) -> tuple[list[Delivery], list[int], int]:
         """Return the claimed entries, the IDs of deleted ones, and the ID to continue from or 0."""
         limit = min(limit, COMMAND_ENTRIES_MAX)
-        rows, dropped, next_id = await self._apply(
+        (rows, dropped, next_id), known = await self._deliver(
             Operation.AUTO_CLAIM, _checked_name(claim.consumer), claim.min_idle_ms, first_id, limit, claim.delivers
         )
-        return await self._claimed_deliveries(rows, claim), dropped, next_id
+        return await self._claimed_deliveries(rows, known, claim), dropped, next_id
 
     async def nack(self, ids: list[int], deliveries: int | None, uncounts: bool, force: bool) -> int:
         """Take pending entries from their consumers, make them claimable at once, and return how many.
@@ -280,24 +276,35 @@ class StreamGroupHandle:
                 return PendingRows(now_ms, rows)
 
     async def _apply(self, operation: Operation, *arguments: Any) -> Any:
-        request = rpc.GroupCommandRpc(self._next_request(), operation, _checked_name(self._name), list(arguments))
-        return _value_or_raise(await self._send(request).wait())
+        return _value_or_raise(await self._start(operation, arguments).wait())
+
+    async def _deliver(self, operation: Operation, *arguments: Any) -> tuple[Any, list[StreamEntry]]:
+        """Like `_apply`, and also return the entries that came with the result, as they do from a run."""
+        result = await self._start(operation, arguments).wait()
+        return _value_or_raise(result), list(map(StreamEntry._make, result[2])) if len(result) > 2 else []
+
+    def _start(self, operation: Operation, arguments: Sequence[Any]) -> Promise[Any]:
+        name = _checked_name(self._name)
+        return self._send(rpc.GroupCommandRpc(self._next_request(), operation, name, list(arguments)))
 
     async def _entries_to_force(self, ids: list[int], force: bool) -> Any:
         """Check the number of IDs. Return the entries that the option FORCE applies to, or [] without it.
 
-        FORCE also acts on entries that are not pending yet, so they must first be looked up in the stream.
+        FORCE also acts on entries that are not pending yet, so they must first be looked up in the stream. A run
+        does that by itself.
         """
         if len(ids) > COMMAND_ENTRIES_MAX:
             raise BadRequest(f"a command may name {COMMAND_ENTRIES_MAX} entries, not {len(ids)}; split it")
-        return await self._send(rpc.FindEntriesRpc(ids)).wait() if force else []
+        if not force:
+            return []
+        return None if self._is_in_run else await self._send(rpc.FindEntriesRpc(ids)).wait()
 
-    async def _claimed_deliveries(self, rows: list[list[int]], claim: Claim) -> list[Delivery]:
+    async def _claimed_deliveries(self, rows: list[list[int]], known: list[StreamEntry], claim: Claim) -> list[Delivery]:
         if not claim.delivers:
             return [Delivery(row[_ROW_ID], None) for row in rows]
-        return [delivery for delivery in await self._load(rows) if delivery.entry is not None]
+        return [delivery for delivery in await self._load(rows, known) if delivery.entry is not None]
 
-    async def _load(self, rows: list[list[int]], known: Iterable[StreamEntry] = ()) -> list[Delivery]:
+    async def _load(self, rows: list[list[int]], known: Iterable[StreamEntry]) -> list[Delivery]:
         """Turn a command's rows into deliveries, and fetch the entries that are not `known`.
 
         Rows beyond REPLY_BYTES_MAX are left out.
@@ -328,7 +335,7 @@ def _checked_name(name: bytes) -> bytes:
 
 def _value_or_raise(result: Sequence[Any]) -> Any:
     """Return the value of a (status, value) result, or raise the error for its status."""
-    status, value = result
+    status, value = result[:2]
     if status == Status.OK:
         return value
     if status == Status.NO_GROUP:

@@ -5,7 +5,10 @@ An ID is one integer, with the milliseconds above SEQUENCE_BITS and the sequence
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
+from itertools import count
 from typing import Protocol, TypeVar
 
 from cluster.catalogue.topics import Topic
@@ -23,11 +26,15 @@ from node.records.redis.stream_ids import Trim as Trim
 from node.routing.publish_forwarder import PublishForwarder
 from node.routing.redis.stream_appender import OnAdded, StreamAppenders
 from node.rpc.base import Rpc
-from node.rpc.redis.sequence import SequenceRpc
+from node.rpc.redis.runs import RunRpc
+from node.broker.redis.overload import through_overload
+from node.partition.redis.stream_runs import RunReply
+from node.state.commands.redis.runs import Step
+from node.state.forward_dedup import ForwardId
 from node.rpc.redis.streams import StreamPage as StreamPage
 from node.rpc.redis.streams import TrimStreamRpc
 from plait.wire.batch.checks import NO_KEY, too_large
-from plait.wire.errors import BadRequest, BatchInvalid, PlaitError, WrongKind
+from plait.wire.errors import BadRequest, BatchInvalid, Overloaded, PlaitError, WrongKind
 from replication.runtime.coroutines import Coroutines
 from replication.runtime.promise import Promise, rejected
 
@@ -46,14 +53,14 @@ class EntryMeter(Protocol):
 class StreamWriter:
     """Adds entries to one stream. It may be used until the catalogue changes."""
 
-    __slots__ = ("_appenders", "_limit_bytes", "_meter", "_needs_key", "_topic", "group")
+    __slots__ = ("_appenders", "_limit_bytes", "_meter", "_needs_key", "group", "topic")
 
     def __init__(
         self, topic: Topic, appenders: StreamAppenders, max_record_bytes: int, meter: EntryMeter | None
     ) -> None:
         self.group = topic.groups[0]
         self._meter = meter
-        self._topic = topic
+        self.topic = topic
         self._appenders = appenders
         self._limit_bytes = record_limit_bytes(topic.settings, max_record_bytes)
         self._needs_key = "compact" in getattr(topic.settings, "cleanup", "")
@@ -63,16 +70,24 @@ class StreamWriter:
 
         `append.trim`, if set, must be a trim that is atomic with the append (`Trim.is_atomic`).
         """
+        self._appenders.add(self.group, append, self.admit(append), on_added)
+
+    def admit(self, append: Append) -> int:
+        """Check an entry, count it toward the quotas, and return its size. Raises PlaitError."""
         if append.id is not None:
-            _check_ids_left(self._topic, append.id)
-        size_bytes = len(append.value or b"") + len(append.key or b"") + len(append.headers)
+            _check_ids_left(self.topic, append.id)
+        size_bytes = size_of(append)
         if size_bytes > self._limit_bytes:
             raise too_large("entry", size_bytes, self._limit_bytes)
         if self._needs_key and append.key is None:
-            raise BatchInvalid(f"the entry for {self._topic.name} {NO_KEY}; nothing was stored")
+            raise BatchInvalid(f"the entry for {self.topic.name} {NO_KEY}; nothing was stored")
         if self._meter is not None and self._meter.limits:  # the session has quotas
-            self._meter.admit(self._topic.name, size_bytes)
-        self._appenders.add(self.group, append, size_bytes, on_added)
+            self._meter.admit(self.topic.name, size_bytes)
+        return size_bytes
+
+
+def size_of(append: Append) -> int:
+    return len(append.value or b"") + len(append.key or b"") + len(append.headers)
 
 
 class Streams(BrokerService):
@@ -83,11 +98,35 @@ class Streams(BrokerService):
         self.coroutines = Coroutines(forwarder.scheduler, "redis command", context.tasks)
         """Runs the gateway's commands on streams."""
         self.fence = context.rpc.fence
+        self.max_batch_bytes = context.limits.max_batch_bytes
+        self._incarnation = forwarder.incarnation
+        self._numbers = count(1)
         self._appenders = StreamAppenders(forwarder, context.tasks, context.rpc, context.limits.max_batch_bytes)
 
     @property
-    def can_send_sequences(self) -> bool:
-        return self._catalogue.features >= SequenceRpc.SINCE
+    def has_runs(self) -> bool:
+        return self._catalogue.features >= RunRpc.SINCE
+
+    def next_request(self) -> ForwardId:
+        """Return a request id that is unique in the cluster. The *incarnation* identifies this run of the node."""
+        return self._incarnation, next(self._numbers)
+
+    async def run(self, name: str, steps: Sequence[Step], appends: Sequence[Append]) -> RunReply:
+        """Apply the steps as one log entry. Raises PlaitError."""
+        rows = [step.encode() for step in steps]
+        return await through_overload(self._clock, lambda: self.call(name, RunRpc(self.next_request(), rows, appends)))
+
+    def append_all(self, name: str, appends: Sequence[Append]) -> list[Promise[int]]:
+        """Queue entries that a `StreamWriter` has admitted, and whose trims are atomic. Raises PlaitError."""
+        group = self._find(name).groups[0]
+        outcomes: list[Promise[int]] = []
+        for append in appends:
+            outcomes.append(Promise())
+            try:
+                self._appenders.add(group, append, size_of(append), partial(_complete, outcomes[-1]))
+            except Overloaded as error:
+                outcomes[-1].reject(error)
+        return outcomes
 
     def call(self, name: str, request: Rpc[T]) -> Promise[T]:
         def send() -> Promise[T]:
@@ -107,13 +146,7 @@ class Streams(BrokerService):
         writer = self.writer(name, meter)
         trim = append.trim
         added: Promise[int] = Promise()
-
-        def on_added(outcome: int | Exception) -> None:
-            if isinstance(outcome, Exception):
-                added.reject(outcome)
-            else:
-                added.resolve(outcome)
-
+        on_added = partial(_complete, added)
         if trim is None or trim.is_atomic:
             writer.add(append, on_added)
             return added
@@ -140,6 +173,13 @@ class Streams(BrokerService):
         if len(topic.groups) != 1:
             raise WrongKind(f"{topic.name} has {len(topic.groups)} partitions, and a stream needs exactly one")
         return topic
+
+
+def _complete(added: Promise[int], outcome: int | Exception) -> None:
+    if isinstance(outcome, Exception):
+        added.reject(outcome)
+    else:
+        added.resolve(outcome)
 
 
 def may_exhaust_ids(entry_id: int | None) -> bool:

@@ -26,6 +26,7 @@ from cluster.model.commands import CreateTopic
 from cluster.model.features import LEVEL_7
 from cluster.model.redis_key_commands import ChangeKeys, MoveStrings
 from node.broker.redis.keys import KeyService
+from node.broker.redis.overload import through_overload
 from node.broker.service import BrokerContext, BrokerService
 from node.partition.publish import PUBLISH_WAIT_MS
 from node.redis_strings.index import bucket_of, database_of, string_prefix
@@ -37,12 +38,14 @@ from node.redis_strings.operations import Outcome as Outcome
 from node.redis_strings.operations import Value as Value
 from node.redis_strings.operations import first_page as first_page
 from node.routing.publish_forwarder import retry_delay_ns
+from node.rpc.redis.runs import CheckWritableRpc
 from node.rpc.redis.strings import CountStringsRpc, ReadStringsRpc, ScanStringsRpc, WriteStringsRpc
 from plait.mapping.redis_keys import NAME_BYTES_MAX
 from plait.wire.errors import BadRequest, InUse, NameInvalid, Overloaded, PlaitError, StaleGeneration
 from plait.wire.names import ESCAPE, collides
 from replication.machine.time_slice import TimeSlice
 from replication.runtime.environment import NS_PER_MS
+from replication.runtime.promise import Promise, resolved
 
 IMPORTS_PER_COMMAND = 500
 EXPORT_NAMES = 1_000
@@ -112,6 +115,10 @@ class StringService(BrokerService):
         if is_read:
             return await self._rpc.call(group, ReadStringsRpc(operations)).wait()
         return await self._write(group, operations)
+
+    def check_writable(self) -> Promise[None]:
+        topic = self._catalogue.topic(STRINGS_TOPIC)
+        return resolved(None) if topic is None else self._rpc.call(topic.groups[0], CheckWritableRpc())
 
     async def scan(self, cursor: int, count: int) -> tuple[int, list[str]]:
         """Return the next cursor, which is below 65,536 and 0 at the end, and about `count` names."""
@@ -188,19 +195,14 @@ class StringService(BrokerService):
         return sum(1 for name in names if database_of(name) == database)
 
     async def _write(self, group: int, operations: list[Operation], is_import: bool = False) -> Outcomes:
-        clock = self._clock
         grows = any(operation.action in GROWING for operation in operations)
-        until_ns = clock.monotonic_ns() + PUBLISH_WAIT_MS * NS_PER_MS
-        # A retry is safe: Overloaded means that nothing was written. An uncertain attempt raises another error.
-        while True:
+
+        def send() -> Promise[Outcomes]:
             request_id = self._incarnation, next(self._numbers)  # the incarnation identifies this process
             parts = encode_command(Command(request_id, operations, is_import))
-            try:
-                return await self._rpc.call(group, WriteStringsRpc(parts, grows)).wait()
-            except Overloaded as error:
-                if clock.monotonic_ns() >= until_ns:
-                    raise
-                await clock.sleep_until(clock.monotonic_ns() + retry_delay_ns(error))
+            return self._rpc.call(group, WriteStringsRpc(parts, grows))
+
+        return await through_overload(self._clock, send)
 
     # Strings in the catalogue
 

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
-from functools import partial
 from typing import Any, NamedTuple
 from weakref import WeakValueDictionary
 
@@ -21,8 +20,6 @@ from cluster.model.features import LEVEL_7, LEVEL_9
 from node.partition.context import PartitionContext
 from node.partition.mailbox import Submit
 from node.partition.redis.stream_reader import StreamReader
-from node.partition.redis.turn import ALONE, Turn, Wakeup
-from node.records.redis.entry_cache import content_bytes
 from node.records.redis.stream_ids import ID_MAX, StreamEntry
 from node.state.commands.redis import stream_groups
 from node.state.commands.redis.stream_groups import Operation, Status, claimable
@@ -46,7 +43,7 @@ def limit_error(status: int, **details: Any) -> LimitReached:
 CLAIM_POLL_MS_MIN = 100
 """The shortest time after which a blocked read looks for idle entries again, if none is pending now."""
 _FIRST_IN_LINE = resolved(None)
-"""What `_Pipeline.enter` returns if no other read is ahead: a promise that is already resolved."""
+"""What `ReadPipeline.enter` returns if no other read is ahead: a promise that is already resolved."""
 
 
 class GroupRead(NamedTuple):
@@ -57,7 +54,19 @@ class GroupRead(NamedTuple):
     """If given, pending entries that have been idle this long are claimed first."""
 
 
-class _Pipeline:
+class Wakeup(NamedTuple):
+    """Tells a blocked read when to try again: once the stream's `end_offset` or `version` has changed, or after
+    `after_ms`.
+    """
+
+    end_offset: int
+    version: int
+    """The version of the stream's groups."""
+    after_ms: int | None
+    """The time until a pending entry can be claimed, if the read claims any."""
+
+
+class ReadPipeline:
     """The reads of one group, which choose their entries one at a time."""
 
     def __init__(self) -> None:
@@ -102,14 +111,12 @@ class StreamGroupReads:
         self._context = context
         self._limits = limits
         self.now_ms = now_ms
-        self._pipelines: WeakValueDictionary[bytes, _Pipeline] = WeakValueDictionary()
+        self._pipelines: WeakValueDictionary[bytes, ReadPipeline] = WeakValueDictionary()
 
     def propose(self, request: Sequence[int], operation: int, name: bytes, arguments: list[Any]) -> Promise[Any]:
         """Propose an operation on the group `name`. `request` identifies it, so that a retry is applied once."""
         context = self._context
-        allows_high_limits = context.features() >= LEVEL_7 and context.pressure.memory_percent < 100
-        # The command carries the limits on groups, consumers and pending entries. [] selects lower, default ones.
-        limits = list(LIMITS) if allows_high_limits else []
+        limits = self.group_limits()
         # Older nodes do not accept the optional arguments, so each is passed only from its feature level on.
         if context.features() >= LEVEL_9:
             keeps_order = True  # equally idle entries are claimed in order of delivery or nack, not of ID
@@ -123,30 +130,38 @@ class StreamGroupReads:
         self._post(message)
         return message.promise
 
+    def group_limits(self) -> list[int]:
+        """Return a command's limits on groups, consumers and pending entries. [] selects lower, default ones."""
+        context = self._context
+        allows_high_limits = context.features() >= LEVEL_7 and context.pressure.memory_percent < 100
+        return list(LIMITS) if allows_high_limits else []
+
     def _note_limit(self, done: Promise[Any]) -> None:
         if done.value is not None:
-            status = done.value[0]
-            if status in _LIMIT_MESSAGES:
-                self._limits.refused(limit_error(status))
+            self.note_status(done.value[0])
+
+    def note_status(self, status: int) -> None:
+        if status in _LIMIT_MESSAGES:
+            self._limits.refused(limit_error(status))
+
+    def pipeline(self, name: bytes) -> ReadPipeline:
+        pipeline = self._pipelines.get(name)
+        return self._pipelines.setdefault(name, ReadPipeline()) if pipeline is None else pipeline
 
     async def read(
-        self, request: Sequence[int], name: bytes, read: GroupRead, turn: Turn
+        self, request: Sequence[int], name: bytes, read: GroupRead
     ) -> tuple[list[Any], list[StreamEntry], Wakeup]:
         """Return the result of READ, the entries that were loaded for it, and when to repeat an empty read.
 
         A read that finds nothing confirms the leadership with ReadIndex, and looks once more. For any other read,
         the commit of its command confirms it.
         """
-        pipeline = self._pipelines.get(name)
-        if pipeline is None:
-            pipeline = self._pipelines.setdefault(name, _Pipeline())
+        pipeline = self.pipeline(name)
         replica = self._stream.replica
         is_pipelined = read.min_idle_ms is None  # a read that claims must see the result of earlier reads
-        is_confirmed = turn.confirms_leadership
+        is_confirmed = False
         leader_at_start = replica.leader
         while True:
-            if (blocker := turn.blocker()) is not None:
-                await blocker.wait()
             # One read at a time chooses its entries and, if it needs a command, proposes that.
             place = pipeline.enter()
             try:
@@ -159,10 +174,6 @@ class StreamGroupReads:
                 proposed = None
                 if group is not None:
                     after_id, entries = await self._choose(pipeline, group, request, read.limit)
-                    if turn.blocker() is not None:
-                        continue
-                    if (earlier_wakeup := turn.empty_read(name)) is not None:
-                        wakeup, entries = earlier_wakeup, []
                     if replica.leader is not leader_at_start:  # this node has lost its leadership meanwhile
                         raise replica.refusal()
                     if read.min_idle_ms is not None:
@@ -172,7 +183,6 @@ class StreamGroupReads:
                         ids_and_offsets = [[entry.id, entry.offset] for entry in entries]
                         arguments = [*read, after_id, ids_and_offsets]
                         proposed = self.propose(request, Operation.READ, name, arguments)
-                        proposed.then(partial(_note_if_stale, turn))
                         pipeline.last = proposed
                         pipeline.last_id = entries[-1].id if entries else after_id
             finally:
@@ -180,8 +190,6 @@ class StreamGroupReads:
 
             # The next read may choose while this one waits for its result.
             if proposed is not None:  # the group was found, so `entries` is set
-                entries = _to_carry(entries, turn)
-                turn.end()
                 result = await proposed.wait()
                 status = result[0]
                 if status != Status.STALE:
@@ -197,11 +205,10 @@ class StreamGroupReads:
                 return [Status.NO_GROUP, None], [], wakeup
             # The consumer exists, or `_needs_command` would have been true.
             group.consumers[read.consumer].polled_ms = self.now_ms()
-            turn.note_empty_read(name, wakeup)
             return [Status.OK, []], [], wakeup
 
     async def _choose(
-        self, pipeline: _Pipeline, group: StreamGroup, request: Sequence[int], limit: int
+        self, pipeline: ReadPipeline, group: StreamGroup, request: Sequence[int], limit: int
     ) -> tuple[int, list[StreamEntry]]:
         """Return the ID that the cursor should have after the reads in flight, and the entries that follow it."""
         if is_retry(self._state, request):  # it only fetches its first result, and does not move the cursor
@@ -240,18 +247,3 @@ def is_retry(state: PartitionState, request: Sequence[int]) -> bool:
     """Return whether an earlier attempt of a request may have been applied."""
     incarnation, number = request[:2]
     return state.stream_groups.results.may_be_applied((incarnation, number))
-
-
-def _note_if_stale(turn: Turn, proposed: Promise[Any]) -> None:
-    if proposed.error is None and proposed.result()[0] == Status.STALE:
-        turn.note_stale_read()
-
-
-def _to_carry(entries: list[StreamEntry], turn: Turn) -> list[StreamEntry]:
-    """Return the entries if the response has room for them. The caller loads any that a response lacks."""
-    if turn is ALONE:
-        return entries
-    if not turn.has_room:
-        return []
-    turn.count_bytes(content_bytes(entries))
-    return entries

@@ -7,7 +7,7 @@ and the offset. An "append" is one XADD.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 from msgspec import Struct
 
@@ -22,6 +22,7 @@ from node.records.redis.stream_ids import (
     Trim,
     implicit_id,
 )
+from node.state.commands.redis.runs import RunResult
 from node.state.machine import PartitionState
 from plait.wire.batch import BatchBuilder
 
@@ -39,6 +40,10 @@ class AppendRequest(Struct):
 
     Such a "pipelined" request must be stored directly after its predecessor.
     """
+    program: bytes = b""
+    """If the appends are part of a run, its encoded steps, which have their trims."""
+    result: RunResult | None = None
+    """Set once such a run is applied."""
 
     def batch(self, timestamp_ms: int) -> bytes:
         """Encode the appends as a record batch, without those that the stamp skips."""
@@ -96,6 +101,19 @@ class IdAssigner:
             return implicit_id(log_time_ms, end - 1)
         return state.stream.last_id
 
+    def proposed_entries(self, first: int) -> Iterator[tuple[int, int]]:
+        """Iterate over (ID, offset) of the stamped records in flight, from the offset `first` on."""
+        for batch in self._proposed:
+            if batch.end > first:
+                start = batch.end - sum(count for _, count in batch.stamp.runs)
+                if start != first:  # a batch without a stamp lies between
+                    return
+                ids = (
+                    entry_id for lowest, count in batch.stamp.runs for entry_id in range(lowest, lowest + count)
+                )
+                yield from zip(ids, range(start, batch.end), strict=True)
+                first = batch.end
+
     def stamp_records(self, count: int, end: int, log_time_ms: int) -> Stamp:
         """Assign IDs to a batch from another protocol. The caller must check that enough IDs are left."""
         first_id = max(self.last_id(end, log_time_ms) + 1, log_time_ms << SEQUENCE_BITS)
@@ -147,7 +165,7 @@ class IdAssigner:
             if append.producer:
                 uncommitted_ids[append.producer, append.token] = entry_id
                 tokens.append((append.producer, append.token, entry_id))
-            if append.trim is not None:
+            if append.trim is not None and not request.program:
                 if trims:
                     _, previous_trim = trims[-1]
                     if previous_trim == append.trim:
@@ -156,7 +174,7 @@ class IdAssigner:
 
         # The stamp names its request, so that a retry is recognized. A pipelined one also names its predecessor.
         identity = (*request.request, request.after) if request.after else request.request
-        stamp = Stamp(runs, identity, skipped, trims, tokens)
+        stamp = Stamp(runs, () if request.program else identity, skipped, trims, tokens, request.program)
         request.stamp = stamp
         if stored:
             self._proposed.append(_ProposedBatch(end + stored, stamp))

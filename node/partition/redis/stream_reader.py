@@ -2,19 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple, Protocol
 
 import trio
 
-from node.partition.mailbox import Submit
+from node.partition.mailbox import Exclusive, Submit
+from node.partition.publish import Publish
 from node.partition.reading.fetch import FetchHandler
 from node.partition.redis.stream_scan import Positions, StreamScan
-from node.partition.redis.turn import ALONE, Turn
 from node.records.redis.entry_cache import Block, EntryCache
 from node.records.redis.stream_ids import ID_MAX, StreamEntry
 from node.records.tiered_log import RecordLog
 from node.state.machine import PartitionState
+from node.state.redis.stream import StreamState
+from node.structures.ranges import Range
 from plait.wire.errors import Overloaded, PlaitError
 from replication.runtime.actor import ActorScheduler
 from replication.runtime.coroutines import Coroutines, move_to_task
@@ -47,7 +49,19 @@ class StreamReplica(Protocol):
     def leader(self) -> object: ...
     def refusal(self) -> PlaitError: ...
     def read_index(self) -> Promise[int]: ...
-    def post_or_reject(self, message: Submit) -> None: ...
+    def post_or_reject(self, message: Submit | Publish | Exclusive) -> None: ...
+
+
+class _WithRemoved(StreamState):
+    """A view in which every offset is an entry."""
+
+    __slots__ = ()
+
+    def live(self, first: int, end: int) -> Sequence[Range]:
+        return [(first, end - 1)] if first < end else []
+
+    def is_live(self, offset: int) -> bool:
+        return True
 
 
 class StreamReader:
@@ -84,6 +98,12 @@ class StreamReader:
             for entry in await scan.read(offset, offset + 1, count=1):
                 entries[offset] = entry
         return entries
+
+    async def read_stored(self, log: RecordLog, first: int, end: int, reverse: bool) -> list[StreamEntry]:
+        """Read a page of offsets that were entries, and may have been removed since. `log` must still have them."""
+        scan = StreamScan(self._state, log, self._tasks, Positions(), self._cache, self._blocks)
+        scan.stream = _WithRemoved(self._state)
+        return await scan.read(first, end, end - first, reverse)
 
     async def find(self, ids: Iterable[int]) -> dict[int, int]:
         """Return the offset of each ID that has an entry."""
@@ -145,13 +165,6 @@ class StreamReader:
             del replica.fetches.watchers[check]
         if replica.failure is not None:
             raise replica.refusal()
-
-    async def submit(self, command: list[Any], turn: Turn = ALONE) -> Any:
-        """Propose a command, and return its result. Pass `turn` with a request's last command, to end the turn."""
-        turn.check()
-        result = self.propose(command)
-        turn.end()
-        return await result.wait()
 
     def propose(self, command: list[Any]) -> Promise[Any]:
         message = Submit(command)

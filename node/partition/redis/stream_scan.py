@@ -115,7 +115,7 @@ class StreamScan:
         blocks: list[Block],
     ) -> None:
         self._state = state
-        self._stream = state.stream
+        self.stream = state.stream
         self._log = log
         self._tasks = tasks
         self._positions = positions
@@ -127,7 +127,7 @@ class StreamScan:
     async def seek(self, target: int) -> int:
         """Return an offset that separates the entries with IDs below `target` from the others."""
         state = self._state
-        stream = self._stream
+        stream = self.stream
         low = state.start_offset
         high = state.last_stable_offset
         if target > stream.last_id:
@@ -174,7 +174,7 @@ class StreamScan:
 
     async def id_at(self, offset: int) -> int | None:
         """Return the ID of the entry at an offset, or None if there is none."""
-        if not self._stream.is_live(offset):
+        if not self.stream.is_live(offset):
             return None
         entry = await self._batch(offset, read_from=offset, read_bytes=ONE_BATCH)
         return None if entry is None else BatchIds(entry).between(offset, offset)[0]
@@ -191,7 +191,7 @@ class StreamScan:
             # A missing record is damage, unless its transaction ended during the read. Then the loop tries again.
             if offset == state.last_stable_offset:
                 raise StorageDamaged(f"the record at offset {offset} is missing from disk; nothing was read")
-        return self._stream.last_id
+        return self.stream.last_id
 
     async def read(self, first: int, end: int, count: int, reverse: bool = False) -> list[StreamEntry]:
         """Read at most a page of the entries from offset `first` to the exclusive `end`."""
@@ -199,7 +199,7 @@ class StreamScan:
         wanted = min(count, PAGE_ENTRIES)
         size_bytes = 0
         while wanted and size_bytes < PAGE_BYTES:
-            live_ranges = self._stream.live(first, end)
+            live_ranges = self.stream.live(first, end)
             if not live_ranges:
                 break
             low, high = live_ranges[-1] if reverse else live_ranges[0]  # both inclusive
@@ -268,7 +268,7 @@ class StreamScan:
         read_from = high + 1 - records_to_read if reverse else low
         # Read twice the estimated size, because these records may be larger than the mean.
         log_entry = await self._batch(needed_offset, read_from, read_bytes=2 * records_to_read * mean_bytes)
-        if log_entry is None or self._stream.count(low, high + 1) < high - low + 1:
+        if log_entry is None or self.stream.count(low, high + 1) < high - low + 1:
             return []  # not all of low..high are live any more: some were removed during the read
         entries = await self._entries(log_entry, low, high, needed_offset)
         parts = [entries]
@@ -333,7 +333,7 @@ class StreamScan:
             end = self._state.next_offset  # entries from here on may be uncommitted, and so be overwritten
             entries = await self._log.read_from_offset(start, read_bytes)
             self._last_disk_read = [batch for batch in entries if batch.base_offset < end]
-            if not self._stream.is_live(offset):
+            if not self.stream.is_live(offset):
                 return None
             if (entry := _containing(self._last_disk_read, offset)) is not None:
                 return entry

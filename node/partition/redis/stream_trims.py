@@ -12,10 +12,9 @@ from collections.abc import Callable
 import trio
 
 from node.partition.redis.stream_reader import StreamReader
-from node.partition.redis.turn import ALONE, Turn
 from node.records.redis.stream_ids import ID_MAX, Trim
 from node.state.commands.redis import stream_references
-from node.state.commands.redis.stream_references import References, TrimPosition, plan_trim
+from node.state.commands.redis.stream_references import References, TrimPosition, first_needed, plan_trim, trim_end
 from node.state.machine import PartitionState
 from replication.runtime.coroutines import move_to_task
 from replication.runtime.promise import Promise
@@ -26,20 +25,13 @@ async def trim_with_references(
     reader: StreamReader,
     trim: Trim,
     before: int | None,
-    turn: Turn,
     find_unread: Callable[[], Promise[int | None]],
 ) -> int:
     """Return the number of removed entries. `before` is the offset of the trim's MINID, or None for MAXLEN.
 
     `find_unread` requests the first offset that a group with committed offsets needs.
     """
-    # An exact MAXLEN trim may have to skip entries that groups still need, so it can go up to the stream's end.
-    # `plan_trim` stops it at the wanted length.
-    end = state.last_stable_offset
-    is_exact_maxlen = before is None and not trim.approximate
-    if not is_exact_maxlen:
-        without_limit = trim._replace(limit=0)  # the loop below applies the limit
-        end = state.stream.trim_point(without_limit, before)
+    end = trim_end(state, trim, before)
     # The last ID that every group has read. The command checks again that no group is behind it. 0 always passes.
     read_id = 0
     if trim.ref == References.ACKED:
@@ -51,21 +43,13 @@ async def trim_with_references(
     if trim.ref == References.ACKED and position is not None:
         preview = plan_trim(state, trim, position, end)
         if preview.ranges or preview.following:  # otherwise there is no need to ask the coordinators
-            unread = await find_unread().wait()
-            unsettled = [shared.window.floor for shared in state.shared.values()]
-            end = min(end, end if unread is None else unread, *unsettled)
+            end = first_needed(state, await find_unread().wait(), end)
     removed = 0
-    while position is not None:
-        remaining_trim = trim
-        if trim.limit:  # 0 means no limit
-            if removed >= trim.limit:
-                break
-            remaining_trim = trim._replace(limit=trim.limit - removed)
+    while position is not None and (remaining_trim := trim.after(removed)) is not None:
         step = plan_trim(state, remaining_trim, position, end)
         if step.ranges:  # this was only a preview: the command plans the step again when it is applied
             command = stream_references.trim(list(remaining_trim), list(position), end, read_id)
-            is_last_step = step.following is None
-            count, position = await reader.submit(command, turn if is_last_step else ALONE)
+            count, position = await reader.propose(command).wait()
             removed += count
         else:  # this step removes nothing, so only let other work run
             position = step.following

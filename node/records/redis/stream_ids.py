@@ -53,8 +53,14 @@ class Trim(NamedTuple):
 
     @property
     def is_atomic(self) -> bool:
-        """Whether the trim can be applied with an append, in the same log entry."""
+        """Whether a stamp can carry the trim, because it needs no look-up. Any other needs a run."""
         return self.min_id is None and not self.ref
+
+    def after(self, removed: int) -> Trim | None:
+        """Return the rest of the trim once it has removed some entries, or None if it has reached its limit."""
+        if not self.limit:
+            return self
+        return self._replace(limit=self.limit - removed) if removed < self.limit else None
 
 
 class Append(NamedTuple):
@@ -89,6 +95,8 @@ class Stamp(NamedTuple):
     """Trims by length, each with the number of the batch's records that precede it."""
     tokens: Sequence[tuple[bytes, bytes, int]] = ()
     """(producer, token, ID) of each idempotent append."""
+    program: bytes = b""
+    """If the batch is a run, its encoded steps (node/state/commands/redis/runs.py). It then has no `request`."""
 
     @property
     def last_id(self) -> int:
@@ -103,12 +111,12 @@ class Stamp(NamedTuple):
         return outcomes
 
     def encode(self) -> bytes:
-        return cbor2.dumps(self)
+        return cbor2.dumps(self if self.program else self[:-1])  # nodes below feature level 11 take five fields
 
     @classmethod
     def decode(cls, encoded: bytes) -> Stamp:
-        runs, request, skipped, trims, tokens = cbor2.loads(encoded)
-        return cls(runs, request, skipped, [(count, Trim(*trim)) for count, trim in trims], tokens)
+        runs, request, skipped, trims, tokens, *program = cbor2.loads(encoded)
+        return cls(runs, request, skipped, [(count, Trim(*trim)) for count, trim in trims], tokens, *program)
 
 
 def implicit_id(log_time_ms: int, offset: int) -> int:

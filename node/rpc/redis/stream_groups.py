@@ -12,11 +12,11 @@ from collections.abc import Sequence
 from typing import Any
 
 import trio
+from msgspec.structs import astuple
 
 from node.partition.actor import Partition
 from node.partition.delivery_report import report_redis_groups
 from node.partition.redis.stream_group_reads import GroupRead, is_retry
-from node.partition.redis.turn import ALONE, Turn
 from node.records.archive_downloads import ARCHIVE
 from node.records.redis.entry_cache import content_bytes
 from node.records.redis.stream_ids import StreamEntry
@@ -24,8 +24,8 @@ from node.rpc.base import (
     rpc,
 )
 from node.rpc.encodings import CBOR
-from node.rpc.redis.streams import SequencedRpc, StreamRpc
-from node.state.commands.redis.stream_groups import Operation, Status, is_idle
+from node.rpc.redis.streams import StreamChangeRpc, StreamRpc
+from node.state.commands.redis.stream_groups import Operation, list_pending, summarize_pending
 from node.state.machine import PartitionState
 from node.state.redis.stream_groups import COMMAND_ENTRIES_MAX, lag
 from plait.wire.errors import Unavailable
@@ -37,7 +37,7 @@ LOAD_STEP_ENTRIES = 16
 
 
 @rpc(225, CBOR, since=6, traffic=True)
-class GroupCommandRpc(SequencedRpc[Any]):
+class GroupCommandRpc(StreamChangeRpc[Any]):
     """Apply an `Operation`."""
 
     request: Sequence[int]
@@ -55,16 +55,12 @@ class GroupCommandRpc(SequencedRpc[Any]):
         """Whether this is XGROUP CREATE or SETID with `$`, which is sent as None in place of the ID."""
         return self.operation in (Operation.CREATE, Operation.SET_ID) and self.arguments[0] is None
 
-    def independent_ids(self) -> Sequence[int] | None:
-        return self.arguments[0] if self.operation == Operation.ACK else None
-
-    async def run(self, partition: Partition, turn: Turn = ALONE) -> Any:
+    async def run(self, partition: Partition) -> Any:
         state = partition.state
         arguments = self.arguments
         if self._moves_to_end and state.last_stable_offset < state.next_offset:
             # A transaction is open. Move only to the last ID before its entries, or the group would skip them.
             arguments = [await partition.stream.stable_id(), *arguments[1:]]
-            turn.check()
         version = state.stream_groups.version
 
         def wake_readers(_: object) -> None:
@@ -73,31 +69,20 @@ class GroupCommandRpc(SequencedRpc[Any]):
 
         proposed = partition.group_reads.propose(self.request, self.operation, self.group, arguments)
         proposed.then(wake_readers)
-        turn.end()
         return await proposed.wait()
 
 
 @rpc(226, CBOR, since=6, traffic=True)
-class ReadGroupRpc(SequencedRpc[Any]):
+class ReadGroupRpc(StreamChangeRpc[Any]):
     """XREADGROUP, without blocking. `read` has the fields of a `GroupRead`."""
 
     request: Sequence[int]
     group: bytes
     read: Sequence[Any]
 
-    async def run(self, partition: Partition, turn: Turn = ALONE) -> Any:
+    async def run(self, partition: Partition) -> Any:
         """`StreamGroupReads.read` confirms the leadership itself."""
-        return await partition.group_reads.read(self.request, self.group, GroupRead(*self.read), turn)
-
-    def depends_on(self, unapplied: Sequence[SequencedRpc[Any]], state: PartitionState) -> bool:
-        group = state.stream_groups.groups.get(self.group)
-        return group is not None and any(earlier.may_remove_after(group.last_id) for earlier in unapplied)
-
-    def delivers_after(self, state: PartitionState) -> int | None:
-        if is_retry(state, self.request):
-            return 0  # the first attempt has moved the cursor past its entries
-        group = state.stream_groups.groups.get(self.group)
-        return None if group is None else group.last_id
+        return await partition.group_reads.read(self.request, self.group, GroupRead(*self.read))
 
 
 @rpc(227, CBOR, since=6, read_only=True)
@@ -128,27 +113,21 @@ class WaitForGroupRpc(StreamRpc[None]):
 
 
 @rpc(228, CBOR, since=6, read_only=True)
-class LoadEntriesRpc(SequencedRpc[Any]):
+class LoadEntriesRpc(StreamRpc[Any]):
     """Load entries up to LOAD_BYTES. Return the index in `offsets` at which to continue, and the entries found."""
 
     offsets: list[int]
 
-    @property
-    def needs_read_index(self) -> bool:
-        return True
-
-    async def run(self, partition: Partition, turn: Turn = ALONE) -> Any:
+    async def run(self, partition: Partition) -> Any:
         entries: list[StreamEntry] = []
         next_index = 0
         size_bytes = 0
-        while next_index < len(self.offsets) and size_bytes < LOAD_BYTES and turn.has_room:
+        while next_index < len(self.offsets) and size_bytes < LOAD_BYTES:
             by_offset = await partition.stream.read_offsets(
                 self.offsets[next_index : next_index + LOAD_STEP_ENTRIES]
             )
             entries += by_offset.values()
-            step_bytes = content_bytes(by_offset.values())
-            size_bytes += step_bytes
-            turn.count_bytes(step_bytes)
+            size_bytes += content_bytes(by_offset.values())
             next_index += LOAD_STEP_ENTRIES
         return next_index, entries
 
@@ -195,23 +174,14 @@ class DescribeStreamGroupsRpc(StreamRpc[Any]):
 
 @rpc(231, CBOR, since=6, read_only=True)
 class PendingSummaryRpc(StreamRpc[Any]):
-    """XPENDING without a range. The value is [count, lowest ID, highest ID, (consumer, count) pairs]."""
-
     group: bytes
 
     async def run(self, partition: Partition) -> Any:
-        group = partition.state.stream_groups.groups.get(self.group)
-        if group is None:
-            return Status.NO_GROUP, None
-        # Nacked entries have no consumer, and are counted under None.
-        counts = sorted((name, count) for name, count in group.pending.counts.items() if name is not None)
-        return Status.OK, [len(group.pending), *group.pending.bounds, counts]
+        return summarize_pending(partition.state, self.group)
 
 
 @rpc(232, CBOR, since=6, read_only=True)
 class PendingRangeRpc(StreamRpc[Any]):
-    """Scan a bounded part of a range. The value is [log time, rows, the next ID to scan or None]."""
-
     group: bytes
     first_id: int
     last_id: int
@@ -220,23 +190,7 @@ class PendingRangeRpc(StreamRpc[Any]):
     min_idle_ms: int
 
     async def run(self, partition: Partition) -> Any:
-        group = partition.state.stream_groups.groups.get(self.group)
-        now_ms = partition.group_reads.now_ms()
-        if group is None:
-            return Status.NO_GROUP, None
-        ids = group.pending.ids(self.first_id, self.last_id, self.consumer)
-        rows: list[list[Any]] = []
-        for _ in range(COMMAND_ENTRIES_MAX):
-            if len(rows) >= self.limit:
-                break
-            entry_id = next(ids, None)
-            if entry_id is None:
-                break
-            entry = group.pending[entry_id]
-            if is_idle(entry, now_ms, self.min_idle_ms):
-                rows.append([entry_id, entry.consumer, entry.delivered_ms, entry.deliveries])
-        next_id = next(ids, None)
-        return Status.OK, [now_ms, rows, next_id]
+        return list_pending(partition.state, partition.group_reads.now_ms(), *astuple(self))
 
 
 @rpc(233, CBOR, since=6, read_only=True)

@@ -22,7 +22,6 @@ from node.partition.redis.stream_ids import AppendRequest
 from node.partition.redis.stream_reader import StreamInfo
 from node.partition.redis.stream_scan import is_full_page
 from node.partition.redis.stream_trims import trim_with_references
-from node.partition.redis.turn import ALONE, Turn
 from node.records.redis.stream_ids import ID_MAX, Append, StreamEntry, Trim
 from node.rpc.base import (
     PartitionRpc,
@@ -82,31 +81,12 @@ class StreamRpc(PartitionRpc[T]):
             raise OutcomeUnknown(f"internal error in {partition.name}", forgotten=True) from None
 
 
-class SequencedRpc(StreamRpc[T]):
-    """Base class for RPCs that can also run in a sequence; see sequence.py."""
+class StreamChangeRpc(StreamRpc[T]):
+    """Base class for RPCs that change a stream."""
 
     @property
     def needs_read_index(self) -> bool:
         return False  # the commit confirms the leadership; `needs_confirmation` covers a result without one
-
-    async def run(self, partition: Partition, turn: Turn = ALONE) -> T:
-        raise NotImplementedError
-
-    def depends_on(self, unapplied: Sequence[SequencedRpc[Any]], state: PartitionState) -> bool:
-        """Return whether `run` reads something that these earlier requests are about to change."""
-        return False
-
-    def may_remove_after(self, entry_id: int) -> bool:
-        """Return whether the request may remove an entry with a higher ID."""
-        return False
-
-    def delivers_after(self, state: PartitionState) -> int | None:
-        """Return an ID that is lower than those of all new entries that the request may deliver, if any."""
-        return None
-
-    def independent_ids(self) -> Sequence[int] | None:
-        """Return the entries that the request changes, if it is an ack or a delete, whose order may change."""
-        return None
 
 
 async def _fail(error: Exception) -> None:
@@ -255,12 +235,12 @@ class DescribeStreamRpc(StreamRpc[StreamInfo]):
 
 
 @rpc(218, CBOR, since=6)
-class DeleteEntriesRpc(SequencedRpc[int]):
+class DeleteEntriesRpc(StreamChangeRpc[int]):
     """Delete entries by ID, and return how many existed. A retry does not count what a lost attempt deleted."""
 
     ids: Sequence[int]
 
-    async def run(self, partition: Partition, turn: Turn = ALONE) -> int:
+    async def run(self, partition: Partition) -> int:
         await partition.stream.check_stable(self.ids)
         deletes: list[Promise[int]] = []
         for start in range(0, len(self.ids), DELETES_PER_COMMAND):
@@ -269,51 +249,36 @@ class DeleteEntriesRpc(SequencedRpc[int]):
             offsets = await partition.stream.find(self.ids[start : start + DELETES_PER_COMMAND])
             if offsets:
                 check_gaps(partition)
-                turn.check()
                 command = streams.delete([[offset, entry_id] for entry_id, offset in offsets.items()])
                 deletes.append(partition.stream.propose(command))
-        turn.end()
         return sum([await delete.wait() for delete in deletes])
 
     def needs_confirmation(self, result: int) -> bool:
         return result == 0
 
-    def may_remove_after(self, entry_id: int) -> bool:
-        return max(self.ids) > entry_id
-
-    def independent_ids(self) -> Sequence[int]:
-        return self.ids
-
 
 @rpc(219, CBOR, since=6)
-class TrimStreamRpc(SequencedRpc[int]):
+class TrimStreamRpc(StreamChangeRpc[int]):
     """Trim, and return the number of removed entries. A retry never removes more than the threshold allows."""
 
     trim: Sequence[Any]
 
-    async def run(self, partition: Partition, turn: Turn = ALONE) -> int:
+    async def run(self, partition: Partition) -> int:
         state = partition.state
         trim = Trim(*self.trim)
         before = None if trim.min_id is None else await partition.stream.seek(trim.min_id)
         if trim.ref:  # DELREF or ACKED, which also concern the groups' pending entries
-            return await trim_with_references(state, partition.stream, trim, before, turn, partition.find_unread)
+            return await trim_with_references(state, partition.stream, trim, before, partition.find_unread)
         if state.stream.trim_point(trim, before) == state.start_offset:  # nothing would be removed
             return 0
-        return int(await partition.stream.submit(streams.trim(list(trim), before), turn))
+        return int(await partition.stream.propose(streams.trim(list(trim), before)).wait())
 
     def needs_confirmation(self, result: int) -> bool:
         return result == 0
 
-    def depends_on(self, unapplied: Sequence[SequencedRpc[Any]], state: PartitionState) -> bool:
-        reads_the_groups = bool(Trim(*self.trim).ref)
-        return reads_the_groups and not all(isinstance(earlier, TrimStreamRpc) for earlier in unapplied)
-
-    def may_remove_after(self, entry_id: int) -> bool:
-        return True
-
 
 @rpc(220, CBOR, since=6, idempotent=False)
-class SetStreamIdRpc(SequencedRpc[str]):
+class SetStreamIdRpc(StreamChangeRpc[str]):
     """XSETID: set the last ID and the counters. Return "", or the reason for a refusal:
 
     - "deleted": the ID is below the highest deleted one.
@@ -328,14 +293,10 @@ class SetStreamIdRpc(SequencedRpc[str]):
     def needs_confirmation(self, result: str) -> bool:
         return result != ""
 
-    def depends_on(self, unapplied: Sequence[SequencedRpc[Any]], state: PartitionState) -> bool:
-        return any(not isinstance(earlier, SetStreamIdRpc) or earlier.max_deleted_id for earlier in unapplied)
-
-    async def run(self, partition: Partition, turn: Turn = ALONE) -> str:
+    async def run(self, partition: Partition) -> str:
         state = partition.state
         readable_end = partition.state.last_stable_offset
         newest = await partition.stream.read(first_id=0, last_id=ID_MAX, count=1, reverse=True)
-        turn.check()
         if partition.leader is None:
             raise partition.refusal()
         publishes = partition.publishes
@@ -366,7 +327,6 @@ class SetStreamIdRpc(SequencedRpc[str]):
         command = streams.set_id(proposed_end, self.last_id, self.entries_added, self.max_deleted_id)
         partition.leader.proposals.add(command, on_result)
         partition.schedule_turn()
-        turn.end()
         await applied.wait()
         return ""
 
@@ -381,12 +341,12 @@ def check_gaps(partition: Partition) -> None:
 
 
 @rpc(241, CBOR, since=6)
-class ConfigureIdempotenceRpc(SequencedRpc[None]):
+class ConfigureIdempotenceRpc(StreamChangeRpc[None]):
     duration_s: int | None
     max_size: int | None
 
-    async def run(self, partition: Partition, turn: Turn = ALONE) -> None:
-        await partition.stream.submit(streams.configure(self.duration_s, self.max_size), turn)
+    async def run(self, partition: Partition) -> None:
+        await partition.stream.propose(streams.configure(self.duration_s, self.max_size)).wait()
 
 
 @rpc(242, CBOR, since=6, read_only=True)
@@ -396,7 +356,7 @@ class DescribeIdempotenceRpc(StreamRpc[IdempotenceInfo]):
 
 
 @rpc(240, CBOR, since=6)
-class DeleteReferencedRpc(SequencedRpc[list[int]]):
+class DeleteReferencedRpc(StreamChangeRpc[list[int]]):
     """XDELEX, or with a `group` XACKDEL. Return an outcome for each ID. The request id makes a retry safe."""
 
     request: Sequence[int]
@@ -405,37 +365,18 @@ class DeleteReferencedRpc(SequencedRpc[list[int]]):
     group: bytes | None
     ids: Sequence[int]
 
-    def may_remove_after(self, entry_id: int) -> bool:
-        return max(self.ids) > entry_id
-
-    async def run(self, partition: Partition, turn: Turn = ALONE) -> list[int]:
+    async def run(self, partition: Partition) -> list[int]:
         await partition.stream.check_stable(self.ids)
         if offsets := await partition.stream.find(self.ids):
             check_gaps(partition)
         needed: set[int] = set()
         if offsets and self.ref == References.ACKED:
-            needed = await _needed_outside_redis(partition, offsets)
+            unread = await partition.find_unread().wait()
+            needed = stream_references.needed_outside_redis(partition.state, unread, offsets)
         # An entry without an offset is only acknowledged.
         entries = [[entry_id, None if entry_id in needed else offsets.get(entry_id)] for entry_id in self.ids]
         command = stream_references.delete(self.request, self.ref, self.group, entries)
-        outcomes: list[int] | None = await partition.stream.submit(command, turn)
+        outcomes: list[int] | None = await partition.stream.propose(command).wait()
         if outcomes is None:
             raise OutcomeUnknown("the delete was retried too late to learn its result", forgotten=True)
-        outcomes = list(outcomes)  # the replicated state remembers the original
-        for position, entry_id in enumerate(self.ids):
-            was_not_pending = self.group is not None and outcomes[position] == Outcome.NOT_FOUND
-            if entry_id in needed and not was_not_pending:
-                outcomes[position] = int(Outcome.REFERENCED)
-        return outcomes
-
-
-async def _needed_outside_redis(partition: Partition, offsets: Mapping[int, int]) -> set[int]:
-    """Return the IDs that a consumer group or a subscription still needs, given their offsets by ID."""
-    unread = await partition.find_unread().wait()
-    windows = [shared.window for shared in partition.state.shared.values()]
-    return {
-        entry_id
-        for entry_id, offset in offsets.items()
-        if (unread is not None and offset >= unread)
-        or any(each.first_unsettled(offset) == offset for each in windows)
-    }
+        return stream_references.with_needed(outcomes, self.ids, needed, self.group)

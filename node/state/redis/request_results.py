@@ -33,6 +33,8 @@ class RequestResults:
         return None if encoded is None else cbor2.loads(encoded)
 
     def record(self, request: ForwardId, result: Any, now_ms: int) -> None:
+        if request in self._applied_ms:
+            return
         self._applied_ms[request] = now_ms
         self._results[request] = encoded = cbor2.dumps(result)
         self._size_bytes += len(encoded)

@@ -186,6 +186,11 @@ class StreamState:
             later_entries = self.count(base_offset + records_before_trim, self._log.next_offset)
             self._log.trim(self.trim_point(trim, before=None, later_entries=later_entries))
 
+    def reveal(self, entry_id: int) -> None:
+        """Make the next record of a run's batch an entry."""
+        self._log.stream_marks.last_id = entry_id
+        self._log.next_offset += 1
+
     def delete(self, entries: Collection[Sequence[int]]) -> list[bool]:
         """Delete entries, given as (offset, ID). Return for each whether it still existed."""
         marks = self._log.stream_marks

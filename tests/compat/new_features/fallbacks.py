@@ -90,6 +90,15 @@ def trim_acked_in_redis(via: Routes, name: str) -> None:
         assert client.execute_command("XTRIM", name, "MAXLEN", 0, "ACKED") == 0
 
 
+def transact_in_redis(via: Routes, name: str) -> None:
+    with via.redis() as client:
+        client.xgroup_create(name, "g", mkstream=True)
+        transaction = client.pipeline().xadd(name, {"n": 1}, id="1-0").xadd(name, {"n": 2}, id="2-0", minid=1)
+        transaction.set(f"{name}-done", 1).xreadgroup("g", "c", {name: ">"}).xack(name, "g", "1-0")
+        *_, ((_, entries),), acked = transaction.execute()
+        assert (len(entries), acked) == (2, 1)
+
+
 def describe_lag(via: Routes, name: str) -> None:
     with via.sdk() as client:
         topic = client.topic(name)

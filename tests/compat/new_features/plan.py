@@ -88,6 +88,12 @@ FALLBACKS: dict[Fallback, list[str]] = {
         "partition find_dedup_ids",
     ],
     fallbacks.trim_acked_in_redis: ["rpc FindUnreadRpc"],
+    fallbacks.transact_in_redis: [
+        "entry HAS_STAMP stamp program",
+        "partition run",
+        "rpc CheckWritableRpc",
+        "rpc RunRpc",
+    ],
     fallbacks.describe_lag: ["rpc CountUnreadRpc"],
     fallbacks.nack_with_delayed_retry: [
         "catalogue CreateLocalTopic",

@@ -28,6 +28,7 @@ class ComparedWorld(World):
         super().__init__(random, nursery)
         self.hosts = {node_id: HOSTS[node_id] for node_id in range(1, size + 1)}
         self.clocks = {}
+        self.environments = {}
         self._lives = {}
 
     async def start(self, *node_ids):
@@ -44,6 +45,7 @@ class ComparedWorld(World):
             self._lives[node_id] = nursery.cancel_scope
             life = sim_environment(nursery, self.random.getrandbits(64), disk, network=self.internet.network(host))
             self.clocks[node_id] = life.clock
+            self.environments[node_id] = life.environment
             settings = NodeSettings(
                 node_id=node_id,
                 initial={each: (name, PEER_PORT) for each, name in self.hosts.items()},

@@ -58,7 +58,7 @@ def fetches_waiting(node: Node) -> int:
 
 
 def positions_waiting(node: Node) -> int:
-    return sum(len(each._seek_watchers._waiting) for each in coordinators(node))
+    return sum(len(each.seek_watchers._waiting) for each in coordinators(node))
 
 
 @pytest.mark.parametrize(

@@ -100,7 +100,7 @@ def test_client_that_closes_its_side_gets_every_reply(broker, key):
 @pytest.mark.parametrize("one_by_one", [False, True])
 def test_long_transaction_shows_progress_before_it_ends(broker, client, key, one_by_one):
     with broker.native() as native:
-        native.topic(f"{key}-slow", max_publish_records_per_s=5)
+        native.topic(f"{key}-slow", max_publish_records_per_s=5).publish_many([b""] * 100)  # uses up 20 s
     slow, last = b"XADD %s-slow * n 1\r\nPING\r\n" % key.encode(), b"SET %s done\r\n" % key.encode()
     with socket.create_connection(("127.0.0.1", broker.redis_port), 30) as raw, raw.makefile("rb") as replies:
         raw.sendall(b"MULTI\r\n" + slow * 300 + last + (b"" if one_by_one else b"EXEC\r\n"))

@@ -209,6 +209,12 @@ class RedisClient(StreamClient):
         return [await self.receive() for _ in commands]
 
     async def receive(self):
+        reply = await self.receive_or_error()
+        if isinstance(reply, Refused):
+            raise reply
+        return reply
+
+    async def receive_or_error(self):
         line = await self._read_until(b"\r\n")
         match line[:1], line[1:]:
             case b"+", text:
@@ -221,5 +227,5 @@ class RedisClient(StreamClient):
                 data = await self._read(int(size_bytes) + 2)
                 return data.removesuffix(b"\r\n")
             case b"*", length:
-                return [await self.receive() for _ in range(int(length))]
-        raise Refused(line[1:].decode())
+                return [await self.receive_or_error() for _ in range(int(length))]
+        return Refused(line[1:].decode())

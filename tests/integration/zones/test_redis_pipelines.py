@@ -10,8 +10,7 @@ import trio
 
 from gateways.redis import limits
 from gateways.redis.parser import Parser
-from gateways.redis.trailing import complete
-from node.rpc.redis import sequence
+from node.rpc.redis.runs import RunRpc
 from replication.runtime.promise import Promise
 from tests.integration.redis.pipelines import overlapping_commands
 from tests.integration.zones.clients import Refused
@@ -33,6 +32,11 @@ async def replies(redis, commands):
     return received
 
 
+async def executed(redis, commands):
+    *_, results = await replies(redis, [["MULTI"], *commands, ["EXEC"]])
+    return [str(result) if isinstance(result, Refused) else result for result in results]
+
+
 async def move_leaders(zones, rng):
     while True:
         await trio.sleep(rng.uniform(0, 0.05))
@@ -41,8 +45,9 @@ async def move_leaders(zones, rng):
             zones.transfer(name, zones.other_than(zones.leader(name)))
 
 
+@pytest.mark.parametrize("is_multi", [False, True])
 @pytest.mark.parametrize("seed", sampled(range(SEEDS), quick=[0]))
-def test_a_pipeline_replies_like_single_commands(seed):
+def test_a_pipeline_replies_like_single_commands(seed, is_multi):
     rng = random.Random(seed)
     commands = overlapping_commands(rng)
 
@@ -53,7 +58,7 @@ def test_a_pipeline_replies_like_single_commands(seed):
         async with trio.open_nursery() as nursery:
             if seed % 2:
                 nursery.start_soon(move_leaders, zones, rng)
-            actual = await replies(redis, commands)
+            actual = await (executed if is_multi else replies)(redis, commands)
             nursery.cancel_scope.cancel()
         assert list(zip(commands, actual, strict=True)) == list(zip(commands, expected, strict=True))
 
@@ -96,62 +101,21 @@ async def test_a_blocked_read_behind_an_ack_ends_with_its_connection(zones):
     assert pending_count == 0
 
 
-@in_zones()
-async def test_a_retried_pipeline_keeps_its_reads_in_order_after_an_empty_one(zones):
-    """An entry arrives after the first read has found nothing, and another before the leader gets the retry."""
-    worker = await zones.redis(1)
-    producer = await zones.redis(1)
-    await worker.call("XGROUP", "CREATE", "jobs", "g", 0, "MKSTREAM")
-    await worker.call("XGROUP", "CREATECONSUMER", "jobs", "g", "c")
-    added = []
-    start, run = sequence._Runner.start, sequence.SequenceRpc.run
-
-    async def add():
-        added.append(await producer.call("XADD", "jobs", "*", "n", 1))
-
-    def add_and_wait():
-        done = Promise()
-        zones.nodes[1].broker.tasks.spawn("add", complete, done, add())
-        return done.wait()
-
-    async def start_and_add(runner, request):
-        await start(runner, request)
-        if not added:
-            await add_and_wait()
-
-    async def run_twice(request, partition):
-        await run(request, partition)
-        await add_and_wait()
-        return await run(request, partition)
-
-    read = ["XREADGROUP", "GROUP", "g", "c", "COUNT", 1, "STREAMS", "jobs", ">"]
-    with (
-        patch.object(sequence._Runner, "start", start_and_add),
-        patch.object(sequence.SequenceRpc, "run", run_twice),
-    ):
-        found = await worker.pipeline([read, read])
-    assert [entry_id for [(_, [(entry_id, _)])] in found] == added
-
-
 def losing_first_responses():
-    """Run each sequence twice, as happens if its leader fails before it responds."""
-    run = sequence.SequenceRpc.run
+    """Serve each run twice, as happens if its leader fails before it responds."""
+    serve = RunRpc.serve
 
-    async def run_twice(request, partition):
-        if request.IDEMPOTENT:
-            await run(request, partition)
-        return await run(request, partition)
+    def serve_twice(request, partition, promise):
+        lost = Promise()
+        lost.then(lambda _: serve(request, partition, promise))
+        serve(request, partition, lost)
 
-    return patch.object(sequence.SequenceRpc, "run", run_twice)
+    return patch.object(RunRpc, "serve", serve_twice)
 
 
 @pytest.mark.parametrize("seed", sampled(range(SEEDS), quick=[0]))
 def test_a_retried_pipeline_replies_like_single_commands(seed):
     commands = overlapping_commands(random.Random(seed))
-
-    def comparable(received):
-        """The manual says that a retry can lower the counts of XDEL and XTRIM."""
-        return [each for each in zip(commands, received, strict=True) if each[0][0] not in ("XDEL", "XTRIM")]
 
     async def scenario(zones):
         redis = await zones.redis(1)
@@ -159,7 +123,7 @@ def test_a_retried_pipeline_replies_like_single_commands(seed):
         await redis.call("FLUSHALL")
         with losing_first_responses():
             actual = await replies(redis, commands)
-        assert comparable(actual) == comparable(expected)
+        assert list(zip(commands, actual, strict=True)) == list(zip(commands, expected, strict=True))
 
     simulate_zones(scenario, seed=seed)
 

@@ -9,7 +9,7 @@ from node.delivery.attributes import RecordAttributes
 from node.delivery.record_state import DeliveryRules
 from node.records.redis.stream_ids import Stamp, Trim, implicit_id
 from node.state.commands import dead_letters, mirrors, redrive, retention, subscriptions
-from node.state.commands.redis import stream_groups, stream_references, streams
+from node.state.commands.redis import runs, stream_groups, stream_references, streams
 from node.state.commands.redis.stream_groups import Operation
 from node.state.compaction import pack_ranges
 from node.state.subscriptions import NO_FILTER
@@ -185,6 +185,28 @@ class TopicLog(PartitionLog):
             stream_references.delete(self.request(), self.number(0, 2), group, [[id_at(offset), offset]]),
             stream_references.trim(trim, [0, 0], self.early_offset(), 0),
         )
+
+    @step(5)
+    def run_commands(self):
+        self.require(self.level >= LEVEL_11)
+        first, last = self.stable_span()
+        known = [[id_at(offset), offset] for offset in range(first, last + 1)]
+        group = self.pick(*GROUPS)
+        end = self.state.next_offset
+        count = self.pick(0, 2)
+        steps = [
+            runs.ReadGroup(group, self.pick(*READERS), 2, False, None),
+            runs.ChangeGroup(int(Operation.ACK), group, [[id_at(first)]]),
+            *([runs.AddEntries(count, self.pick(None, Trim(self.number(3, 30))))] if count else []),
+            runs.DeleteReferenced(self.number(0, 2), self.pick(None, group), [id_at(last), id_at(end)]),
+            runs.TrimEntries(Trim(self.number(5, 30), ref=self.number(0, 2))),
+            runs.ReadRange(0, id_at(end), 3, False),
+        ]
+        rows = [each.encode() for each in steps]
+        program = runs.Program(self.request(), rows, known, [], id_at(end), None, [], None).encode()
+        if not count:
+            return runs.run(program, [])
+        return self.batch(count, stamp=Stamp([[id_at(end), count]], program=program).encode())
 
     def on_group(self, operation: Operation, name: bytes, arguments: list[object]):
         options = self.pick([], [[3, 3, 30], self.chance(0.8)])

@@ -85,11 +85,14 @@ class SessionPubSub(MeteredService):
             for name in list(names):
                 self.unsubscribe(kind, name)
 
-    def publish(self, kind: SubscriptionKind, channel: bytes, message: bytes) -> Promise[int]:
+    def check_publish(self, channel: bytes) -> None:
         check_name(channel)
         if channel in SENTINEL_CHANNELS:
             raise BadRequest(f"the channel {_text(channel)} is reserved for Sentinel's events; use another name")
         self._guard.require("write", self._key(channel))
+
+    def publish(self, kind: SubscriptionKind, channel: bytes, message: bytes) -> Promise[int]:
+        self.check_publish(channel)
         if self._meter.limits:
             self._meter.count_message("", len(channel) + len(message))  # "" is the session's namespace
         return self._broker.pubsub.publish(self._guard.names.name, kind, channel, message)

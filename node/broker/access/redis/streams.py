@@ -158,9 +158,10 @@ class SessionStreamAdmin(_StreamService):
             self._guard.moved_group_key(group.decode(errors="replace"), self._guard.key("read", name))
         key = self._guard.changed_stream_key("configure", name)
         outcomes = []
-        for start in range(0, len(ids), STEP_ENTRIES):
-            request_id = self._broker.stream_groups.next_request()
-            request = DeleteReferencedRpc(request_id, int(ref), group, ids[start : start + STEP_ENTRIES])
+        step = STEP_ENTRIES if self._calls.batch is None else len(ids)
+        for start in range(0, len(ids), step):
+            request_id = self._broker.streams.next_request()
+            request = DeleteReferencedRpc(request_id, int(ref), group, ids[start : start + step])
             outcomes += await self._calls.call(key, request).wait()
         return outcomes
 

@@ -174,13 +174,26 @@ def apply(
     request_id = incarnation, number
     if results.may_be_applied(request_id):  # a retry gets the first result
         return results.result(request_id) or [Status.FORGOTTEN, None]
+    result = operate(state, now_ms, operation, name, arguments, limits, keeps_order)
+    if result[0] == Status.OK:
+        results.record(request_id, result, now_ms)
+    return result
+
+
+def operate(
+    state: State,
+    now_ms: int,
+    operation: int,
+    name: bytes,
+    arguments: Sequence[Any],
+    limits: Sequence[int],
+    keeps_order: bool,
+) -> list[Any]:
     call = _Call(state, name, now_ms, GroupLimits(*limits), keeps_order)
     try:
-        result = [Status.OK, _OPERATIONS[operation](call, *arguments)]
+        return [Status.OK, _OPERATIONS[operation](call, *arguments)]
     except _Refused as refused:
         return [refused.status, None]
-    results.record(request_id, result, now_ms)
-    return result
 
 
 @_operation(Operation.CREATE, since=6)
@@ -423,6 +436,44 @@ def nack(call: _Call, ids: Sequence[int], deliveries: int | None, uncounts: bool
             released += 1
     call.wake_readers()
     return released
+
+
+def summarize_pending(state: State, name: bytes) -> list[Any]:
+    """XPENDING without a range. The value is [count, lowest ID, highest ID, (consumer, count) pairs]."""
+    group = state.stream_groups.groups.get(name)
+    if group is None:
+        return [Status.NO_GROUP, None]
+    # Nacked entries have no consumer, and are counted under None.
+    counts = sorted((consumer, count) for consumer, count in group.pending.counts.items() if consumer is not None)
+    return [Status.OK, [len(group.pending), *group.pending.bounds, counts]]
+
+
+def list_pending(
+    state: State,
+    now_ms: int,
+    name: bytes,
+    first_id: int,
+    last_id: int,
+    limit: int,
+    consumer: bytes | None,
+    min_idle_ms: int,
+) -> list[Any]:
+    """Scan a bounded part of a range. The value is [log time, rows, the next ID to scan or None]."""
+    group = state.stream_groups.groups.get(name)
+    if group is None:
+        return [Status.NO_GROUP, None]
+    ids = group.pending.ids(first_id, last_id, consumer)
+    rows: list[list[Any]] = []
+    for _ in range(COMMAND_ENTRIES_MAX):
+        if len(rows) >= limit:
+            break
+        entry_id = next(ids, None)
+        if entry_id is None:
+            break
+        entry = group.pending[entry_id]
+        if is_idle(entry, now_ms, min_idle_ms):
+            rows.append([entry_id, entry.consumer, entry.delivered_ms, entry.deliveries])
+    return [Status.OK, [now_ms, rows, next(ids, None)]]
 
 
 def is_idle(entry: PendingEntry, now_ms: int, min_idle_ms: int) -> bool:

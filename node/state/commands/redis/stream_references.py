@@ -14,7 +14,7 @@ Each handler takes (state, lease id, log time, *arguments), and `since` is its f
 from __future__ import annotations
 
 import heapq
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from enum import IntEnum
 from itertools import groupby, islice
 from typing import Any, NamedTuple
@@ -77,8 +77,13 @@ def delete(
     if results.may_be_applied(request_id):
         remembered: list[int] | None = results.result(request_id)
         return remembered
-    outcomes = [int(outcome) for outcome in _delete_entries(state, ref, group, entries)]
+    outcomes = delete_entries(state, ref, group, entries)
     results.record(request_id, outcomes, now_ms)
+    return outcomes
+
+
+def delete_entries(state: State, ref: int, group: bytes | None, entries: list[Any]) -> list[int]:
+    outcomes = [int(outcome) for outcome in _delete_entries(state, ref, group, entries)]
     # Move the start offset over the deleted entries. That frees the disk space of a stream used like a queue.
     if Outcome.DELETED in outcomes:
         end = min(state.last_stable_offset, state.start_offset + START_ADVANCE_MAX)
@@ -117,6 +122,43 @@ def _release(groups: StreamGroups, ref: int, group: bytes | None, entry_id: int)
     if ref == References.DELETE:
         groups.drop_references(entry_id)
     return None
+
+
+def needed_outside_redis(state: State, unread: int | None, offsets: Mapping[int, int]) -> set[int]:
+    """Return the IDs that a consumer group or a subscription still needs, given their offsets by ID.
+
+    `unread` is the first offset that a group with committed offsets needs.
+    """
+    windows = [shared.window for shared in state.shared.values()]
+    return {
+        entry_id
+        for entry_id, offset in offsets.items()
+        if (unread is not None and offset >= unread)
+        or any(each.first_unsettled(offset) == offset for each in windows)
+    }
+
+
+def with_needed(outcomes: Sequence[int], ids: Sequence[int], needed: set[int], group: bytes | None) -> list[int]:
+    """Correct the outcomes of a delete that was given the `needed` entries without their offsets."""
+    corrected = list(outcomes)
+    for position, entry_id in enumerate(ids):
+        was_not_pending = group is not None and outcomes[position] == Outcome.NOT_FOUND
+        if entry_id in needed and not was_not_pending:
+            corrected[position] = int(Outcome.REFERENCED)
+    return corrected
+
+
+def first_needed(state: State, unread: int | None, end: int) -> int:
+    """Return the first offset that a consumer group or a subscription still needs, and at most `end`."""
+    unsettled = [shared.window.floor for shared in state.shared.values()]
+    return min(end, end if unread is None else unread, *unsettled)
+
+
+def trim_end(state: State, trim: Trim, before: int | None) -> int:
+    """Return the offset up to which a trim may go. `before` is the offset of its MINID, or None for MAXLEN."""
+    if before is None and not trim.approximate:
+        return state.last_stable_offset  # it may have to skip entries; `plan_trim` stops it at the wanted length
+    return state.stream.trim_point(trim._replace(limit=0), before)  # its steps apply the limit
 
 
 def plan_trim(state: State, trim: Trim, position: TrimPosition, end: int) -> TrimStep:
@@ -167,12 +209,15 @@ def trim(
 
     Return the number of removed entries, and where the next step begins.
     """
-    rule = Trim(*fields)
+    if any(group.last_id < read_id for group in state.stream_groups.groups.values()):
+        return 0, None  # a group is new or was moved back, so unread entries may lie below `end`
+    return trim_step(state, Trim(*fields), TrimPosition(*position), end)
+
+
+def trim_step(state: State, rule: Trim, position: TrimPosition, end: int) -> tuple[int, TrimPosition | None]:
     groups = state.stream_groups
     stream = state.stream
-    if any(group.last_id < read_id for group in groups.groups.values()):
-        return 0, None  # a group is new or was moved back, so unread entries may lie below `end`
-    ranges, pending, following = plan_trim(state, rule, TrimPosition(*position), end)
+    ranges, pending, following = plan_trim(state, rule, position, end)
     if not ranges:
         return 0, following
     length_before = stream.length

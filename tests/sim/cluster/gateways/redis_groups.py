@@ -5,9 +5,8 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-import trio
-
 from node.broker.facade import Broker
+from node.broker.redis.batch import Batch
 from node.broker.redis.stream_calls import StreamCalls
 from node.broker.redis.stream_groups import Claim, Delivery, GroupRead, StreamGroupHandle
 from node.broker.redis.streams import Append
@@ -75,17 +74,25 @@ class RedisGroups(Workload):
             self._acked.update(each.id for each in deliveries)
 
     async def _read_in_a_pipeline(self, client: Client) -> list[Delivery]:
-        """Send several reads as one sequence. Their entries must be in order, also after a retry."""
+        """Send reads as one run, sometimes after an XADD. Their entries must be in order, also after a retry."""
         streams = client.broker.streams
         calls = StreamCalls(streams)
+        batch = calls.batch = Batch(streams, client.broker.strings, client.broker.strings.run, is_transaction=True)
         group = client.broker.stream_groups.open(lambda _: STREAM, b"group", calls=calls)
+        value = client.next_value()
+        adds = client.random.random() < 0.3 and not self.healed.is_set()
+        added = batch.add_append(STREAM, Append(None, value, NO_HEADERS)) if adds else None
         results = [Promise() for _ in range(client.random.randint(2, 5))]
-
-        def start_all() -> None:
-            for result in results:
-                streams.coroutines.start(result, group.read, GroupRead(client.name.encode(), limit=2))
-
-        await calls.run_together(start_all, before_sending=trio.lowlevel.checkpoint)
+        for result in results:
+            streams.coroutines.start_now(result, group.read, GroupRead(client.name.encode(), limit=2))
+        calls.batch = None
+        try:
+            await batch.send_transaction()
+        finally:
+            batch.discard()
+        if added is not None:
+            self.reached("stream run added and read")
+            self._added[added.result()] = value
         deliveries = [each for result in results for each in (await result.wait())[0]]
         ids = [each.id for each in deliveries]
         if ids != sorted(set(ids)):

@@ -63,6 +63,7 @@ def test_welcome_has_broker_identity_and_limits() -> None:
                     "declarations",
                     "mirror",
                     "compare",
+                    "lag",
                 ],
             },
         )

@@ -36,7 +36,7 @@ def test_namespace_is_added_and_stripped() -> None:
     ]
     assert [each.arguments for each in talk.broker.asked] == [
         ("ns.t", "ns.s", {"dead_letter": "ns.d"}),
-        ("ns.t", "ns.s", True),
+        ("ns.t", "ns.s", True, "refuse"),
         ("ns.t", "ns.s", False, -1, "end", None),
         ("ns.t", "ns.s", True, 2, "beginning", 17),
         ("ns.t", "ns.s", -1, 0),

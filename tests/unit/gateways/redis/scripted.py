@@ -1,4 +1,4 @@
-"""A Redis session without a broker, whose test answers the commands WRITE, READ and BLOCK."""
+"""A Redis session without a broker, whose test answers the commands XADD, READ and BLOCK."""
 
 from unittest.mock import Mock
 
@@ -6,7 +6,7 @@ from cluster.admission.limits import NodePressure
 from cluster.auth.principal import ANONYMOUS
 from gateways.common.limits import ListenerLimits
 from gateways.redis.session import Context, Session
-from gateways.redis.table import Command, CommandTable, OverlapKind
+from gateways.redis.table import Command, CommandTable, Sharing
 from replication.runtime.promise import Promise
 
 
@@ -26,7 +26,7 @@ class Scripted:
         node.auth.new_login.return_value.required = login_required
         node.auth.new_login.return_value.principal = ANONYMOUS
         table = {
-            "WRITE": Command(self._handle, -2, OverlapKind.APPEND),
+            "XADD": Command(self._handle, -2, Sharing.ALWAYS),
             "READ": Command(self._handle, -1),
             "BLOCK": Command(self._handle, -1, blocking=True),
             **dict(handlers),

@@ -5,14 +5,13 @@ import pytest
 from gateways.redis import limits
 from gateways.redis.errors import RedisError
 from gateways.redis.replies import NULL_ARRAY, OK, Pairs, Push, Several, Verbatim, encode
-from gateways.redis.table import Command, OverlapKind
 from plait.wire.errors import Unavailable
 from tests.unit.gateways.redis.scripted import Scripted, pack
 
 
 def test_only_consecutive_pipelined_commands_overlap_and_replies_keep_their_order():
     test = Scripted()
-    test.session.receive(b"WRITE a\nWRITE a\nREAD\nREAD\nNOPE\nWRITE a\n")
+    test.session.receive(b"XADD a\nXADD a\nREAD\nREAD\nNOPE\nXADD a\n")
     test.started[1].resolve(1)
     assert (len(test.started), test.output()) == (2, b"")
     test.started[0].resolve(0)
@@ -22,26 +21,7 @@ def test_only_consecutive_pipelined_commands_overlap_and_replies_keep_their_orde
     assert (len(test.started), test.output()) == (5, b":2\r\n:3\r\n-ERR unknown command 'NOPE'\r\n")
 
 
-@pytest.mark.parametrize(("count", "overlapping"), [(2, 1), (8, 1), (9, 8), (100, 99)])
-def test_short_pipeline_and_the_last_command_keep_their_order_across_keys(count, overlapping):
-    test = Scripted()
-    test.session.receive(b"".join(b"WRITE %d\n" % n for n in range(count)))
-    assert len(test.started) == overlapping
-
-
-def test_waiting_command_is_not_examined_again_for_each_reply():
-    examined = []
-    test = Scripted(
-        {"LAST": Command(lambda request: OK, -2, OverlapKind.STREAM, lambda request: examined.append(1))}
-    )
-    test.session.receive(b"WRITE a\n" * 100 + b"LAST a\n")
-    for promise in test.started:
-        promise.resolve(1)
-    assert test.output().endswith(b"+OK\r\n")
-    assert len(examined) == 1
-
-
-@pytest.mark.parametrize(("command", "abandoned"), [(b"BLOCK\n", True), (b"WRITE a\n", False)])
+@pytest.mark.parametrize(("command", "abandoned"), [(b"BLOCK\n", True), (b"XADD a\n", False)])
 def test_disconnect_cancels_only_blocking_commands(command, abandoned):
     test = Scripted()
     test.session.receive(command)
@@ -60,7 +40,7 @@ def test_unblock_replies_once_and_starts_the_next_command():
 
 def test_shutdown_waits_for_writes_and_starts_nothing_more():
     test = Scripted()
-    test.session.receive(b"WRITE a\nREAD\n")
+    test.session.receive(b"XADD a\nREAD\n")
     test.session.finish(Unavailable("stopping"))
     assert not test.session.closing
     test.started[0].resolve(OK)
@@ -98,7 +78,7 @@ def test_connections_share_the_memory_of_a_small_node():
     budget = test.session.node.pressure.input
     budget.memory_bytes_max, budget.held_bytes = 8 << 20, 1 << 20  # other connections hold the whole share
     for _ in range(10):
-        test.session.receive(pack(b"WRITE", b"a", bytes(1 << 20)))
+        test.session.receive(pack(b"XADD", b"a", bytes(1 << 20)))
         if test.session.reading_paused:
             break
     assert (len(test.started), budget.unparsed_bytes >> 20) == (1, 3)
@@ -106,7 +86,7 @@ def test_connections_share_the_memory_of_a_small_node():
 
 async def test_parsing_waits_while_a_pipeline_arrives_quickly():
     test = Scripted()
-    session, chunk = test.session, pack(b"WRITE", b"a", bytes(limits.ARRIVING_BYTES))
+    session, chunk = test.session, pack(b"XADD", b"a", bytes(limits.ARRIVING_BYTES))
     session.receive(b"READ\n" * (limits.COMMANDS_MAX + 1))
     session.receive(chunk)
     arriving = [chunk] * 3
@@ -146,7 +126,7 @@ def test_input_before_login_is_limited():
 @pytest.mark.parametrize("start", [b"POST / HTTP/1.1\r\n", b"PUT / HTTP/1.1\r\nHost: localhost\r\n"])
 def test_http_request_closes_the_connection_before_its_body_runs(start):
     test = Scripted()
-    test.session.receive(start + b"\r\nWRITE\r\n")
+    test.session.receive(start + b"\r\nXADD\r\n")
     assert (test.started, test.session.closing) == ([], True)
 
 
