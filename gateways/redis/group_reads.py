@@ -209,9 +209,9 @@ def _parse_position(position: bytes) -> int | None:
     return None if after_id == ID_MAX else after_id  # Redis represents > as the highest ID
 
 
-def _only_key(args: list[bytes]) -> bytes | None:
+def _keys(args: list[bytes]) -> list[bytes]:
     _, _, _, streams = _parse(args)
-    return streams[0] if len(streams) == 2 else None
+    return streams[: len(streams) // 2]
 
 
-HANDLERS: Handlers = {"XREADGROUP": stream_command(read_group, -7, key_of=_only_key, blocking=True)}
+HANDLERS: Handlers = {"XREADGROUP": stream_command(read_group, -7, keys_of=_keys, blocking=True)}

@@ -47,14 +47,14 @@ def _first_position(args: list[bytes]) -> int | None:
     return None if args[4] == b"$" else parse_id(args[4])
 
 
-def _key(args: list[bytes]) -> bytes:
-    return args[2]
+def _keys(args: list[bytes]) -> list[bytes]:
+    return args[2:3]
 
 
 def _created_key(args: list[bytes]) -> bytes | None:
     make_stream, _ = _options(args, allows_make_stream=True)
     _first_position(args)  # raises for an invalid one
-    return _key(args) if make_stream else None
+    return args[2] if make_stream else None
 
 
 def _warn_of_retention(stream: TopicView | None, group: bytes) -> None:
@@ -155,9 +155,9 @@ def _syntax_error(args: list[bytes]) -> RedisError:
 
 # The numbers are Redis arities, which count the command's words too. -5 means at least five.
 HANDLERS: Handlers = {
-    "XGROUP CREATE": stream_command(create, -5, key_of=_key, creates=_created_key),
-    "XGROUP SETID": stream_command(set_id, -5, key_of=_key),
-    "XGROUP DESTROY": stream_command(destroy, 4, key_of=_key),
-    "XGROUP CREATECONSUMER": stream_command(create_consumer, 5, key_of=_key),
-    "XGROUP DELCONSUMER": stream_command(delete_consumer, 5, key_of=_key),
+    "XGROUP CREATE": stream_command(create, -5, keys_of=_keys, creates=_created_key),
+    "XGROUP SETID": stream_command(set_id, -5, keys_of=_keys),
+    "XGROUP DESTROY": stream_command(destroy, 4, keys_of=_keys),
+    "XGROUP CREATECONSUMER": stream_command(create_consumer, 5, keys_of=_keys),
+    "XGROUP DELCONSUMER": stream_command(delete_consumer, 5, keys_of=_keys),
 }

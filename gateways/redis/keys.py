@@ -3,18 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
 from cluster.model.rules import CREATED_BY_REDIS
 from gateways.redis.errors import WRONG_TYPE, RedisError
+from gateways.redis.session import Session
 from node.broker import KeyState, TopicView
 from node.broker.redis.strings import Operation
 from plait.mapping.redis_keys import name_of
 from plait.wire.errors import NotFound
 from replication.runtime.coroutines import move_to_task
-
-if TYPE_CHECKING:
-    from gateways.redis.session import Session
 
 T = TypeVar("T")
 STREAM_SETTINGS = {"partitions": 1, "retention_ms": None, "attributes": {CREATED_BY_REDIS: True}}
@@ -50,6 +48,11 @@ class Keys:
         """Return whether `cached` would find a stream."""
         return self._peek_stream(key) is not None
 
+    def is_known_missing(self, key: bytes) -> bool:
+        """Return whether the transaction that is starting has found the key missing, and must keep that view."""
+        batch = self._session.broker.stream_calls.batch
+        return batch is not None and self.name(key) in batch.missing
+
     def _peek_stream(self, key: bytes) -> KeyState | None:
         """Like `peek`, but find only a stream that has not expired."""
         state = self._session.broker.keys.peek(self.name(key))
@@ -59,6 +62,8 @@ class Keys:
 
     async def find(self, key: bytes) -> TopicView | None:
         """Return the key's stream, or None if the key is missing. Raises RedisError for another type."""
+        if self._session.broker.stream_calls.batch is not None and self.is_known_missing(key):
+            return None
         stream = self.cached(key)
         if stream is not None:
             return stream

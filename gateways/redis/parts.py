@@ -10,26 +10,27 @@ from collections import deque
 from collections.abc import Awaitable, Iterable
 from contextlib import suppress
 from functools import partial
-from itertools import islice
+from itertools import islice, takewhile
 from types import CoroutineType
-from typing import TYPE_CHECKING
 
 import trio
 
 from gateways.redis.errors import RedisError
 from gateways.redis.keys import Keys
 from gateways.redis.replies import Reply
+from gateways.redis.session import Request, Session
 from gateways.redis.table import Sharing
 from node.broker.redis.batch import Destination, is_refusal
 from plait.wire.errors import PermissionDenied, PlaitError
 from replication.runtime.promise import Promise, all_of, rejected, resolved
 
-if TYPE_CHECKING:
-    from gateways.redis.session import Request, Session
-
 COMMANDS_PER_TURN = 512
 _ADDING_COMMANDS = frozenset({"XADD", "SET", "SETNX", "SETEX", "PSETEX", "MSET", "MSETNX"})
 """Those that add data and may run alone. No later ack or delete may overtake them."""
+_SAME_IF_EMPTY = frozenset({"XLEN", "XRANGE", "XREVRANGE", "XREAD", "XDEL", "XDELEX", "XTRIM", "XACK", "XACKDEL"})
+"""Those that cannot tell an empty stream from a missing one, so a later command's stream may be created first."""
+LOOKUPS_MAX = 100
+"""How often a command starts again because another client has just deleted its stream."""
 
 
 def shares(request: Request) -> bool:
@@ -80,6 +81,10 @@ class Part:
         self._session = session
         self._keys = Keys(session)
         self._refreshed: Promise[None] | None = None
+        self._other_arguments: set[bytes] = set()
+        self._examined = 0  # how many requests `_other_arguments` covers
+        self._creatable: set[bytes] | None = None
+        """The keys that the commands would create if they were missing, once that is known."""
 
     async def gather(self, requests: deque[Request], commands_max: int) -> None:
         """Take and start at least one of the leading commands."""
@@ -88,6 +93,12 @@ class Part:
             request = requests[0]
             assert request.command is not None
             if alone_keys and not alone_keys.isdisjoint(request.args[1:]):
+                return
+            if (
+                self.batch.missing
+                and (key := _created_key(request))
+                and self._keys.name(key) in self.batch.missing
+            ):
                 return
             result = await self._start(requests, commands_max) if shares(request) else None
             self.requests.append(requests.popleft())
@@ -119,10 +130,9 @@ class Part:
             if request.command.sharing is Sharing.STRINGS:
                 await self._refresh(request)
             result = self._try_start(request)
-            if result is None and self._may_create(request):
-                if self.batch.is_transaction:
-                    check_rights(self._session, requests)
-                await self._create_streams(islice(requests, commands_max - len(self.requests)))
+            for _ in range(LOOKUPS_MAX):
+                if result is not None or not await self._look_up(requests, commands_max):
+                    break
                 result = self._try_start(request)
         except PlaitError as error:
             return rejected(error)
@@ -148,25 +158,55 @@ class Part:
             await complete(self._refreshed, self._keys.refresh())
         self._refreshed.result()
 
-    def _may_create(self, request: Request) -> bool:
-        key = _created_key(request)
-        return (
-            key is not None
-            and self._keys.peek(key) is None
-            and not any(key in each.args for each in self.requests)
-        )
+    async def _look_up(self, requests: deque[Request], commands_max: int) -> bool:
+        """Create the first command's stream, or learn whether it exists. Return False if that cannot help."""
+        request = requests[0]
+        is_transaction = self.batch.is_transaction
+        key = _only_key(request)
+        if key is None or self._keys.has_stream(key) or self._keys.name(key) in self.batch.missing:
+            return False
+        if key in self._string_keys():
+            return False
+        if not is_transaction and not _created_key(request):
+            return False
+        try:
+            if self._creatable is None or key in self._creatable or _created_key(request):
+                await self._create_streams(requests, commands_max - len(self.requests))
+            if is_transaction and await self._keys.find(key) is None and not _created_key(request):
+                self.batch.missing.add(self._keys.name(key))
+        except RedisError:  # the key has another type
+            return False
+        return is_transaction or self._keys.has_stream(key)
 
-    async def _create_streams(self, upcoming: Iterable[Request]) -> None:
+    def _string_keys(self) -> set[bytes]:
+        """Return the arguments of the started commands that are not on a stream."""
+        for request in self.requests[self._examined :]:
+            if _only_key(request) is None:
+                self._other_arguments.update(request.args[1:])
+        self._examined = len(self.requests)
+        return self._other_arguments
+
+    async def _create_streams(self, requests: deque[Request], count: int) -> None:
         """Create the streams that the next commands would create, so that they elect their leaders together."""
-        named = {argument for request in self.requests for argument in request.args}
+        named = set(self._string_keys())
+        creatable = []
+        for request in takewhile(shares, islice(requests, count)):
+            assert request.command is not None
+            key = _only_key(request)
+            if key is None:
+                named.update(request.args[1:])
+            elif key not in named and not (self.batch.is_transaction and request.command.name in _SAME_IF_EMPTY):
+                named.add(key)
+                if _created_key(request):
+                    creatable.append(key)
+        self._creatable = set(creatable)
         keys = []
-        for request in upcoming:
-            if not shares(request):
-                break
-            is_add = request.args[0].upper() == b"XADD"
-            if not (is_add and request.args[1] in named) and (key := _created_key(request)) and key not in named:
-                keys.append(key)
-            named.update(request.args[1:2] if is_add else request.args)
+        for key in creatable:
+            with suppress(PlaitError):  # its command reports that
+                if not self._keys.has_stream(key) and self._keys.name(key) not in self.batch.missing:
+                    keys.append(key)
+        if keys and self.batch.is_transaction:
+            check_rights(self._session, requests)
         creations: list[Promise[Reply]] = [Promise() for _ in keys]
         async with trio.open_nursery() as nursery:
             for key, creation in zip(keys, creations, strict=True):
@@ -176,9 +216,18 @@ class Part:
                 raise creation.error
 
 
-def _created_key(request: Request) -> bytes | None:
+def _only_key(request: Request) -> bytes | None:
+    """Return the key of a command on one stream."""
     assert request.command is not None
     with suppress(RedisError):  # its handler reports the error
+        keys = [] if request.command.keys is None else request.command.keys(request.args)
+        return keys[0] if len(keys) == 1 else None
+    return None
+
+
+def _created_key(request: Request) -> bytes | None:
+    assert request.command is not None
+    with suppress(RedisError, PlaitError):  # its handler reports the error
         return None if request.command.creates is None else request.command.creates(request.args)
     return None
 

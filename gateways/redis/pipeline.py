@@ -9,15 +9,12 @@ from __future__ import annotations
 from collections import deque
 from itertools import islice
 from types import CoroutineType
-from typing import TYPE_CHECKING
 
 from gateways.redis.parts import Part, call_handler, may_wait, shares
 from gateways.redis.replies import Reply
+from gateways.redis.session import Request, Session
 from gateways.redis.table import Sharing
 from replication.runtime.promise import Promise, all_of
-
-if TYPE_CHECKING:
-    from gateways.redis.session import Request, Session
 
 PART_COMMANDS = 512
 """Maximum commands of a pipeline that run as one part. It bounds the time to apply their log entry."""
@@ -36,6 +33,7 @@ class Pipeline:
         self._is_running = False
 
     def admits(self, request: Request) -> bool:
+        """Return whether a command may be passed to `start` while others run."""
         return self._is_open and shares(request)
 
     def start(self, request: Request, is_alone: bool, is_last: bool) -> Reply:

@@ -11,6 +11,7 @@ from gateways.common.listener import Listener
 from gateways.redis import metrics
 from gateways.redis.clients import Names
 from gateways.redis.handlers import HANDLERS
+from gateways.redis.pipeline import Pipeline
 from gateways.redis.sentinel import Sentinel
 from gateways.redis.session import Context, Session
 from gateways.redis.shards import serve_shards
@@ -42,7 +43,9 @@ class RedisGateway(Listener):
         self.heartbeat_interval_s = 0  # turns the listener's heartbeat checks off
         self._options = options
         table = CommandTable(HANDLERS)
-        self._context = Context(env, broker, limits, table, env.clock.monotonic_ns(), options.sentinel_names)
+        self._context = Context(
+            env, broker, limits, table, Pipeline, env.clock.monotonic_ns(), options.sentinel_names
+        )
         self._sentinel = self._context.shared(Sentinel)
         serve_shards(self._context)
 

@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Any, TypeVar, cast
+from typing import Any, Protocol, TypeVar, cast
 from weakref import WeakKeyDictionary
 
 import msgspec
@@ -29,7 +29,6 @@ from gateways.redis import limits
 from gateways.redis.errors import RedisError, translate
 from gateways.redis.metrics import Counters
 from gateways.redis.parser import Parsed, Parser, ProtocolError
-from gateways.redis.pipeline import Pipeline
 from gateways.redis.replies import Push, Reply, Several, encode
 from gateways.redis.table import Command, CommandTable
 from node.broker import Broker, BrokerSession
@@ -60,6 +59,13 @@ QUEUED = b"+QUEUED\r\n"
 OUT_OF_TOUCH = "this node was out of touch with the cluster, so Sentinel's clients may have left it"
 
 
+class Starter(Protocol):
+    """Implemented by `Pipeline`, which documents the methods."""
+
+    def admits(self, request: Request) -> bool: ...
+    def start(self, request: Request, is_alone: bool, is_last: bool) -> Reply: ...
+
+
 class Context(Struct):
     """What the sessions of a listener share."""
 
@@ -68,6 +74,7 @@ class Context(Struct):
     """For logins and tasks. Handlers use `Request.broker`, which checks permissions."""
     limits: ListenerLimits
     table: CommandTable
+    new_pipeline: Callable[[Session], Starter]
     started_ns: int
     sentinel_names: tuple[str, ...] = ()
     port: int = 0
@@ -248,7 +255,7 @@ class Session(PipelinedSession[Parsed, Request]):
         """
         self._waits_for_running = False
         """Whether to start no further command until `_running` is empty."""
-        self._pipeline = Pipeline(self)
+        self._pipeline = context.new_pipeline(self)
         self.queued_unsent = 0
         """How many +QUEUED replies of a pipelined MULTI are held back.
 

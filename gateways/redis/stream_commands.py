@@ -13,30 +13,33 @@ from node.broker.redis.stream_groups import COMMAND_ENTRIES_MAX
 from replication.runtime.promise import Promise
 
 
-def first_argument(args: list[bytes]) -> bytes | None:
-    return args[1]
+def first_argument(args: list[bytes]) -> list[bytes]:
+    return args[1:2]
 
 
 def stream_command(
     handler: Callable[[Request], Coroutine[Any, Any, Reply]],
     arity: int,
     sharing: Sharing = Sharing.ALWAYS,
-    key_of: Callable[[list[bytes]], bytes | None] = first_argument,
+    keys_of: Callable[[list[bytes]], list[bytes]] = first_argument,
     **fields: Any,
 ) -> Command:
-    """Declare a command whose first wait is for its only request. `key_of` returns None for several keys."""
+    """Declare a command whose first wait is for its only request. Only reads name several keys."""
     start_alone = in_turn(handler)
 
     def start(request: Request) -> Reply:
         if request.broker.stream_calls.batch is None:
             return start_alone(request)
         streams = request.session.node.streams
-        key = key_of(request.args)
-        can_be_step = streams.has_runs and len(request.args) <= COMMAND_ENTRIES_MAX
-        if key is None or not can_be_step or not Keys(request.session).has_stream(key):
+        keys = Keys(request.session)
+        key, *others = named = keys_of(request.args)
+        for each in named if others else ():
+            request.broker.keys.require("read", keys.name(each))
+        can_be_step = streams.has_runs and not others and len(request.args) <= COMMAND_ENTRIES_MAX
+        if not can_be_step or not (keys.is_known_missing(key) or keys.has_stream(key)):
             return handler(request)
         reply: Promise[Reply] = Promise()
         streams.coroutines.start_now(reply, handler, request)
         return reply
 
-    return Command(start, arity, sharing, **fields)
+    return Command(start, arity, sharing, keys=keys_of, **fields)

@@ -16,6 +16,7 @@ from gateways.redis.table import Command, Handlers, Sharing
 from node.broker.redis.stream_groups import GroupInfo, GroupMissing, PendingQuery
 from node.broker.redis.streams import ID_MAX
 
+Describe = Callable[[Request, str], Awaitable[Reply]]
 FULL_COUNT = 10
 FULL_COUNT_MAX = 10_000
 """Maximum items of each list in XINFO STREAM FULL. Its entries are also limited to one page."""
@@ -23,7 +24,15 @@ NODE_ENTRIES = 100
 """Plait has no radix tree. XINFO reports the size of one with this many entries per key, Redis's default."""
 
 
-async def on_stream(describe: Callable[[Request, str], Awaitable[Reply]], request: Request) -> Reply:
+def on_stream(describe: Describe, request: Request) -> Reply:
+    """Check the rights before returning, so that a transaction is refused before anything runs."""
+    keys = Keys(request.session)
+    if keys.has_stream(request.args[2]) and describe is stream:
+        request.broker.keys.require("read", keys.name(request.args[2]))
+    return _on_stream(describe, request)
+
+
+async def _on_stream(describe: Describe, request: Request) -> Reply:
     reply = await Keys(request.session).run(request.args[2], lambda topic: describe(request, topic.name))
     if reply is None:
         raise RedisError("no such key")

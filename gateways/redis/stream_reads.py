@@ -138,7 +138,7 @@ class _LastRead:
 
 
 async def xread(request: Request) -> Reply:
-    count, block_ms, keys, ids = _parse_read(request)
+    count, block_ms, keys, ids = _parse_read(request.args, request.session.env.clock.wall_ms())
     reader, last_read = _Reader(request), request.session.state(_LastRead)
     next_ids = last_read.next_ids()
     cursors = [await _open_cursor(reader, key, after, count) for key, after in zip(keys, ids, strict=True)]
@@ -210,9 +210,10 @@ async def _wait(reader: _Reader, cursor: _Cursor, waiting: trio.CancelScope) -> 
     waiting.cancel()
 
 
-def _parse_read(request: Request) -> tuple[int, int | None, list[bytes], list[bytes]]:
+def _parse_read(args: list[bytes], now_ms: int) -> tuple[int, int | None, list[bytes], list[bytes]]:
     """Return the count, the time to block, the keys and their IDs."""
-    args, count, block_ms = request.args, ALL, None
+    count = ALL
+    block_ms = None
     for at in range(1, len(args), 2):
         word, left = args[at].upper(), len(args) - at - 1
         if word == b"STREAMS" and left:
@@ -225,7 +226,7 @@ def _parse_read(request: Request) -> tuple[int, int | None, list[bytes], list[by
             count = max(0, integer(args[at + 1])) or ALL
         elif word == b"BLOCK" and left:
             block_ms = integer(args[at + 1], "timeout is not an integer or out of range")
-            if not 0 <= block_ms <= ALL - request.session.env.clock.wall_ms():
+            if not 0 <= block_ms <= ALL - now_ms:
                 raise RedisError("timeout is negative" if block_ms < 0 else "timeout is out of range")
         elif word in _GROUP_OPTIONS and left >= _GROUP_OPTIONS[word]:
             raise RedisError(
@@ -236,14 +237,14 @@ def _parse_read(request: Request) -> tuple[int, int | None, list[bytes], list[by
     raise RedisError(SYNTAX)
 
 
-def _only_key(args: list[bytes]) -> bytes | None:
-    words = list(map(bytes.upper, args))
-    return args[-2] if words[-3] == b"STREAMS" and words.count(b"STREAMS") == 1 else None
+def _keys(args: list[bytes]) -> list[bytes]:
+    _, _, keys, _ = _parse_read(args, now_ms=0)
+    return keys
 
 
 HANDLERS: Handlers = {
     "XRANGE": stream_command(partial(xrange, reverse=False), -4, Sharing.IN_TRANSACTION),
     "XREVRANGE": stream_command(partial(xrange, reverse=True), -4, Sharing.IN_TRANSACTION),
     "XLEN": stream_command(xlen, 2),
-    "XREAD": stream_command(xread, -4, Sharing.IN_TRANSACTION, _only_key, blocking=True),
+    "XREAD": stream_command(xread, -4, Sharing.IN_TRANSACTION, _keys, blocking=True),
 }

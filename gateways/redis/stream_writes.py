@@ -26,7 +26,7 @@ from gateways.redis.keys import Keys, type_of
 from gateways.redis.parts import complete
 from gateways.redis.replies import OK, Reply
 from gateways.redis.session import Request, Session
-from gateways.redis.stream_commands import stream_command
+from gateways.redis.stream_commands import first_argument, stream_command
 from gateways.redis.stream_ids import INVALID_ID, format_id, parse_id
 from gateways.redis.stream_options import parse_options
 from gateways.redis.table import Command, Handlers, Sharing
@@ -96,6 +96,9 @@ class Adder:
         args = request.args
         session = self._session
         batch = session.broker.stream_calls.batch
+        if batch is not None and batch.missing and self._keys.is_known_missing(args[1]):
+            _parse_add(args)  # raises for invalid arguments
+            return None  # it has NOMKSTREAM, since `Part` ends before a command that would create the stream
         plan = self._plan
         is_retrying = self._last_retry is not None and not self._last_retry.done
         may_reuse_plan = self._planned_for == (session.broker, session.database) and not is_retrying
@@ -289,7 +292,7 @@ async def xsetid(request: Request) -> Reply:
 
 # As in Redis, an arity of -5 means at least five arguments, including the name.
 HANDLERS: Handlers = {
-    "XADD": Command(xadd, -5, Sharing.ALWAYS, _created_key),
+    "XADD": Command(xadd, -5, Sharing.ALWAYS, _created_key, first_argument),
     "XDEL": stream_command(xdel, -3),
     "XTRIM": stream_command(xtrim, -4),
     "XSETID": stream_command(xsetid, -3),

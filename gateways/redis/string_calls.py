@@ -37,9 +37,14 @@ def submit(request: Request, operation: Operation, to_reply: ToReply, alone: Alo
     keys = request.broker.keys
     batch = request.broker.stream_calls.batch
     request.session.used_groups.add(STRINGS)
-    if batch is None or len(operation.names) > NAMES_MAX or any(map(keys.peek, operation.names)):
+    if batch is None:
         return _run_alone(request, operation, to_reply, alone)
-    keys.check(operation)
+    batch.missing.difference_update(operation.names)  # they may become strings
+    names_topic = any(map(keys.peek, operation.names))
+    if operation.action == "set" or not names_topic:  # other commands need other rights on a stream
+        keys.check(operation)
+    if names_topic or len(operation.names) > NAMES_MAX:
+        return _run_alone(request, operation, to_reply, alone)
     return batch.add_operation(operation).map(lambda ran: to_reply(_checked(ran.outcome), ran.now_ms))
 
 

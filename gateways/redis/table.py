@@ -35,6 +35,8 @@ class Command(Struct, frozen=True):
     sharing: Sharing = Sharing.NEVER
     creates: Callable[[list[bytes]], bytes | None] | None = None
     """Returns the key of the stream that these arguments create if it is missing. It may raise RedisError."""
+    keys: Callable[[list[bytes]], list[bytes]] | None = None
+    """Returns the streams that these arguments name. It may raise RedisError."""
     blocking: bool = False
     """Whether a disconnect cancels the command."""
     name: str = ""

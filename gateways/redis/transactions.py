@@ -26,7 +26,7 @@ from replication.runtime.promise import Promise, all_of
 
 PART_COMMANDS = 10_000
 """Maximum commands that are atomic together. It bounds the time to apply their log entry."""
-DELETIONS_MAX = 3
+DELETIONS_MAX = 100
 """How often a part starts again because another client has just deleted one of its streams."""
 SEND_MS = 250
 SEND_BYTES = 1 << 20

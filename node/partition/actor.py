@@ -49,10 +49,10 @@ from node.partition.reading.fetch import Fetch, FetchHandler, FollowerReadGate, 
 from node.partition.reading.follower_lag import LagCheck, readable_followers
 from node.partition.redis.stream_group_reads import StreamGroupReads
 from node.partition.redis.stream_reader import StreamReader
-from node.partition.redis.stream_runs import StreamRuns
 from node.partition.retention.compaction import LogCleaner
 from node.partition.retention.topic_retention import Retention
 from node.partition.settings_barrier import SettingsBarrier
+from node.partition.stream_runs import StreamRuns
 from node.partition.time_correction import correct_time
 from node.raft_groups.disk_alarms import quorum_disk_pressure
 from node.records.cache import RecordCache

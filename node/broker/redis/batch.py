@@ -73,6 +73,8 @@ class Batch:
         self.is_transaction = is_transaction
         self.has_effect = False
         """Whether a call has run, or may have."""
+        self.missing: set[str] = set()
+        """The names that the commands take for missing streams, whatever other clients create meanwhile."""
         self._last_call: Call | None = None
         self._streams = streams
         self._strings = strings

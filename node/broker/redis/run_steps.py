@@ -9,8 +9,8 @@ from msgspec.structs import astuple
 
 from node.partition.redis.stream_group_reads import GroupRead, Wakeup
 from node.partition.redis.stream_reader import StreamInfo
-from node.partition.redis.stream_runs import RunReply, StepReply
 from node.partition.redis.stream_scan import PAGE_ENTRIES
+from node.partition.stream_runs import RunReply, StepReply
 from node.records.redis.stream_ids import Append, StreamEntry, Trim
 from node.rpc.base import Rpc
 from node.rpc.redis.stream_groups import GroupCommandRpc, PendingRangeRpc, PendingSummaryRpc, ReadGroupRpc
@@ -25,8 +25,9 @@ from node.rpc.redis.streams import (
     TrimStreamRpc,
 )
 from node.state.commands.redis import runs
-from node.state.commands.redis.runs import AddEntries, Step
+from node.state.commands.redis.runs import AddEntries, DeleteReferenced, Step
 from node.state.commands.redis.stream_groups import Operation
+from node.state.commands.redis.stream_references import STEP_ENTRIES
 from plait.wire.errors import OutcomeUnknown
 
 StreamRequest = Append | Rpc[Any]
@@ -50,7 +51,7 @@ def steps_of(requests: Sequence[StreamRequest]) -> list[Step]:
     adding: AddEntries | None = None
     for request in requests:
         if not isinstance(request, Append):
-            steps.append(_step_of(request))
+            _add_step(steps, _step_of(request))
             adding = None
         elif adding is not None and (adding.trim is None or _trims_as_much(request, adding.trim)):
             adding.count += 1
@@ -59,6 +60,20 @@ def steps_of(requests: Sequence[StreamRequest]) -> list[Step]:
             adding = AddEntries(1, request.trim)
             steps.append(adding)
     return steps
+
+
+def _add_step(steps: list[Step], step: Step) -> None:
+    """Merge consecutive XACKDELs or XDELEXs with the same options, since each change of the gaps is costly."""
+    last = steps[-1] if steps else None
+    if (
+        isinstance(last, DeleteReferenced)
+        and isinstance(step, DeleteReferenced)
+        and (last.ref, last.group) == (step.ref, step.group)
+        and len(last.ids) < STEP_ENTRIES
+    ):
+        last.ids = [*last.ids, *step.ids]
+    else:
+        steps.append(step)
 
 
 def _trims_as_much(append: Append, earlier: Sequence[Any]) -> bool:
@@ -83,7 +98,7 @@ def _step_of(request: Rpc[Any]) -> Step:
         case DeleteEntriesRpc():
             return runs.DeleteEntries(request.ids)
         case DeleteReferencedRpc():
-            return runs.DeleteReferenced(request.ref, request.group, request.ids)
+            return DeleteReferenced(request.ref, request.group, request.ids)
         case TrimStreamRpc():
             return runs.TrimEntries(request.trim)
         case SetStreamIdRpc():
@@ -105,9 +120,14 @@ def results_of(requests: Sequence[StreamRequest], steps: Sequence[Step], reply: 
     """Yield the result or PlaitError that each request would have had by itself."""
     appends = iter(reply.appends)
     others = (row for step, row in zip(steps, reply.steps, strict=True) if not isinstance(step, AddEntries))
+    outcomes: list[int] = []  # the rest of a merged delete's
     for request in requests:
         if isinstance(request, Append):
             yield next(appends)
+        elif isinstance(request, DeleteReferencedRpc):
+            outcomes = outcomes or StepReply(*next(others)).value
+            yield outcomes[: len(request.ids)]
+            outcomes = outcomes[len(request.ids) :]
         else:
             yield _result_of(request, StepReply(*next(others)), Wakeup(*reply.wakeup))
 

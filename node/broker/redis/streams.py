@@ -13,8 +13,10 @@ from typing import Protocol, TypeVar
 
 from cluster.catalogue.topics import Topic
 from cluster.model.topic_settings import record_limit_bytes
+from node.broker.redis.overload import through_overload
 from node.broker.service import BrokerContext, BrokerService
 from node.partition.redis.stream_reader import StreamInfo as StreamInfo
+from node.partition.stream_runs import RunReply
 from node.records.redis.stream_ids import EXHAUSTED as EXHAUSTED
 from node.records.redis.stream_ids import ID_MAX as ID_MAX
 from node.records.redis.stream_ids import NOT_ABOVE_TOP as NOT_ABOVE_TOP
@@ -27,12 +29,10 @@ from node.routing.publish_forwarder import PublishForwarder
 from node.routing.redis.stream_appender import OnAdded, StreamAppenders
 from node.rpc.base import Rpc
 from node.rpc.redis.runs import RunRpc
-from node.broker.redis.overload import through_overload
-from node.partition.redis.stream_runs import RunReply
-from node.state.commands.redis.runs import Step
-from node.state.forward_dedup import ForwardId
 from node.rpc.redis.streams import StreamPage as StreamPage
 from node.rpc.redis.streams import TrimStreamRpc
+from node.state.commands.redis.runs import Step
+from node.state.forward_dedup import ForwardId
 from plait.wire.batch.checks import NO_KEY, too_large
 from plait.wire.errors import BadRequest, BatchInvalid, Overloaded, PlaitError, WrongKind
 from replication.runtime.coroutines import Coroutines
@@ -114,7 +114,9 @@ class Streams(BrokerService):
     async def run(self, name: str, steps: Sequence[Step], appends: Sequence[Append]) -> RunReply:
         """Apply the steps as one log entry. Raises PlaitError."""
         rows = [step.encode() for step in steps]
-        return await through_overload(self._clock, lambda: self.call(name, RunRpc(self.next_request(), rows, appends)))
+        return await through_overload(
+            self._clock, lambda: self.call(name, RunRpc(self.next_request(), rows, appends))
+        )
 
     def append_all(self, name: str, appends: Sequence[Append]) -> list[Promise[int]]:
         """Queue entries that a `StreamWriter` has admitted, and whose trims are atomic. Raises PlaitError."""

@@ -23,7 +23,7 @@ from node.state.commands.redis.runs import (
 from node.state.commands.redis.stream_groups import Operation
 from node.state.commands.redis.stream_references import References
 from node.state.machine import PartitionState
-from plait.wire.errors import LimitReached
+from plait.wire.errors import BadRequest
 
 READ_ENTRIES_MAX = 100_000
 READ_BYTES_MAX = 64 << 20
@@ -46,6 +46,7 @@ class Needs:
         self.targets: set[int] = set()
         """The IDs whose place in the stream a step seeks."""
         self.trims: set[Trim] = set()
+        self.trims_before_reads: set[Trim] = set()
         self.added = 0
         self.asks_coordinators = False
         self.sets_last_id = False
@@ -84,6 +85,7 @@ class Needs:
                 self.targets.update((step.first_id, step.last_id + 1))
             case ReadGroup():
                 self.reads.append(step)
+                self.trims_before_reads |= self.trims
             case ChangeGroup():
                 self.forced_ids.update(step.forced_ids)
                 self._note_move(step)
@@ -180,7 +182,7 @@ class Lookups:
         """Return how many of the entries from an offset on the run's trims may remove at most."""
         stream = self._state.stream
         most = 0
-        for trim in self._needs.trims:
+        for trim in self._needs.trims_before_reads:
             if trim.ref == References.ACKED and not self._needs.moves_groups:  # it spares unread entries
                 continue
             if trim.min_id is not None:
@@ -203,8 +205,7 @@ class Lookups:
         self._read_entries += entries
         self._read_bytes += size_bytes
         if self._read_entries > READ_ENTRIES_MAX or self._read_bytes > READ_BYTES_MAX:
-            raise LimitReached(
+            raise BadRequest(
                 f"a transaction that changes a stream reads at most {READ_ENTRIES_MAX:,} of its entries or "
                 f"{READ_BYTES_MAX >> 20} MiB; nothing was changed: read with a lower COUNT, or trim separately",
-                reason="redis_transaction_reads",
             )

@@ -7,8 +7,7 @@ from typing import Any, NamedTuple, Protocol
 
 import trio
 
-from node.partition.mailbox import Exclusive, Submit
-from node.partition.publish import Publish
+from node.partition.mailbox import Submit
 from node.partition.reading.fetch import FetchHandler
 from node.partition.redis.stream_scan import Positions, StreamScan
 from node.records.redis.entry_cache import Block, EntryCache
@@ -49,7 +48,7 @@ class StreamReplica(Protocol):
     def leader(self) -> object: ...
     def refusal(self) -> PlaitError: ...
     def read_index(self) -> Promise[int]: ...
-    def post_or_reject(self, message: Submit | Publish | Exclusive) -> None: ...
+    def post_or_reject(self, message: Submit) -> None: ...
 
 
 class _WithRemoved(StreamState):
@@ -100,7 +99,7 @@ class StreamReader:
         return entries
 
     async def read_stored(self, log: RecordLog, first: int, end: int, reverse: bool) -> list[StreamEntry]:
-        """Read a page of offsets that were entries, and may have been removed since. `log` must still have them."""
+        """Read a page of offsets that were entries, even if they are removed. `log` must still have them."""
         scan = StreamScan(self._state, log, self._tasks, Positions(), self._cache, self._blocks)
         scan.stream = _WithRemoved(self._state)
         return await scan.read(first, end, end - first, reverse)

@@ -10,7 +10,7 @@ import cbor2
 from cluster.model.features import LEVEL_11
 from node.partition.actor import Partition
 from node.partition.publish import PUBLISH_WAIT_MS
-from node.partition.redis.stream_runs import RunReply
+from node.partition.stream_runs import RunReply
 from node.records.redis.stream_ids import Append
 from node.rpc.base import LocalReplicas, PartitionRpc, Rpc, no_replica_error, rpc
 from node.rpc.encodings import CBOR

@@ -1,6 +1,7 @@
 """MULTI on a real broker. The names of some tests cite the report of the same fault in another system."""
 
 import socket
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
 import pytest
@@ -62,8 +63,9 @@ def test_a_missing_permission_refuses_the_whole_transaction(tmp_path):
     with running_broker(tmp_path, "--admin-password-file", str(tmp_path / "password")) as broker:
         with broker.native(user="admin", password="admin-password") as native:
             native.create_user("worker", "worker-password")
-            native.grant("worker", read="*", write="own*", configure="own*")
+            native.grant("worker", read="o*", write="own*", configure="own*")
             native.topic("other")
+            native.topic("secret")
         with broker.client(username="worker", password="worker-password") as client:
             job = take_job(client, "own")
             for words in (
@@ -74,6 +76,9 @@ def test_a_missing_permission_refuses_the_whole_transaction(tmp_path):
                 "EXPIRE other 99",
                 "SET text 1",
                 "PUBLISH news 1",
+                "SET other 1",
+                "XINFO STREAM secret",
+                "XREAD STREAMS own secret 0 0",
             ):
                 for divider in ("PING", "DBSIZE"):
                     transaction = client.pipeline().xack("own", "g", job).xadd("own-new", {"n": 1})
@@ -154,3 +159,31 @@ def test_reading_a_stream_and_then_deleting_it_is_refused(client, key):
     with pytest.raises(redis.ResponseError, match="XTRIM"):
         client.pipeline().xrange(key).delete(key).execute()
     assert client.xlen(key) == 1
+
+
+def test_draining_a_stream_that_another_client_is_creating_loses_nothing(client, key):
+    def drain(name):
+        while True:
+            entries, trimmed = client.pipeline().xrange(name).xtrim(name, 0, False).execute()
+            assert len(entries) == trimmed
+            if client.exists(name):
+                return
+
+    with ThreadPoolExecutor(4) as pool:
+        for name in (f"{key}-{number}" for number in range(30)):
+            drains = [pool.submit(drain, name) for _ in range(4)]
+            client.xadd(name, {"n": 1})
+            for each in drains:
+                each.result()
+
+
+@pytest.mark.parametrize("remove", ["DEL {}", "PEXPIRE {} 1"])
+def test_transactions_are_isolated_on_a_stream_that_has_just_gone(client, key, remove):
+    def add_two(_):
+        before, *_, after = client.pipeline().xlen(key).xadd(key, {"n": 1}).xadd(key, {"n": 2}).xlen(key).execute()
+        return before % 2, after - before
+
+    with ThreadPoolExecutor(4) as pool:
+        for _ in range(8):
+            assert set(pool.map(add_two, range(4))) == {(0, 2)}
+            client.execute_command(*remove.format(key).split())

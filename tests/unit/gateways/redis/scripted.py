@@ -5,6 +5,7 @@ from unittest.mock import Mock
 from cluster.admission.limits import NodePressure
 from cluster.auth.principal import ANONYMOUS
 from gateways.common.limits import ListenerLimits
+from gateways.redis.pipeline import Pipeline
 from gateways.redis.session import Context, Session
 from gateways.redis.table import Command, CommandTable, Sharing
 from replication.runtime.promise import Promise
@@ -31,7 +32,9 @@ class Scripted:
             "BLOCK": Command(self._handle, -1, blocking=True),
             **dict(handlers),
         }
-        self.session = Session(Context(env, node, ListenerLimits(), CommandTable(table), 0), 1, self.driver)
+        self.session = Session(
+            Context(env, node, ListenerLimits(), CommandTable(table), Pipeline, 0), 1, self.driver
+        )
 
     def _handle(self, request):
         self.started.append(promise := Promise())
