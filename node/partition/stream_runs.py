@@ -15,6 +15,8 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any, NamedTuple, Protocol
 
+import structlog
+
 from node.partition.leader import PartitionLeader
 from node.partition.mailbox import Exclusive, Submit
 from node.partition.publish import Publish, PublishHandler
@@ -41,6 +43,8 @@ from node.structures.ranges import Range
 from plait.wire.batch import read_header
 from plait.wire.errors import OutcomeUnknown, PlaitError, StorageDamaged
 from replication.runtime.promise import Promise, resolved
+
+_logger = structlog.get_logger("plait.partition")
 
 
 class StepReply(NamedTuple):
@@ -113,6 +117,11 @@ class StreamRuns:
         self._attempts.append(attempt)
         try:
             return await attempt.reply(await attempt.apply())
+        except PlaitError:
+            raise
+        except Exception as error:  # a bug must still give the sender an answer
+            _logger.error("run failed", partition=replica.name, exc_info=error)
+            raise OutcomeUnknown(f"internal error in {replica.name}", forgotten=True) from None
         finally:
             self._attempts.remove(attempt)
 
@@ -253,7 +262,8 @@ class _Attempt:
         try:
             yield exclusive
         finally:
-            self._leader.end_exclusive(exclusive)
+            if self._replica.leader is not None:  # a later leader here may have got the message
+                self._replica.leader.end_exclusive(exclusive)
 
     def _current_wakeup(self) -> Wakeup:
         return Wakeup(self._state.last_stable_offset, self._state.stream_groups.version, None)

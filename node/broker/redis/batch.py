@@ -125,9 +125,13 @@ class Batch:
     async def send_pipeline(self, is_end: bool, before_sending: Callable[[], Awaitable[None]]) -> None:
         """Run all calls. `is_end` says that no command follows them."""
         self._before_sending = before_sending
-        for stage in pipeline_stages(list(self._lanes.values()), len(self._calls), is_end):
-            await before_sending()
-            await self._send_stage(stage)
+        try:
+            for stage in pipeline_stages(list(self._lanes.values()), len(self._calls), is_end):
+                await before_sending()
+                await self._send_stage(stage)
+        except Exception as error:  # a bug must not stop the node; the gateway logs it
+            for call in self._calls:
+                call.result.reject(error)
 
     async def send_transaction(self) -> None:
         """Run the calls until one fails, and raise its PlaitError. The caller must then `discard` the others."""
