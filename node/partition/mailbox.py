@@ -55,7 +55,7 @@ class Submit(Struct):
 
 
 class Exclusive(Struct):
-    """Hold all later requests until `PartitionLeader.end_exclusive`. Resolves once the earlier ones are applied."""
+    """Hold later requests until `PartitionLeader.end_exclusive`. Resolves once the earlier ones are applied."""
 
     promise: Promise[None] = field(default_factory=Promise)
 

@@ -7,7 +7,6 @@ of the stream's partition. An entry has both a Redis ID and an offset in that pa
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from itertools import count
 from typing import Any, NamedTuple
 
 from node.broker.redis.stream_calls import StreamCalls
@@ -299,7 +298,9 @@ class StreamGroupHandle:
             return []
         return None if self._is_in_run else await self._send(rpc.FindEntriesRpc(ids)).wait()
 
-    async def _claimed_deliveries(self, rows: list[list[int]], known: list[StreamEntry], claim: Claim) -> list[Delivery]:
+    async def _claimed_deliveries(
+        self, rows: list[list[int]], known: list[StreamEntry], claim: Claim
+    ) -> list[Delivery]:
         if not claim.delivers:
             return [Delivery(row[_ROW_ID], None) for row in rows]
         return [delivery for delivery in await self._load(rows, known) if delivery.entry is not None]

@@ -76,7 +76,7 @@ class StreamWriter:
         """Check an entry, count it toward the quotas, and return its size. Raises PlaitError."""
         if append.id is not None:
             _check_ids_left(self.topic, append.id)
-        size_bytes = size_of(append)
+        size_bytes = len(append.value or b"") + len(append.key or b"") + len(append.headers)  # `size_of`, inlined
         if size_bytes > self._limit_bytes:
             raise too_large("entry", size_bytes, self._limit_bytes)
         if self._needs_key and append.key is None:

@@ -28,7 +28,6 @@ from cluster.model.redis_key_commands import ChangeKeys, MoveStrings
 from node.broker.redis.keys import KeyService
 from node.broker.redis.overload import through_overload
 from node.broker.service import BrokerContext, BrokerService
-from node.partition.publish import PUBLISH_WAIT_MS
 from node.redis_strings.index import bucket_of, database_of, string_prefix
 from node.redis_strings.operations import GROWING, PAGE_BYTES, READS, Command, Outcomes, encode_command
 from node.redis_strings.operations import NAMES_MAX as NAMES_MAX
@@ -37,14 +36,12 @@ from node.redis_strings.operations import Operation as Operation
 from node.redis_strings.operations import Outcome as Outcome
 from node.redis_strings.operations import Value as Value
 from node.redis_strings.operations import first_page as first_page
-from node.routing.publish_forwarder import retry_delay_ns
 from node.rpc.redis.runs import CheckWritableRpc
 from node.rpc.redis.strings import CountStringsRpc, ReadStringsRpc, ScanStringsRpc, WriteStringsRpc
 from plait.mapping.redis_keys import NAME_BYTES_MAX
-from plait.wire.errors import BadRequest, InUse, NameInvalid, Overloaded, PlaitError, StaleGeneration
+from plait.wire.errors import BadRequest, InUse, NameInvalid, PlaitError, StaleGeneration
 from plait.wire.names import ESCAPE, collides
 from replication.machine.time_slice import TimeSlice
-from replication.runtime.environment import NS_PER_MS
 from replication.runtime.promise import Promise, resolved
 
 IMPORTS_PER_COMMAND = 500

@@ -16,7 +16,7 @@ from msgspec.structs import astuple
 
 from node.partition.actor import Partition
 from node.partition.delivery_report import report_redis_groups
-from node.partition.redis.stream_group_reads import GroupRead, is_retry
+from node.partition.redis.stream_group_reads import GroupRead
 from node.records.archive_downloads import ARCHIVE
 from node.records.redis.entry_cache import content_bytes
 from node.records.redis.stream_ids import StreamEntry
@@ -26,8 +26,7 @@ from node.rpc.base import (
 from node.rpc.encodings import CBOR
 from node.rpc.redis.streams import StreamChangeRpc, StreamRpc
 from node.state.commands.redis.stream_groups import Operation, list_pending, summarize_pending
-from node.state.machine import PartitionState
-from node.state.redis.stream_groups import COMMAND_ENTRIES_MAX, lag
+from node.state.redis.stream_groups import lag
 from plait.wire.errors import Unavailable
 from replication.runtime.coroutines import move_to_task
 

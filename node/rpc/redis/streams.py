@@ -8,7 +8,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from functools import partial
 from typing import Any, NamedTuple, Self, TypeVar
 
@@ -30,9 +30,8 @@ from node.rpc.base import (
 )
 from node.rpc.encodings import CBOR
 from node.state.commands.redis import stream_references, streams
-from node.state.commands.redis.stream_references import Outcome, References
+from node.state.commands.redis.stream_references import References
 from node.state.compaction import GAPS_MAX
-from node.state.machine import PartitionState
 from node.state.redis.stream_idempotence import IdempotenceInfo
 from plait.wire.batch import read_header
 from plait.wire.errors import LimitReached, OutcomeUnknown, Overloaded, PlaitError
