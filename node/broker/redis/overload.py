@@ -15,7 +15,7 @@ T = TypeVar("T")
 
 
 async def through_overload(clock: Clock, send: Callable[[], Promise[T]]) -> T:
-    """Repeat a request for up to PUBLISH_WAIT_MS. That is safe, since Overloaded means that nothing was written."""
+    """Repeat a request for up to PUBLISH_WAIT_MS. That is safe: after Overloaded, nothing was written."""
     until_ns = clock.monotonic_ns() + PUBLISH_WAIT_MS * NS_PER_MS
     while True:
         try:
