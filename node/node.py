@@ -945,11 +945,12 @@ class Node:
         elif isinstance(result.command, ResizeTopic | ChangeClusterSettings | ActivateFeatures):
             self._controller.reconcile()  # the balance, replica count or move limits may have changed
             self._comparer.reconcile()
-        elif isinstance(result.command, CompleteReassignment):
+        elif isinstance(result.command, CompleteReassignment) and (
+            result.command.group == METADATA_GROUP or not catalogue.assignments.moving
+        ):
             # One move may make room for the next. Moves to a node that has just lost the catalogue cannot end
             # until the catalogue's own group has moved again.
-            if result.command.group == METADATA_GROUP or not catalogue.assignments.moving:
-                self._controller.reconcile()
+            self._controller.reconcile()
 
     def _review_leaders(self, result: Result) -> None:
         """Tell the balancer of a change that may have moved a partition's best leader."""

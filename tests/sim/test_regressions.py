@@ -33,6 +33,7 @@ REGRESSIONS = {
     "fleets-7661": "a consumer got messages that it held again, because its node was declared dead while leading",
     "fleets-7916": "a node that had missed its cluster's bootstrap waited for a permanently lost node",
     "fleets-9049": "clients got damaged-storage errors while a node with a failed disk was about to restart",
+    "fleets-150": "a node whose removal was cancelled never got its replica of the catalogue back",
     "groups-136": "a replica yielded while catching up, and applied entries that were uncommitted when read",
     "groups-219": "the harness compared replicas while one of them was still being repaired",
     "groups-2598": "the harness did not mark incarnations, so a restored disk was not recognised",
