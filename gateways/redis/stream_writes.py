@@ -31,7 +31,7 @@ from gateways.redis.stream_ids import INVALID_ID, format_id, parse_id
 from gateways.redis.stream_options import parse_options
 from gateways.redis.table import Command, Handlers, Sharing
 from node.broker import BrokerSession, TopicView
-from node.broker.redis.streams import EXHAUSTED, Append
+from node.broker.redis.streams import EXHAUSTED, Append, Trim
 from plait.mapping.redis import to_record
 from plait.wire.errors import NotFound, PlaitError
 from replication.runtime.promise import Promise
@@ -49,7 +49,17 @@ _SET_ID_ERRORS = {
 class _Plan:
     """What was parsed and checked for one XADD. Later ones reuse it if only their fields differ."""
 
-    __slots__ = ("_append_options", "_keys", "_leading_args", "_version", "create", "group", "key", "writer")
+    __slots__ = (
+        "_append_options",
+        "_keys",
+        "_leading_args",
+        "_min_id_at",
+        "_version",
+        "create",
+        "group",
+        "key",
+        "writer",
+    )
 
     def __init__(
         self, session: Session, leading_args: list[bytes], append: Append, create: bool, name: str, group: int
@@ -62,6 +72,10 @@ class _Plan:
         """The arguments before the first field, including the command's name and the key."""
         self._append_options = append[3:]
         """The fields of `Append` after the record's key, value and headers."""
+        self._min_id_at = 0
+        """The position of MINID's value, if that is the first option."""
+        if leading_args[2].upper() == b"MINID":
+            self._min_id_at = 4 if leading_args[3] in (b"~", b"=") else 3
         self._keys = session.node.keys
         self._version = self._keys.changed
         """`_keys.changed` becomes a new object whenever the cluster's metadata changes. That outdates the plan."""
@@ -69,13 +83,28 @@ class _Plan:
     def parse(self, args: list[bytes]) -> Append | None:
         """Return a command's entry, or None if the plan does not apply to it."""
         at = len(self._leading_args)
-        if args[:at] != self._leading_args or self._keys.changed is not self._version:
-            return None
         fields = args[at:]
-        if not fields or len(fields) % 2:
+        if not fields or len(fields) % 2 or self._keys.changed is not self._version:
+            return None
+        if args[:at] != self._leading_args and not (self._min_id_at and self._take_min_id(args[:at])):
             return None
         # The same as Append(*to_record(fields), *self._append_options), without its Python-level constructor.
         return tuple.__new__(Append, to_record(fields) + self._append_options)
+
+    def _take_min_id(self, leading_args: list[bytes]) -> bool:
+        """Adopt arguments that differ only in their MINID, which usually follows the clock. Raises RedisError."""
+        at = self._min_id_at
+        planned = self._leading_args
+        if leading_args[:at] != planned[:at] or leading_args[at + 1 :] != planned[at + 1 :]:
+            return False
+        if not leading_args[at][:1].isdigit():  # such as ~, which changes the meaning of what follows
+            return False
+        entry_id, any_sequence, trim, producer, token = self._append_options
+        assert trim is not None, "the plan has a MINID"
+        trim = Trim(None, parse_id(leading_args[at]), *trim[2:])
+        self._append_options = entry_id, any_sequence, trim, producer, token
+        self._leading_args = leading_args
+        return True
 
 
 class Adder:

@@ -187,3 +187,11 @@ def test_transactions_are_isolated_on_a_stream_that_has_just_gone(client, key, r
         for _ in range(8):
             assert set(pool.map(add_two, range(4))) == {(0, 2)}
             client.execute_command(*remove.format(key).split())
+
+
+def test_each_xadd_trims_by_its_own_minid(client, key):
+    client.xadd(key, {"n": 0}, id="1-0")
+    transaction = client.pipeline()
+    for min_id in (1, 2, 1, 99_999_999_999_999):
+        transaction.xadd(key, {"n": 1}, minid=min_id, approximate=False).xlen(key)
+    assert transaction.execute()[1::2] == [2, 2, 3, 0]
